@@ -108,13 +108,16 @@ def transform(
     producer = Producer(
         {"bootstrap.servers": servers, "enable.idempotence": True, "acks": "all", "linger.ms": 20}
     )
-    delays, ended, assigned = Delays(), set[int](), set[int]()
+    delays = Delays()
+    ended = set[int]()
+    assigned = set[int]()
 
     def on_assign(_consumer: Consumer, partitions: list[Any]) -> None:
         assigned.update(partition.partition for partition in partitions)
 
     consumer.subscribe([source], on_assign=on_assign)
-    count, published_s = 0, time.monotonic()
+    count = 0
+    published_s = time.monotonic()
     try:
         while follow or not ended >= assigned or not assigned:
             for message in consumer.consume(MESSAGES_PER_POLL_MAX, 0.1):

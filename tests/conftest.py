@@ -40,7 +40,9 @@ for client in ("kafka", "aiokafka"):
     logging.getLogger(client).setLevel(logging.CRITICAL + 1)
 
 # For each test with Hypothesis, in `scripts/test`, with --all and with --soak.
-EXAMPLES_SHORT, EXAMPLES_LONG, EXAMPLES_SOAK = 25, 100, 500
+EXAMPLES_SHORT = 25
+EXAMPLES_LONG = 100
+EXAMPLES_SOAK = 500
 # With the default of 700, the garbage collector slows all tests down.
 OBJECTS_PER_COLLECTION = 10_000
 LIMIT_S = 600 * PATIENCE  # For one test with its fixtures. The longest need a fifth of it.

@@ -175,7 +175,8 @@ class AvroSchema:
         return schema if isinstance(schema, str) else schema.get("name", schema["type"])
 
     def value(self, schema: Any = None, depth: int = 0) -> Any:
-        rng, schema = self._rng, self.schema if schema is None else schema
+        rng = self._rng
+        schema = self.schema if schema is None else schema
         if isinstance(schema, list):
             branch = "null" if depth > 6 and "null" in schema else rng.choice(schema)
             return self._name_of(branch), self.value(branch, depth)
@@ -259,7 +260,8 @@ def protobuf_schema(rng: Random) -> str:
         for number, field in enumerate(
             rng.sample(("a", "b", "snake_case", "value", "c", "d"), rng.randrange(6)), 1
         ):
-            kind, number = rng.choice(types), number * rng.choice((1, 1001))
+            kind = rng.choice(types)
+            number = number * rng.choice((1, 1001))
             usual = f"{kind} {field} = {number};"
             forms = [
                 plain + usual,

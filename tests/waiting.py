@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 PATIENCE: Final = float(os.environ.get("TEST_PATIENCE", "1"))
 WAIT_S: Final = 120.0 * PATIENCE
 CATCH_UP_S: Final = 10.0 * PATIENCE
-PAUSE_S_MIN, PAUSE_S_MAX = 0.005, 0.2
+PAUSE_S_MIN = 0.005
+PAUSE_S_MAX = 0.2
 
 # Settings with which a node that gets no processor for a while is not taken for dead.
 PATIENT: Final = {
@@ -47,7 +48,8 @@ def eventually(
 
     The errors in `ignoring` count as false. Raises GaveUp.
     """
-    deadline_s, pause_s = time.monotonic() + timeout_s, PAUSE_S_MIN
+    deadline_s = time.monotonic() + timeout_s
+    pause_s = PAUSE_S_MIN
     while True:
         problem = None
         try:

@@ -76,7 +76,8 @@ def offsets(
 
 
 def range_row(offsets: OffsetRange) -> dict[str, Any]:
-    start, end = offsets.start_offset, offsets.end_offset
+    start = offsets.start_offset
+    end = offsets.end_offset
     return dict(with_former_names({"earliest": start, "latest": end, "records_max": end - start}))
 
 

@@ -92,7 +92,8 @@ def with_share_partitions(
     def position(name: str, key: TopicPartition) -> GroupPartition:
         # Brokers before Kafka 4.2 do not report the lag.
         committed, lag = offsets[name].get(key, ShareOffset(None, None))
-        start, end = firsts.get(key) if committed is None else committed, ends.get(key)
+        start = firsts.get(key) if committed is None else committed
+        end = ends.get(key)
         unfinished_max = None if end is None or start is None else max(0, end - start)
         return GroupPartition(
             *key, committed, end, lag, unfinished_max if lag is None else lag, readers[name][key]
@@ -147,7 +148,8 @@ class Bounds:
 
     def lags(self, key: TopicPartition, committed: int | None) -> tuple[int | None, int | None]:
         """Return the lag, and the largest possible lag. Each is None if it is not known."""
-        start, end = self._starts.get(key) if committed is None else committed, self.ends.get(key)
+        start = self._starts.get(key) if committed is None else committed
+        end = self.ends.get(key)
         if start is None or end is None or start > end:
             return None, None
         return end - start if committed is not None or start == end else None, end - start

@@ -120,7 +120,8 @@ class GroupAdmin(Connected):
         NotFound for a missing group or member. If a member can't be removed, its error is raised,
         or passed to `on_error` with the member.
         """
-        ids, instances = names_of(member_ids, "member id"), names_of(instance_ids, "instance id")
+        ids = names_of(member_ids, "member id")
+        instances = names_of(instance_ids, "instance id")
         if bool(all_members) == bool(ids or instances):
             raise InvalidArgument("give either all_members=True, or member_ids and instance_ids")
         found = queries.describe_group(self._brokers, one_name(group, "group"))

@@ -54,7 +54,8 @@ class MoveAdmin(Connected):
         `cancel_reassignments`. `on_plan` gets the plan before anything changes, and can raise an
         exception to stop. Raises ClientError if a broker is down.
         """
-        brokers, rate_bytes = self._brokers, rate_of(throttle)
+        brokers = self._brokers
+        rate_bytes = rate_of(throttle)
         found = survey(brokers)
         found.check_all_run()
         returning = cordons.leaving(brokers, found.cordoned)
@@ -109,7 +110,9 @@ class MoveAdmin(Connected):
         broker. Raises ClientError if another broker is down, if too few brokers remain, or if the
         node is a voter and `only_empty` is False.
         """
-        brokers, node_id, rate_bytes = self._brokers, node_id_of(broker), rate_of(throttle)
+        brokers = self._brokers
+        node_id = node_id_of(broker)
+        rate_bytes = rate_of(throttle)
         found = survey(brokers)
         leaving.find_broker(brokers, found, node_id)
         if not only_empty and node_id in find_voters(brokers):

@@ -132,7 +132,8 @@ def _replica(
         timestamp_ms: int | None = getattr(replica, field, None)
         return None if timestamp_ms is None or timestamp_ms < 0 else max(0, now_ms - timestamp_ms)
 
-    leads, is_known = replica.replica_id == quorum.leader_id, replica.log_end_offset >= 0
+    leads = replica.replica_id == quorum.leader_id
+    is_known = replica.log_end_offset >= 0
     return QuorumReplica(
         node=replica.replica_id,
         role="leader" if leads else role,

@@ -17,7 +17,9 @@ from .connected import Connected
 
 # Stands for each one without a quota of its own. In the protocol, that is null.
 ALL_OTHERS: Final = "*"
-EXACT, DEFAULT = 0, 1  # How a filter matches a name.
+# How a filter matches a name.
+EXACT = 0
+DEFAULT = 1
 
 
 @dataclass(frozen=True, kw_only=True)

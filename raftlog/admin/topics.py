@@ -211,7 +211,8 @@ class TopicAdmin(Connected):
         partition. `assignment` lists the brokers of each new partition. Raises NotFound, or Refused
         if a topic already has that many partitions, unless `on_error` takes the errors.
         """
-        names, count = names_of(topics, "topic"), whole_number(total, "total", minimum=1)
+        names = names_of(topics, "topic")
+        count = whole_number(total, "total", minimum=1)
         outcomes = requests.create_partitions(
             self._brokers,
             names,

@@ -145,7 +145,8 @@ class TransactionAdmin(Connected):
         Raises ClientError if no open transaction starts there, or if its coordinator knows it: use
         `abort_transaction` in that case.
         """
-        key, offset = partition_of(partition), whole_number(start_offset, "start_offset", minimum=0)
+        key = partition_of(partition)
+        offset = whole_number(start_offset, "start_offset", minimum=0)
         found = queries.open_transactions(self._brokers, [key])[key]
         if isinstance(found, ClientError):
             raise found

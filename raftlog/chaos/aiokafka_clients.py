@@ -81,12 +81,15 @@ class _Producing:
     """One aiokafka producer, until its first failure."""
 
     def __init__(self, spec: Spec, recorder: Recorder, producer: Any) -> None:
-        self.spec, self.recorder, self.producer = spec, recorder, producer
+        self.spec = spec
+        self.recorder = recorder
+        self.producer = producer
         self.waiting: set[asyncio.Task[None]] = set()
         self.has_failed = False
 
     async def run(self, stop: Stop, values: Any) -> None:
-        due_s, turn = time.monotonic(), 0
+        due_s = time.monotonic()
+        turn = 0
         while not stop and not self.has_failed:
             await asyncio.sleep(max(0.001, due_s - time.monotonic()))
             if len(self.waiting) >= OUTSTANDING_MAX:

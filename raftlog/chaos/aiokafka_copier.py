@@ -74,7 +74,10 @@ class _Copier:
     """One consumer and one transactional producer."""
 
     def __init__(self, spec: Spec, recorder: Recorder, consumer: Any, producer: Any) -> None:
-        self.spec, self.recorder, self.consumer, self.producer = spec, recorder, consumer, producer
+        self.spec = spec
+        self.recorder = recorder
+        self.consumer = consumer
+        self.producer = producer
 
     async def run(self, stop: Stop, values: Iterator[int]) -> bool:
         """Return True if everything is copied."""
@@ -104,7 +107,8 @@ class _Copier:
         Give up some transactions, and go back to the first message.
         """
         producer = self.producer
-        transaction, outcome = self.recorder.invoke("transaction"), "fail"
+        transaction = self.recorder.invoke("transaction")
+        outcome = "fail"
         try:
             await producer.begin_transaction()
             copies = [

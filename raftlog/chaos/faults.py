@@ -54,9 +54,15 @@ class Faults:
         read_followers: Callable[[], Mapping[int, int]],
         moves: Moves,
     ) -> None:
-        self.cluster, self.watch, self.timeline = cluster, watch, timeline
-        self._rng, self._log, self._sleep = rng, log, sleep
-        self._replace_clients, self._elect, self._moves = replace_clients, elect, moves
+        self.cluster = cluster
+        self.watch = watch
+        self.timeline = timeline
+        self._rng = rng
+        self._log = log
+        self._sleep = sleep
+        self._replace_clients = replace_clients
+        self._elect = elect
+        self._moves = moves
         self._read_followers = read_followers
         self._chosen: list[int] = []
         self._corrupted: set[int] = set()  # Since the last scrub.

@@ -132,7 +132,8 @@ class Fleet:
 
         Returns a problem for each of these.
         """
-        clients, self._running = list(self._running.values()), {}
+        clients = list(self._running.values())
+        self._running = {}
         tell_running((client.process for client in clients), terminate)
         return self._wait(clients, timeout_s=STOP_TIMEOUT_S, sleep=sleep)
 

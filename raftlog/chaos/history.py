@@ -59,7 +59,8 @@ class Recorder:
         self.whole("reposition", began_ns=time.monotonic_ns())
 
     def _take_id(self) -> int:
-        identity, self._next_id = self._next_id, self._next_id + 1
+        identity = self._next_id
+        self._next_id = self._next_id + 1
         return identity
 
     def _invocation(
@@ -96,7 +97,8 @@ class RackReads:
 
     def take(self, event: dict[str, Any]) -> None:
         """Take in the end of a poll."""
-        rack, time_ns = event["rack"], event["time_ns"]
+        rack = event["rack"]
+        time_ns = event["time_ns"]
         for partition in {partition for partition, _, _ in event["records"]}:
             self._read_ns[rack, partition].append(time_ns)
         for partition, (node_id, count) in event["from_followers"].items():
@@ -152,7 +154,8 @@ class HistoryReader:
 
     def read_new(self) -> None:
         for event in self._events():
-            kind, f = event["type"], event.get("f")
+            kind = event["type"]
+            f = event.get("f")
             if kind == "invoke" and f == "send":
                 self._sends[event["id"]] = (
                     event["partition"],

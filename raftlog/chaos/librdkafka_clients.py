@@ -88,7 +88,8 @@ class _Producing:
     def __init__(self, spec: Spec, recorder: Recorder) -> None:
         from confluent_kafka import Producer
 
-        self.spec, self.recorder = spec, recorder
+        self.spec = spec
+        self.recorder = recorder
         self.outstanding = 0
         self.is_fatal = False
         request_timeout_ms = (
@@ -111,7 +112,8 @@ class _Producing:
         )
 
     def run(self, stop: Stop, next_value: Callable[[], int]) -> None:
-        due_s, turn = time.monotonic(), 0
+        due_s = time.monotonic()
+        turn = 0
         while not stop and not self.is_fatal:
             self.producer.poll(max(0.0, due_s - time.monotonic()))
             if time.monotonic() < due_s or self.outstanding >= OUTSTANDING_MAX:
@@ -422,7 +424,8 @@ class FollowerReads:
         """The follower of each partition and the number of records from it since the last call, for
         the history.
         """
-        taken, self._from_followers = self._from_followers, {}
+        taken = self._from_followers
+        self._from_followers = {}
         return {"rack": self._rack, "from_followers": taken}
 
 

@@ -56,7 +56,8 @@ class _Copier:
     def __init__(self, spec: Spec, recorder: Recorder) -> None:
         from confluent_kafka import Consumer, Producer
 
-        self.spec, self.recorder = spec, recorder
+        self.spec = spec
+        self.recorder = recorder
         common = client_settings(spec)
         reads = {
             "isolation.level": "read_committed",
@@ -96,10 +97,12 @@ class _Copier:
         """
         from confluent_kafka import TopicPartition
 
-        spec, producer = self.spec, self.producer
+        spec = self.spec
+        producer = self.producer
         firsts = {message.partition(): message.offset() for message in reversed(messages)}
         nexts = {message.partition(): message.offset() + 1 for message in messages}
-        transaction, outcome = self.recorder.invoke("transaction"), "fail"
+        transaction = self.recorder.invoke("transaction")
+        outcome = "fail"
         try:
             producer.begin_transaction()
             for message in messages:

@@ -180,7 +180,8 @@ class Links(Network):
         first = b""
         if source is None:
             first, source = await _read_source(reader)
-        there, back = self._direction(source, target, kind), self._direction(target, source, kind)
+        there = self._direction(source, target, kind)
+        back = self._direction(target, source, kind)
         await there.open.wait()  # The TCP handshake needs both directions.
         await back.open.wait()
         try:

@@ -123,7 +123,8 @@ def _rectangle(
     title: str,
     opacity: float = 1.0,
 ) -> str:
-    x, width = LEFT + left_s * scale, max(1.0, (right_s - left_s) * scale)
+    x = LEFT + left_s * scale
+    width = max(1.0, (right_s - left_s) * scale)
     return (
         f"<rect x='{x:.1f}' y='{top:.1f}' width='{width:.1f}' height='{height:.1f}' fill='{fill}' "
         f"fill-opacity='{opacity}'>"

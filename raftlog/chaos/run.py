@@ -85,7 +85,9 @@ class ChaosRun:
 
         `on_tick` is called many times a second, and may read `timeline`.
         """
-        self.options, self._on_event, self._on_tick = options, on_event, on_tick
+        self.options = options
+        self._on_event = on_event
+        self._on_tick = on_tick
         self.timeline = Timeline()
         self.problems: list[str] = []
         self.topic = (
@@ -142,7 +144,8 @@ class ChaosRun:
                 spare=options.spare_nodes,
             )
             self.cluster.start(self.cluster.nodes)
-            servers, addresses = self.cluster.bootstrap_servers, self.cluster.addresses
+            servers = self.cluster.bootstrap_servers
+            addresses = self.cluster.addresses
         else:
             servers = options.bootstrap_servers
             addresses = {
@@ -330,7 +333,9 @@ class ChaosRun:
 
         See Scenario.
         """
-        reads, racks, in_sync_ns = self.reader.rack_reads, self._racks(), time.monotonic_ns()
+        reads = self.reader.rack_reads
+        racks = self._racks()
+        in_sync_ns = time.monotonic_ns()
         deadline_s = time.monotonic() + limit_s
         while (unread := self._unread(in_sync_ns)) or not reads.have_all_read(
             racks, self.partitions, since_ns=healed_ns

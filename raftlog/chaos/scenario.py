@@ -213,7 +213,8 @@ def _scenario(raw: dict[str, Any], **more: Any) -> Scenario:
 
 
 def _step(raw: dict[str, Any]) -> Step:
-    after_s, do = float(raw.pop("after_s", 0)), raw.pop("do")
+    after_s = float(raw.pop("after_s", 0))
+    do = raw.pop("do")
     if do not in ACTIONS:
         raise ValueError(f"unknown action {do!r}; the actions are {', '.join(ACTIONS)}")
     try:

@@ -120,10 +120,12 @@ class TopicWatch:
         metadata = client.request(
             ApiKey.METADATA, {"topics": None, "allow_auto_topic_creation": False}
         )
-        controller, epoch = int(metadata.controller_id), -1
+        controller = int(metadata.controller_id)
+        epoch = -1
         with contextlib.suppress(ClientError):
             quorum = describe_quorum(client)
-            controller, epoch = quorum.leader_id, quorum.leader_epoch
+            controller = quorum.leader_id
+            epoch = quorum.leader_epoch
         found = {topic.name: topic.partitions for topic in metadata.topics}
         partitions = sorted(
             found.pop(self.topic, ()), key=lambda partition: partition.partition_index

@@ -44,7 +44,8 @@ def parse_url(text: str) -> Bucket | str:
     scheme = _SCHEME.match(text)
     if scheme is None:
         return _directory(text)
-    kind, rest = scheme[1].lower(), text[scheme.end() :]
+    kind = scheme[1].lower()
+    rest = text[scheme.end() :]
     if not scheme[2]:
         raise ConfigError(f"archive.url must be {_FORMS}")
     if kind not in ("s3", "file"):

@@ -102,7 +102,8 @@ class ClientMetricsConfig(Struct, frozen=True):
 
 def _pattern(text: str) -> tuple[str, Callable[[str], bool]]:
     name, separator, expression = text.partition("=")
-    name, expression = name.strip(), expression.strip()
+    name = name.strip()
+    expression = expression.strip()
     if (
         not separator
         or not expression

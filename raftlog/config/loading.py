@@ -114,7 +114,8 @@ def backslash_problem(file_text: str, *, without: Collection[str] = ()) -> str |
 
     Raises ValueError.
     """
-    read, meant = parse_properties(file_text), parse_properties(_BACKSLASH.sub(r"\\\\", file_text))
+    read = parse_properties(file_text)
+    meant = parse_properties(_BACKSLASH.sub(r"\\\\", file_text))
     unused = {*without, "log.dir"} if "log.dirs" in (*read, *without) else without
     for name in (name for name in OF_DIRECTORIES if name not in unused):
         for path in split_paths(read.get(name, "")):

@@ -115,7 +115,8 @@ class Cluster:
         """
         found = self._answers.get(name)
         if found is not None:
-            age_s, good_s = time.monotonic() - found.at_s, max(fresh_s, PAUSE_FACTOR * found.took_s)
+            age_s = time.monotonic() - found.at_s
+            good_s = max(fresh_s, PAUSE_FACTOR * found.took_s)
             if age_s >= good_s:
                 self._ask_once(name, function, *arguments)
             if age_s < STALE_FACTOR * good_s:
@@ -157,7 +158,8 @@ class Cluster:
 
     def close(self) -> None:
         with self._lock:
-            idle, self._idle = self._idle, []
+            idle = self._idle
+            self._idle = []
         for _, brokers in idle:
             brokers.close()
 

@@ -33,9 +33,11 @@ def differences(*, old: str, new: str) -> list[list[Line]]:
     if before == after:
         return []
     start = max(0, _common(before, after) - CONTEXT_LINES)
-    before, after = before[start:], after[start:]
+    before = before[start:]
+    after = after[start:]
     end = max(0, _common(before[::-1], after[::-1]) - 2 * CONTEXT_LINES)
-    before, after = before[: len(before) - end], after[: len(after) - end]
+    before = before[: len(before) - end]
+    after = after[: len(after) - end]
     if max(len(before), len(after)) > CHANGED_LINES_MAX:
         raise InvalidArgument(
             "these versions can't be compared here: "
@@ -46,7 +48,8 @@ def differences(*, old: str, new: str) -> list[list[Line]]:
         lines: list[Line] = []
         parts.append(lines)
         for kind, old_start, old_end, new_start, new_end in group:
-            olds, news = range(old_start, old_end), range(new_start, new_end)
+            olds = range(old_start, old_end)
+            news = range(new_start, new_end)
             if kind == "equal":
                 lines += (
                     Line(start + one + 1, start + other + 1, before[one])

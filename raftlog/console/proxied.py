@@ -47,7 +47,8 @@ class Proxied:
     """
 
     def __init__(self, app: ASGIApp, *, root: str = "") -> None:
-        self._app, self._root = app, root
+        self._app = app
+        self._root = root
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":

@@ -91,7 +91,8 @@ def first_rows(reader: pa.RecordBatchReader, rows_max: int) -> Result:
             for each in reader.schema
         ]
     )
-    rows_max, chars = min(rows_max, CELLS_MAX // len(result.columns)), 0
+    rows_max = min(rows_max, CELLS_MAX // len(result.columns))
+    chars = 0
     for batch in reader:
         for row in zip(
             *map(texts_of, batch.slice(0, rows_max + 1 - len(result.rows)).columns), strict=True

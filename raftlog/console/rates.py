@@ -70,7 +70,9 @@ class Rates:
                 )
             elif self._looked_s:
                 self._samples.append(Sample(now_s, None, None))
-            self._looked_s, self._ends, self._sizes = now_s, ends, sizes
+            self._looked_s = now_s
+            self._ends = ends
+            self._sizes = sizes
             self.pause_s = max(PAUSE_S, PAUSE_FACTOR * (now_s - started_s))
 
     def columns(self) -> dict[str, list[float | None]]:

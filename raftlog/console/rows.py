@@ -23,7 +23,8 @@ class Rows:
     """
 
     def __init__(self, decoder: Decoder | None, chosen: Sequence[str]) -> None:
-        self._decoder, self._chosen = decoder, chosen
+        self._decoder = decoder
+        self._chosen = chosen
         # The latest record, before and after decoding.
         self._decoded: tuple[Consumed, Consumed] | None = None
         self._cells: dict[tuple[int, int], Cells | None] = {}
@@ -34,7 +35,8 @@ class Rows:
         return self._decoded[1]
 
     def shorten(self, record: Consumed) -> Consumed:
-        place, value = (record.partition, record.offset), shortened(record.value)
+        place = (record.partition, record.offset)
+        value = shortened(record.value)
         is_decoded = self._decoded is not None and self._decoded[1] is record
         if (
             is_decoded

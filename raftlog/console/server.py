@@ -121,7 +121,8 @@ class SignedIn:
     """
 
     def __init__(self, app: ASGIApp, *, accounts: Accounts) -> None:
-        self._app, self._accounts = app, accounts
+        self._app = app
+        self._accounts = accounts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or scope["path"].startswith(f"{STATIC}/"):
@@ -155,7 +156,8 @@ def signed_in(request: Request, token: str, path: str) -> Response:
 
 async def sign_in(request: Request) -> Response:
     accounts: Accounts = request.app.state.accounts
-    user, problem = "", ""
+    user = ""
+    problem = ""
     if request.method == "POST" and accounts.has_passwords:
         fields = await form_of(request)
         user = fields.get("user", "")

@@ -73,6 +73,7 @@ def serve(
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     server = make_server(app)
-    server.opens, server.idle_s = opens, idle_s
+    server.opens = opens
+    server.idle_s = idle_s
     with asyncio.Runner(loop_factory=new_fast_loop) as runner:
         runner.run(server.serve(sockets=[listener]))

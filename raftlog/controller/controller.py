@@ -200,7 +200,8 @@ class Controller:
             MetadataImage(), map(r.decode, records), offset=end_offset, epoch=epoch
         )
         yield
-        before, self.image = self.image, image
+        before = self.image
+        self.image = image
         self._registration_offsets = dict.fromkeys(self.image.brokers, end_offset - 1)
         self._publish(difference(before, self.image))
 
@@ -218,7 +219,8 @@ class Controller:
         )
 
     def leadership_changed(self, leadership: Leadership) -> None:
-        before, self.leadership = self.leadership, leadership
+        before = self.leadership
+        self.leadership = leadership
         if before.active and (not leadership.active or leadership.epoch != before.epoch):
             self._deactivate("leadership was lost")
         if leadership.active and not self.is_active:

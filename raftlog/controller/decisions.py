@@ -265,7 +265,8 @@ class Decisions:
             self._linger.cancel()
             self._linger = None
         self._pending_records = 0
-        entry, size_bytes = _Entry(), 0
+        entry = _Entry()
+        size_bytes = 0
         while self._pending:
             # It stays there until its last record is in an entry, because `end` must find it.
             waiting = self._pending[0]
@@ -277,7 +278,8 @@ class Decisions:
             if entry.records and full:
                 self._propose(entry)
                 yield
-                entry, size_bytes = _Entry(), 0
+                entry = _Entry()
+                size_bytes = 0
             for record in waiting.records:
                 if (
                     len(entry.records) >= ENTRY_RECORDS_MAX
@@ -285,7 +287,8 @@ class Decisions:
                 ):
                     self._propose(entry)
                     yield
-                    entry, size_bytes = _Entry(), 0
+                    entry = _Entry()
+                    size_bytes = 0
                 entry.records.append(record)
                 size_bytes += len(record)
             entry.replies.append(waiting)

@@ -218,7 +218,8 @@ class Fencing:
         turn. But none has learned of that, or has committed anything, so the first to leave is as
         complete as the last.
         """
-        found, image = self._found, self._decisions.image
+        found = self._found
+        image = self._decisions.image
         before = None if found is None else found.topic_by_id(topic.topic_id)
         if image is None or before is None or partition_id not in before.partitions:
             return ()

@@ -47,7 +47,8 @@ class PreferredLeaders:
     def follow(self, before: MetadataImage, now: MetadataImage, delta: MetadataDelta) -> None:
         """Note the brokers that were fenced, and that the cluster has changed."""
         for node_id in delta.changed_brokers:
-            old, new = before.brokers.get(node_id), now.brokers.get(node_id)
+            old = before.brokers.get(node_id)
+            new = now.brokers.get(node_id)
             if old is not None and not old.fenced and (new is None or new.fenced):
                 self._fencings[node_id] += 1
         if delta.changed_brokers or delta.changed_partitions:

@@ -62,7 +62,10 @@ class Recovery:
         self._due_ms: int | None = None
 
     def begin(self, image: MetadataImage) -> None:
-        self.reports, self._leaderless, self._is_submitted, self._due_ms = {}, {}, False, None
+        self.reports = {}
+        self._leaderless = {}
+        self._is_submitted = False
+        self._due_ms = None
         self._changed = [(name, topic.partitions) for name, topic in image.topics.items()]
         self.check()
 
@@ -150,7 +153,8 @@ class Recovery:
 
     def _decide(self, image: MetadataImage) -> Deciding[r.MetadataRecord, None]:
         self._is_submitted = False
-        changed, self._changed = self._changed, []
+        changed = self._changed
+        self._changed = []
         number = 0
         for topic, indexes in changed:
             partitions = image.topics[topic].partitions if topic in image.topics else {}
@@ -197,7 +201,8 @@ class Recovery:
         """Return the partitions with a replica that could lead, and whether their time to wait for
         the other replicas is over.
         """
-        now_ms, waited = self._clock.monotonic_ms(), {}
+        now_ms = self._clock.monotonic_ms()
+        waited = {}
         for number, name in enumerate(names, 1):
             if number % ITEMS_PER_STEP == 0:
                 yield

@@ -109,7 +109,8 @@ def rebuild_topics(
     # A partition without a directory here may be on any other broker.
     elsewhere = sorted(image.brokers.keys() - set(seen)) or [min(seen)]
     records: list[r.MetadataRecord] = []
-    rebuilt, created = set(), set()
+    rebuilt = set()
+    created = set()
     for topic_id, found in by_topic.items():
         name = found[0].name.topic
         topic = image.topics.get(name)

@@ -41,14 +41,16 @@ def metadata_damage(place: Path, node_id: NodeId, settings: Settings | None) -> 
     """Check the log in a log directory. Only damage that stays is returned. Raises StorageError."""
     found = MetadataDamage()
     for _ in range(LOOKS_MAX):
-        earlier, found = found, _look(place, node_id, settings)
+        earlier = found
+        found = _look(place, node_id, settings)
         if found == earlier or not (found.repairable or found.lost):
             break
     return found
 
 
 def _look(place: Path, node_id: NodeId, settings: Settings | None) -> MetadataDamage:
-    files, directory = OsFiles(), str(place / f"{METADATA_TOPIC}-0")
+    files = OsFiles()
+    directory = str(place / f"{METADATA_TOPIC}-0")
     found = at_once(survey(files, directory, is_thorough=True))
     listed = VoterSet()
     if settings is not None:
@@ -57,7 +59,8 @@ def _look(place: Path, node_id: NodeId, settings: Settings | None) -> MetadataDa
     repairable = [repair.damage for repair in found.repairs]
     lost = found.losses
     if is_only_voter and found.lost_entries is None:
-        repairable, lost = [*repairable, *lost], []
+        repairable = [*repairable, *lost]
+        lost = []
     bootstrap = check_bootstrap(files, str(place))
     if bootstrap is not None and bootstrap.problem is not None:
         repairable.append(DamagedFile(str(place / BOOTSTRAP_FILE), bootstrap.problem))

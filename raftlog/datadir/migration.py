@@ -153,7 +153,8 @@ def from_kafka(config: Path) -> Examined:
     """Examine a node of Apache Kafka that raftlog will run. Raises CannotMigrate, ConfigError."""
     present = _read(config)
     translation = plugin_settings.for_raftlog(present)
-    texts, notes = translation.settings, translation.notes
+    texts = translation.settings
+    notes = translation.notes
     unknown = sorted(name for name in texts if key_of(name) is None or name == PROVIDERS)
     if unknown:
         notes.append(
@@ -310,7 +311,8 @@ def _examine(settings: Settings) -> tuple[checkpoints.MetaProperties, MetadataIm
 
     Raises CannotMigrate.
     """
-    files, found = OsFiles(), []
+    files = OsFiles()
+    found = []
     for directory in _directories(settings):
         if not files.exists(f"{directory}/{checkpoints.META_PROPERTIES}"):
             raise CannotMigrate(
@@ -351,7 +353,8 @@ def _image_in(files: OsFiles, directory: str, settings: Settings) -> MetadataIma
                 "or has never started"
             )
         return MetadataImage()
-    image, snapshot = MetadataImage(), latest_snapshot_file(files, directory)
+    image = MetadataImage()
+    snapshot = latest_snapshot_file(files, directory)
     batches = at_once(read_log(files, directory))
     if batches is None or (
         batches

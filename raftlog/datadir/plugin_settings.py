@@ -183,7 +183,8 @@ def _client(converted: Mapping[str, str], settings: Settings) -> dict[str, str]:
         settings.inter_broker_listener_name,
         settings.sasl_mechanism_inter_broker_protocol,
     )
-    protocol, client = settings.protocol_of(listener), {}
+    protocol = settings.protocol_of(listener)
+    client = {}
     for endpoint in settings.advertised_endpoints:
         # Kafka would use the listener's own address, which the certificate may lack.
         if endpoint.listener == listener and endpoint.host:
@@ -280,7 +281,8 @@ def _take_s3(rest: dict[str, str], take: Callable[[str], str]) -> list[str]:
     Return obstacles. Kafka ignores raftlog's settings, so its file may have them already.
     """
     found = {ours: value for ours, theirs in _S3_NAMES.items() if (value := take(theirs))}
-    provider, is_temporary = take(_PROVIDER), bool(take("storage.aws.session.token"))
+    provider = take(_PROVIDER)
+    is_temporary = bool(take("storage.aws.session.token"))
     if take("storage.s3.path.style.access.enabled").lower() == "false":
         found[_BUCKET_IN_HOST] = "true"
     if is_temporary or _CREDENTIALS in rest:

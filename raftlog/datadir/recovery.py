@@ -338,7 +338,8 @@ async def _ask(
     login = PeerLogin(settings, settings.controller_listener_names[0])
 
     async def ask(address: Address) -> MetadataLogStatus:
-        host, port = address.host, address.port
+        host = address.host
+        port = address.port
         connection = await PeerConnection.open(
             network,
             host,
@@ -398,7 +399,8 @@ def _merged(
     """Return what is known of each controller. Its files override its answer."""
     found = {}
     for voter in voters.members:
-        address, answer = voter.addresses[0], answers[voter.addresses[0]]
+        address = voter.addresses[0]
+        answer = answers[voter.addresses[0]]
         problem = answer if isinstance(answer, str) else f"node {answer.node_id} is at its address"
         found[voter.node_id] = Found(
             voter.node_id, f"{address.host}:{address.port}", problem=problem
@@ -464,7 +466,8 @@ def _check_is_most_complete(
 
 def _traces(replicas: Sequence[StoredReplica], image: MetadataImage) -> tuple[list[str], list[str]]:
     """Return the topics and the partitions whose files show decisions that the image lacks."""
-    unknown, newer = set(), set()
+    unknown = set()
+    newer = set()
     for replica in replicas:
         partition = image.partition(replica.name)
         if partition is None or replica.topic_id not in image.topic_names:

@@ -48,7 +48,8 @@ class StoredSetAside(NamedTuple):
     @classmethod
     def at(cls, path: str) -> StoredSetAside:
         """Raises StorageError if it is no such directory."""
-        path, files = absolute_path(path), OsFiles()
+        path = absolute_path(path)
+        files = OsFiles()
         if not os.path.isdir(native_path(path)):
             raise StorageError(
                 f"{path}: no such directory; run the command on the machine of the broker that "
@@ -97,7 +98,8 @@ class StoredSetAside(NamedTuple):
 
         Gaps alone prove nothing: compaction leaves some.
         """
-        about, size_bytes = self.about, set_aside_logs.size_of(OsFiles(), self.path)
+        about = self.about
+        size_bytes = set_aside_logs.size_of(OsFiles(), self.path)
         if size_bytes >= about.size_bytes:
             return None
         gaps: list[str] = []

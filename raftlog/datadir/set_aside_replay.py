@@ -150,7 +150,8 @@ class Restorer:
             each.name: each.value
             for each in describe_configs(self._brokers, Resource(TOPIC, target.topic), CONFIGS)
         }
-        is_compacted, is_own = "compact" in configs["cleanup.policy"], target == stored.about.name
+        is_compacted = "compact" in configs["cleanup.policy"]
+        is_own = target == stored.about.name
         try:
             restoration = Restoration(
                 stored, is_compacted=is_compacted, batch_mib_max=self._batch_mib_max
@@ -204,7 +205,9 @@ class Restorer:
 
         Return the topic's id.
         """
-        brokers, name, count = self._brokers, target.topic, target.partition + 1
+        brokers = self._brokers
+        name = target.topic
+        count = target.partition + 1
         (topic,) = brokers.retry(lambda: brokers.metadata([name])).topics
         if topic.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION:
             connect(TopicAdmin, brokers).create_topic(
@@ -231,7 +234,8 @@ def _batched(
 ) -> Iterator[tuple[Compression, list[Record]]]:
     """Gather records into batches, with the compression that they had."""
     batch: list[Record] = []
-    compression, size_bytes = 0, 0
+    compression = 0
+    size_bytes = 0
     for header, record in records:
         parts = (
             record.key,
@@ -245,8 +249,10 @@ def _batched(
             header.compression != compression or size_bytes + record_bytes > size_bytes_max
         ):
             yield Compression(compression), batch
-            batch, size_bytes = [], 0
+            batch = []
+            size_bytes = 0
         batch.append(record)
-        compression, size_bytes = header.compression, size_bytes + record_bytes
+        compression = header.compression
+        size_bytes = size_bytes + record_bytes
     if batch:
         yield Compression(compression), batch

@@ -154,7 +154,9 @@ def read_metadata(directory: Path) -> StoredMetadata:
     path = directory / f"{METADATA_TOPIC}-0"
     if not path.is_dir():
         return StoredMetadata()
-    image, newest_ms, level = MetadataImage(), 0, 0
+    image = MetadataImage()
+    newest_ms = 0
+    level = 0
     latest = max(
         (match for match in map(SNAPSHOT.fullmatch, os.listdir(path)) if match),
         key=lambda match: match[0],
@@ -227,7 +229,8 @@ def partitions_in(directory: Path) -> list[PartitionFiles]:
 
 
 def _files_of(path: str, topic: TopicName, owner: int) -> PartitionFiles:
-    segments, began_s = [], 0.0
+    segments = []
+    began_s = 0.0
     with os.scandir(native_path(path)) as entries:
         for entry in entries:
             if entry.name.endswith(LOG_SUFFIX):

@@ -31,7 +31,8 @@ def tiered_gaps(
 
     Raises OSError, StorageError.
     """
-    obstacles, notes = [], []
+    obstacles = []
+    notes = []
     for topic, ends in sorted(_gap_ends(directories).items()):
         where = ", ".join(
             f"{end_offset - 1} in partition {index}" for index, end_offset in sorted(ends.items())

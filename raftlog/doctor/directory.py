@@ -99,7 +99,9 @@ def read_directory(path: Path) -> Facts:
         nodes = nodes_in(path)
         facts.is_raftlog = any(is_of_raftlog(place) for node in nodes for place in node.directories)
         damages: list[Damage] = []
-        directories, metadata, controllers = [], [], []
+        directories = []
+        metadata = []
+        controllers = []
         for node in nodes:
             settings = settings_of(node, facts, damages)
             if not _has_wrong_paths(node):  # Otherwise no disk is to blame.
@@ -151,7 +153,8 @@ def read_directory(path: Path) -> Facts:
         raise file_error(error.filename or path, error) from None
     except StorageError as error:
         raise ClientError(str(error)) from None
-    facts.damages, facts.directories = damages, directories
+    facts.damages = damages
+    facts.directories = directories
     add_metadata(facts, *latest)
     return facts
 
@@ -271,7 +274,8 @@ def mixed_clusters(nodes: Sequence[NodeFiles]) -> Iterator[Damage]:
 
 def add_metadata(facts: Facts, stored: StoredMetadata, settings: Settings) -> None:
     """Add what the cluster has agreed on: its brokers, its topics and their settings."""
-    image, now_ms = stored.image, time.time_ns() // 1_000_000
+    image = stored.image
+    now_ms = time.time_ns() // 1_000_000
     facts.clocks = (
         [Clock("the controller that wrote the metadata log", stored.newest_ms - now_ms)]
         if stored.newest_ms > now_ms
@@ -420,7 +424,8 @@ def directory_of(
     place: Path, files: Iterable[PartitionFiles], settings: Settings, metadata: StoredMetadata
 ) -> Directory:
     """The space on the disk of a log directory, and how fast its partitions grow."""
-    usual, growth = topic_settings(settings, {}), []
+    usual = topic_settings(settings, {})
+    growth = []
     for each in files:
         if each.size_bytes:
             own = metadata.image.topic_configs(each.topic)
@@ -490,7 +495,8 @@ def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]
     """Report files that belong to another user, are damaged at the end, or belong to partitions
     that the node no longer has.
     """
-    owner, group = (found := place.stat()).st_uid, found.st_gid
+    owner = (found := place.stat()).st_uid
+    group = found.st_gid
     # A mount point, such as a volume in Kubernetes, can belong to root and be writable for the
     # node's group.
     if owner == 0:

@@ -407,7 +407,8 @@ def transactions_of(look: Look) -> list[OpenTransaction]:
     topics = {topic.name: topic for topic in look.metadata.topics}
     if TRANSACTION_STATE_TOPIC not in topics:
         return []
-    brokers, found = look.brokers, []
+    brokers = look.brokers
+    found = []
     try:
         ongoing = list_transactions(brokers, states=["Ongoing"], duration_ms=OPEN_MS_MAX)
     except Refused:

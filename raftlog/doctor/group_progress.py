@@ -187,7 +187,8 @@ def reasons(
     moving = {
         key: row.lag_max or 0 for key, row in behind.items() if key not in stuck and row.members
     }
-    read, written = pace.read_per_s, pace.written_per_s
+    read = pace.read_per_s
+    written = pace.written_per_s
     is_minor = 2 * sum(moving.values()) < sum(row.lag_max or 0 for row in behind.values())
     if is_minor or read is None or written is None or pace.catch_up_s is not None:
         return

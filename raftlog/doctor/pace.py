@@ -79,7 +79,8 @@ class PaceMeter:
         seconds = now.time_s - first.time_s
         if seconds <= 0:
             return Pace()
-        written, closer = (now.end - first.end) / seconds, (first.lag - now.lag) / seconds
+        written = (now.end - first.end) / seconds
+        closer = (first.lag - now.lag) / seconds
         read = written + closer
         if now.lag and not read and seconds <= COMMIT_S:
             return Pace()

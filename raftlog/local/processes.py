@@ -62,7 +62,8 @@ def wait_for_end(
 
     Return those that are still running.
     """
-    deadline_s, left = time.monotonic() + timeout_s, list(processes)
+    deadline_s = time.monotonic() + timeout_s
+    left = list(processes)
     while (
         (running := [process for process in left if is_running(process)])
         and time.monotonic() < deadline_s

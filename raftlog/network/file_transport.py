@@ -141,7 +141,8 @@ class FileTransport:
 
         Return the next part if it is no longer in the page cache.
         """
-        unsent, left_bytes = self._unsent, BYTES_PER_TURN_MAX
+        unsent = self._unsent
+        left_bytes = BYTES_PER_TURN_MAX
         while unsent and left_bytes > 0:
             part = unsent[0]
             size_bytes = len(part)
@@ -183,7 +184,8 @@ class FileTransport:
             self._later = self._loop.call_later(RETRY_S, self._send)
 
     def _stop_waiting(self) -> None:
-        callback, self._on_writable = self._on_writable, None
+        callback = self._on_writable
+        self._on_writable = None
         if callback is not None:
             full_sockets.unwatch(self._loop, self._fd, callback)
 

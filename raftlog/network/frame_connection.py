@@ -211,7 +211,8 @@ class FrameConnection(asyncio.BufferedProtocol):
         """Send what is outgoing."""
 
     def _drain(self) -> None:
-        transport, frames = self._transport, self._frames
+        transport = self._transport
+        frames = self._frames
         if self._is_draining or transport is None:
             return
         self._is_draining = True
@@ -289,7 +290,8 @@ class FrameConnection(asyncio.BufferedProtocol):
             self._transport.abort()
 
     def _call_on_close(self) -> None:
-        callbacks, self._on_close = self._on_close, None
+        callbacks = self._on_close
+        self._on_close = None
         for callback in callbacks or ():
             try:
                 callback()

@@ -42,7 +42,8 @@ class Gate:
         Raises ConfigError if the settings or their files are wrong.
         """
         self._listener = listener
-        protocol, own = settings.protocol_of(listener), settings.for_listener(listener)
+        protocol = settings.protocol_of(listener)
+        own = settings.for_listener(listener)
         self._tls = TlsContext(own, is_server=True) if protocol.has_tls else None
         if protocol.has_tls and not protocol.has_sasl and own.ssl_client_auth != "none":
             with needed_for("a login by client certificate"):
@@ -70,7 +71,8 @@ class Gate:
         if self._logins is not None:
             self._logins.begin(connection, self._turns)
         if self._tls is not None:
-            tls, encryption = self._tls, connection.start_tls(self._turns)
+            tls = self._tls
+            encryption = connection.start_tls(self._turns)
             self._turns.take(
                 lambda: self._handshakes.spawn(self._encrypt(connection, encryption, tls))
             )

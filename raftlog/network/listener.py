@@ -100,7 +100,8 @@ class Listener:
 
         Raises ConfigError if the settings of logins are wrong.
         """
-        before, self._settings = self._settings, settings.for_listener(self._name)
+        before = self._settings
+        self._settings = settings.for_listener(self._name)
         if (
             self._settings.max_connections_per_ip_overrides
             != before.max_connections_per_ip_overrides

@@ -140,7 +140,8 @@ class PeerConnection:
 
     def version_of(self, api_key: int) -> int:
         """Return the highest version that both nodes have. Raises UnsupportedVersion."""
-        ours, theirs = API_VERSIONS.get(api_key), self._versions.get(api_key)
+        ours = API_VERSIONS.get(api_key)
+        theirs = self._versions.get(api_key)
         if ours is None or theirs is None or min(ours[1], theirs[1]) < max(ours[0], theirs[0]):
             raise UnsupportedVersion(
                 f"{self.peer} and this node have no version of {api_name(api_key)} in common"
@@ -352,7 +353,8 @@ class _PeerProtocol(FrameConnection):
         self.close(f"{api_name(request.api_key)} was not answered in {timeout_ms} ms")
 
     def _fail_all(self, reason: str, kind: type[PeerUnreachable] = PeerUnreachable) -> None:
-        requests, self._requests = self._requests, {}
+        requests = self._requests
+        self._requests = {}
         for request in requests.values():
             request.timer.cancel()
             if not request.future.done():

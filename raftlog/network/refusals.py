@@ -26,7 +26,8 @@ class Refusals:
 
     def log(self, peer: str, reason: str) -> None:
         """`peer` is the client's `ip:port`."""
-        now_s, address = asyncio.get_running_loop().time(), peer.rpartition(":")[0]
+        now_s = asyncio.get_running_loop().time()
+        address = peer.rpartition(":")[0]
         # Or it could add lines to the log.
         reason = "".join(
             each if each.isprintable() else "?" for each in reason[:REASON_CHARACTERS_MAX]

@@ -162,7 +162,8 @@ class Session:
         return response
 
     def _choose(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        name, offered = request.mechanism, self._logins.mechanisms
+        name = request.mechanism
+        offered = self._logins.mechanisms
         if name not in offered or (self._is_logged_in and name != self._mechanism):
             self._refuse(f"it wants the SASL mechanism {name!r}, which is not offered")
             return {"error_code": ErrorCode.unsupported_sasl_mechanism, "mechanisms": list(offered)}
@@ -232,9 +233,12 @@ class Session:
             ),
             default=0,
         )
-        connection.principal, connection.dispatcher = step.principal, self._serve
+        connection.principal = step.principal
+        connection.dispatcher = self._serve
         connection.limit_requests(self._logins.settings.socket_request_max_bytes)
-        self._exchange, self._is_logged_in, connection.turns = None, True, None
+        self._exchange = None
+        self._is_logged_in = True
+        connection.turns = None
         self._timer.cancel()
         if lifetime_ms:
             self._timer = self._loop.call_later(lifetime_ms / 1000, self._expire)

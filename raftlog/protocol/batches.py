@@ -257,7 +257,8 @@ def sole_batch(frame: bytes, start: int, end: int) -> CheckedBatch | None:
     size_bytes = end - start
     if size_bytes < HEADER_BYTES:
         return None
-    header, covered = _unpack_header(frame, start), frame[start + CRC_START : end]
+    header = _unpack_header(frame, start)
+    covered = frame[start + CRC_START : end]
     (
         base_offset,
         length,
@@ -421,7 +422,9 @@ def varint(number: int) -> bytes:
 
 
 def _encode_record(record: Record, *, offset_delta: int, timestamp_delta_ms: int) -> bytes:
-    key, value, headers = record.key, record.value, record.headers
+    key = record.key
+    value = record.value
+    headers = record.headers
     parts = [b"\x00", varint(timestamp_delta_ms), varint(offset_delta)]
     parts += (_NULL_LENGTH,) if key is None else (varint(len(key)), key)
     parts += (_NULL_LENGTH,) if value is None else (varint(len(value)), value)
@@ -526,14 +529,16 @@ def iterate_records(batch: Buffer, *, size_bytes_max: int | None = None) -> Iter
     """
     header = parse_header(batch)
     payload = memoryview(batch)[HEADER_BYTES : header.size_bytes]
-    position, whole = 0, payload.obj
+    position = 0
+    whole = payload.obj
     if (
         not header.compression
         and isinstance(whole, bytes)
         and len(whole) == len(batch) == header.size_bytes
     ):
         # A large batch comes alone. Copying it would hold the event loop.
-        content, position = whole, HEADER_BYTES
+        content = whole
+        position = HEADER_BYTES
     elif size_bytes_max is None or not header.compression:
         content = decompress(payload, header.compression)
     else:
@@ -549,7 +554,8 @@ def iterate_records(batch: Buffer, *, size_bytes_max: int | None = None) -> Iter
 
 
 def _decode(content: bytes, position: int, header: BatchHeader) -> Iterable[Record]:
-    base_offset, base_timestamp_ms = header.base_offset, header.base_timestamp_ms
+    base_offset = header.base_offset
+    base_timestamp_ms = header.base_timestamp_ms
     fixed_timestamp_ms = header.max_timestamp_ms if header.is_log_append_time else None
     for _ in range(header.record_count):
         size_bytes, position = read_varint(content, position)

@@ -132,7 +132,8 @@ def declared_fields(cls: type[Any]) -> Iterator[tuple[str, Any, Any, Versions]]:
     for name, default in zip(
         names, (NODEFAULT,) * (len(names) - len(defaults)) + defaults, strict=True
     ):
-        hint, versions = hints[name], ALL_VERSIONS
+        hint = hints[name]
+        versions = ALL_VERSIONS
         if typing.get_origin(hint) is Annotated and isinstance(hint.__metadata__[-1], Versions):
             *others, versions = hint.__metadata__
             hint = Annotated[hint.__origin__, *others] if others else hint.__origin__

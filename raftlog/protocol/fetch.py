@@ -139,15 +139,20 @@ def parse_fetch_request(body: memoryview, version: int) -> FetchRequest:
 
 
 def _parse_request(body: memoryview, version: int) -> FetchRequest:
-    flexible, by_id = version >= FLEXIBLE_FROM, version >= TOPIC_IDS_FROM
-    offset, replica_id, replica_epoch = 0, -1, -1
+    flexible = version >= FLEXIBLE_FROM
+    by_id = version >= TOPIC_IDS_FROM
+    offset = 0
+    replica_id = -1
+    replica_epoch = -1
     if version < _REPLICA_STATE_FROM:
-        replica_id, offset = INT32.unpack_from(body, 0)[0], 4
+        replica_id = INT32.unpack_from(body, 0)[0]
+        offset = 4
     wait_ms_max, size_bytes_min, size_bytes_max, isolation_level = _REQUEST.unpack_from(
         body, offset
     )
     offset += _REQUEST.size
-    session_id, session_epoch = 0, -1
+    session_id = 0
+    session_epoch = -1
     if version >= _SESSIONS_FROM:
         session_id, session_epoch = _SESSION.unpack_from(body, offset)
         offset += _SESSION.size

@@ -69,7 +69,8 @@ class FrameBuffer:
 
         Frames returned before become invalid.
         """
-        start, end = self.start, self.end
+        start = self.start
+        end = self.end
         if start == end:
             if not RECEIVE_BUFFER_BYTES <= len(self._buffer) <= RECEIVE_BUFFER_KEPT_BYTES_MAX:
                 self._replace(RECEIVE_BUFFER_BYTES)
@@ -96,7 +97,8 @@ class FrameBuffer:
 
         Raises MalformedFrame for an invalid length.
         """
-        start, end = self.start, self.end
+        start = self.start
+        end = self.end
         if end - start < 4:
             return None
         size: int = FRAME_LENGTH.unpack_from(self._buffer, start)[0]

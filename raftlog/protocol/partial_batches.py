@@ -91,14 +91,17 @@ def place_records(header: BatchHeader, content: bytes) -> Iterator[PlacedRecord]
 
     Raises CorruptMessage if the records contradict the header.
     """
-    base_offset, last_delta, previous_delta = header.base_offset, header.last_offset_delta, -1
+    base_offset = header.base_offset
+    last_delta = header.last_offset_delta
+    previous_delta = -1
     position = 0
     try:
         for _ in range(header.record_count):
             start = position
             size_bytes, position = read_varint(content, position)
             # One byte of attributes, which are unused.
-            end, body = position + size_bytes, position + 1
+            end = position + size_bytes
+            body = position + 1
             timestamp_delta_ms, position = read_varint(content, body)
             offset_delta, position = read_varint(content, position)
             key_bytes, position = read_varint(content, position)

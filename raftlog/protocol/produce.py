@@ -240,11 +240,13 @@ class RepeatedRequest:
             kind, correlation_id, constant, index = self._unpack_start(frame)
             if kind != self._kind or constant != self._start:
                 return None
-            position, between = self._first_at, self._between
+            position = self._first_at
+            between = self._between
             found: list[FoundRecords] = []
             while True:
                 if self._is_flexible:
-                    size, start = frame[position] - 1, position + 1
+                    size = frame[position] - 1
+                    start = position + 1
                     if size >= 0x7F:
                         # Most sizes take two bytes. To read them here saves 4 % of the
                         # instructions.
@@ -254,7 +256,8 @@ class RepeatedRequest:
                             size, start = read_uvarint(frame, position)
                             size -= 1
                 else:
-                    size, start = INT32.unpack_from(frame, position)[0], position + INT32.size
+                    size = INT32.unpack_from(frame, position)[0]
+                    start = position + INT32.size
                 if size < 0:
                     return None
                 position = start + size

@@ -216,7 +216,8 @@ def _steps(fields: Sequence[Field]) -> list[tuple[str | tuple[str, ...], Reader]
 
 
 def _run(layout: Struct) -> Reader:
-    unpack_from, size = layout.unpack_from, layout.size
+    unpack_from = layout.unpack_from
+    size = layout.size
     return lambda buffer, offset: (unpack_from(buffer, offset), offset + size)
 
 
@@ -251,7 +252,9 @@ def primitive(kafka_type: str, *, flexible: bool) -> Codec:
     if kafka_type == "uuid":
         return Codec(read_uuid, write_uuid)
     layout = Struct(">" + FORMATS[kafka_type])
-    unpack_from, pack, size = layout.unpack_from, layout.pack, layout.size
+    unpack_from = layout.unpack_from
+    pack = layout.pack
+    size = layout.size
 
     def read(buffer: Buffer, offset: int) -> tuple[Any, int]:
         return unpack_from(buffer, offset)[0], offset + size
@@ -271,7 +274,8 @@ def converted(
     """The codec of values in another form than `codec` has: `load` converts what was read, `dump`
     what is to be written.
     """
-    read, write = codec.read, codec.write
+    read = codec.read
+    write = codec.write
 
     def read_converted(buffer: Buffer, offset: int) -> tuple[Any, int]:
         value, offset = read(buffer, offset)
@@ -287,7 +291,8 @@ def converted(
 
 def required(codec: Codec) -> Codec:
     """The codec without null."""
-    read_nullable, write_nullable = codec.read, codec.write
+    read_nullable = codec.read
+    write_nullable = codec.write
 
     def read(buffer: Buffer, offset: int) -> tuple[Any, int]:
         found = read_nullable(buffer, offset)
@@ -341,7 +346,8 @@ def _bytes(*, flexible: bool) -> Codec:
 def array(item: Codec, *, flexible: bool, nullable: bool, limit: ItemLimit | None = None) -> Codec:
     """The codec of a tuple."""
     size_of_item = struct.calcsize(">" + item.format) or 1  # Other items take at least one byte.
-    read_item, write_item = item.read, item.write
+    read_item = item.read
+    write_item = item.write
     layouts = (
         [Struct(f">{count}{item.format}") for count in range(ITEMS_OF_SMALL_ARRAYS)]
         if item.format
@@ -351,7 +357,8 @@ def array(item: Codec, *, flexible: bool, nullable: bool, limit: ItemLimit | Non
     def read(buffer: Buffer, offset: int) -> tuple[tuple[Any, ...] | None, int]:
         # Nearly always. A call of read_size would take half the time of a small array.
         if flexible and buffer[offset] < 0x80:
-            count, offset = buffer[offset] - 1, offset + 1
+            count = buffer[offset] - 1
+            offset = offset + 1
         else:
             count, offset = read_size(buffer, offset, flexible=flexible)
         if count < 0:

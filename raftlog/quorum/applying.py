@@ -152,7 +152,9 @@ class Applier:
             header.base_offset, header.end_offset, term, header.max_timestamp_ms, records
         )
         yield from self._state_machine.apply(batch) or ()
-        self.index, self.epoch, self.timestamp_ms = index, term, header.max_timestamp_ms
+        self.index = index
+        self.epoch = term
+        self.timestamp_ms = header.max_timestamp_ms
         self.size_bytes += len(command)
         self.high_watermark = header.end_offset
 

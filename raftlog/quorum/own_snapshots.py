@@ -109,7 +109,8 @@ class OwnSnapshots:
     def abandon(self) -> None:
         if self._writing is not None:
             self._writing[0].abandon()
-            self._writing, self._is_held = None, False
+            self._writing = None
+            self._is_held = False
 
     def _begin(self, records: Iterable[bytes]) -> tuple[SnapshotWriter, Iterator[bytes]]:
         applier = self._applier

@@ -271,7 +271,8 @@ class Quorum:
         async with self._scrubbing:
             if not self._is_open:
                 return []
-            files, now_ms = self._environment.files, self._environment.clock.wall_ms()
+            files = self._environment.files
+            now_ms = self._environment.clock.wall_ms()
             side_files = {
                 identity.FILE: lambda: self._identity.content,
                 recovered.FILE: lambda: self._recovered.content,
@@ -289,7 +290,8 @@ class Quorum:
                     kept_files.remove_expired(files, self._directory, now_ms=trusted_ms)
             except StorageError as error:
                 found.append(DamagedFile(self._directory, str(error)))
-            earlier, self._unreported = self._unreported, []
+            earlier = self._unreported
+            self._unreported = []
             has_log = not self._identity.has_lost_log
             return [
                 *(damage._replace(is_repaired=damage.is_repaired or has_log) for damage in earlier),
@@ -303,12 +305,14 @@ class Quorum:
                 break
             self._turn_soon()
             await asyncio.sleep(SNAPSHOT_POLL_MS / 1000)
-        damages, store.unreported = store.unreported, []
+        damages = store.unreported
+        store.unreported = []
         return [damage._replace(is_repaired=not store.is_latest_damaged) for damage in damages]
 
     def _write_partition_metadata(self) -> None:
         """Write the file with the topic id that Kafka has in every partition directory."""
-        files, path = self._environment.files, f"{self._directory}/{PARTITION_METADATA}"
+        files = self._environment.files
+        path = f"{self._directory}/{PARTITION_METADATA}"
         if not files.exists(path):
             files.replace(path, format_partition_metadata(METADATA_TOPIC_ID))
 
@@ -341,7 +345,8 @@ class Quorum:
             if self.leadership.leader_id != NO_NODE and not self._identity.has_lost_log
             else await self._links.missing()
         )
-        node_id, voters = self._settings.node_id, self.voters.ids
+        node_id = self._settings.node_id
+        voters = self.voters.ids
         # In a new cluster all voters wait for each other.
         is_new = self._voter.journal.end_offset == 0 and not self._identity.has_lost_log
         empty = (
@@ -613,7 +618,8 @@ class Quorum:
         """Ask the controllers in `controller.quorum.bootstrap.servers` for the leader, until this
         node knows the voters.
         """
-        listener, turn = self._settings.controller_listener_names[0], 0
+        listener = self._settings.controller_listener_names[0]
+        turn = 0
         while not self.voters.members:
             host, port = self._settings.controller_bootstrap_addresses[
                 turn % len(self._settings.controller_bootstrap_addresses)

@@ -132,7 +132,8 @@ class SnapshotTransfers:
 
     def receive_chunk(self, peer: NodeId, message: Message) -> None:
         """Write a chunk. Install the snapshot if it is complete."""
-        term, guards = message["term"], self._raft.guards
+        term = message["term"]
+        guards = self._raft.guards
         if term < self._raft.term:
             return  # It does not come from the current leader.
         self._engine.receive(peer, heartbeat(term))

@@ -146,7 +146,8 @@ class Voter:
 
     def describe(self, nodes: Iterable[NodeId]) -> list[VoterProgress]:
         """Return the progress of some nodes. Only the leader knows that of the others."""
-        now_ms, now_s = self._wall_ms(), self.raft.now_s()
+        now_ms = self._wall_ms()
+        now_s = self.raft.now_s()
         progress = []
         for node_id in sorted(nodes):
             if node_id == self.raft.node_id:
@@ -154,7 +155,8 @@ class Voter:
             elif not self.raft.is_leader:
                 progress.append(VoterProgress(node_id, -1, NO_TIMESTAMP, NO_TIMESTAMP))
             else:
-                index, heard_s = self.raft.match_index(node_id), self.raft.last_heard_s.get(node_id)
+                index = self.raft.match_index(node_id)
+                heard_s = self.raft.last_heard_s.get(node_id)
                 end_offset = (
                     self.journal.bounds(index)[1] if index >= self.journal.first_index else -1
                 )

@@ -203,7 +203,8 @@ def addresses_of_settings(settings: Settings) -> list[Address]:
 
 def control_records(voters: VoterSet) -> list[tuple[ControlType, bytes]]:
     """Return the records that say who the voters are."""
-    version, members = bytearray(), bytearray()
+    version = bytearray()
+    members = bytearray()
     _KRAFT_VERSION.write(version, _KraftVersionRecord(0, voters.kraft_version))
     _VOTERS.write(members, _VotersRecord(0, voters.members))
     return [(ControlType.KRAFT_VERSION, bytes(version)), (ControlType.KRAFT_VOTERS, bytes(members))]

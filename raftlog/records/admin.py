@@ -357,7 +357,8 @@ class RecordAdmin(Connected):
 
     def close(self) -> None:
         """Close all connections. A later call opens new ones."""
-        embedded, self._embedded = self._embedded, None
+        embedded = self._embedded
+        self._embedded = None
         if embedded is not None:
             embedded.close()
         super().close()

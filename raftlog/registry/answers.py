@@ -64,7 +64,8 @@ class Answer:
 
     async def answer(self) -> Any:
         """Return bytes, what becomes JSON, or None for no content. Raises RegistryError."""
-        registry, request = self._registry, self._request
+        registry = self._registry
+        request = self._request
         match request.method, *request.path:
             case ["GET" | "POST"]:
                 return {}
@@ -195,7 +196,8 @@ class Answer:
         """Return the subjects that the parameter `subjectPrefix` asks for, and that the user may
         read.
         """
-        state, request = await self._registry.newest(), self._request
+        state = await self._registry.newest()
+        request = self._request
         prefix = request.text("subjectPrefix", default if request.context is None else "")
         if not prefix.startswith(ALL_CONTEXTS):
             prefix = request.subject(prefix) or ""
@@ -231,7 +233,8 @@ class Answer:
 
     def _versions(self, subject: str) -> list[int]:
         request = self._request
-        is_negative, is_only = request.flag("deletedAsNegative"), request.flag("deletedOnly")
+        is_negative = request.flag("deletedAsNegative")
+        is_only = request.flag("deletedOnly")
         versions = self._registry.state.versions(
             subject, deleted=is_negative or is_only or request.flag("deleted")
         )
@@ -242,7 +245,8 @@ class Answer:
         return request.page([one.version for one in versions if one.deleted or not is_only])
 
     async def _version(self, subject: str, version: int, part: str) -> Any:
-        state, deleted = self._registry.state, self._request.flag("deleted")
+        state = self._registry.state
+        deleted = self._request.flag("deleted")
         found = self._registry.version(
             state, subject, version, deleted=deleted or part == "referencedby"
         )
@@ -299,7 +303,8 @@ class Answer:
         return await self._shown(found)
 
     async def _check(self, subject: str, version: int | None) -> dict[str, Any]:
-        new, is_verbose = await self._new(subject), self._request.flag("verbose")
+        new = await self._new(subject)
+        is_verbose = self._request.flag("verbose")
         try:
             found = await self._registry.check(
                 subject, new, version, normalize=self._request.flag("normalize")
@@ -315,8 +320,10 @@ class Answer:
     # --- Schemas ----------------------------------------------------------------------------------
 
     async def _schemas(self) -> bytes:
-        request, deleted = self._request, self._request.flag("deleted")
-        subjects, state = await self._with_prefix("", deleted=deleted), self._registry.state
+        request = self._request
+        deleted = self._request.flag("deleted")
+        subjects = await self._with_prefix("", deleted=deleted)
+        state = self._registry.state
         versions = (state.versions(one, deleted=deleted) for one in subjects)
         found = [
             one for many in versions for one in (many[-1:] if request.flag("latestOnly") else many)
@@ -338,7 +345,9 @@ class Answer:
         return await in_slices(_all_described(state, request.page(found), aliases))
 
     async def _schema(self, text: str, part: str) -> Any:
-        registry, request, schema_id = self._registry, self._request, number_of(text)
+        registry = self._registry
+        request = self._request
+        schema_id = number_of(text)
         if schema_id is None:
             raise RegistryError(errors.NOT_FOUND, f"{text!r} is no id of a schema")
         subject = request.subject(request.text("subject")) or ""
@@ -510,7 +519,8 @@ def _described(state: State, schema: StoredSchema) -> dict[str, Any]:
 def _all_described(
     state: State, schemas: Sequence[StoredSchema], aliases: Mapping[str, list[str]]
 ) -> Generator[None, None, bytes]:
-    found, paused_bytes = bytearray(b"["), 0
+    found = bytearray(b"[")
+    paused_bytes = 0
     for count, one in enumerate(schemas):
         found += b"," if count else b""
         msgspec.json.Encoder().encode_into(

@@ -53,7 +53,9 @@ class Candidate:
     def __init__(
         self, parser: Parser, state: State, subject: str, new: NewSchema, *, normalize: bool
     ) -> None:
-        self._parser, self._state, self._subject = parser, state, subject
+        self._parser = parser
+        self._state = state
+        self._subject = subject
         self.config, self.mode = config_of(state, subject), mode_of(state, subject)
         self.everything = state.versions(subject, deleted=True)
         self.living = [one for one in self.everything if not one.deleted]
@@ -294,7 +296,8 @@ class Candidate:
             contract = contract.with_version(version)
         text = self._parser.text(self._source, normalize=self._normalize, is_new=self._is_validated)
         no_rules: Any = UNSET if self.new.rule_set is None else {}
-        metadata, rule_set = contract.metadata or UNSET, contract.rule_set or no_rules
+        metadata = contract.metadata or UNSET
+        rule_set = contract.rule_set or no_rules
         return structs.replace(
             self.sent, version=version, schema=text, metadata=metadata, rule_set=rule_set
         )

@@ -45,7 +45,8 @@ class EmbeddedRegistry:
         started: Future[tuple[str, Callable[[], object]]] = Future()
 
         async def run() -> None:
-            loop, stopped = asyncio.get_running_loop(), asyncio.Event()
+            loop = asyncio.get_running_loop()
+            stopped = asyncio.Event()
             async with serving_for(session, host=HOST, port=port) as url:
                 started.set_result((url, lambda: loop.call_soon_threadsafe(stopped.set)))
                 await stopped.wait()

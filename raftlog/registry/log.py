@@ -100,7 +100,8 @@ class SchemaLog:
         Raises RaftlogError.
         """
         while True:
-            beginnings, position = self._beginnings, self._position
+            beginnings = self._beginnings
+            position = self._position
             end = await self._retried(self.topic.end)
             if end >= position:
                 await self._wait(lambda end=end: self._position >= end, TIMEOUT_S)  # type: ignore[misc]

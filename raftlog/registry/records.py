@@ -89,7 +89,8 @@ def encode_key(key: Key) -> bytes:
         key.kind, key.subject or UNSET, key.version or UNSET, magic=MAGIC.get(key.kind, 0)
     )
     if key.kind == CONTEXT:
-        fields.tenant, fields.context = "default", key.context
+        fields.tenant = "default"
+        fields.context = key.context
     return msgspec.json.encode(fields)
 
 

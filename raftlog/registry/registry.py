@@ -187,7 +187,8 @@ class SchemaRegistry:
         """Return the text of a schema in a format that clients ask for."""
         if not name.strip():
             return schema.schema
-        parser, state = self._parser, self.state
+        parser = self._parser
+        state = self.state
 
         def work() -> str:
             text = guarded(
@@ -203,7 +204,8 @@ class SchemaRegistry:
         """Refuse a schema that the topic would not take even without its layout, before it is
         parsed.
         """
-        topic, text = self._log.topic, new.text
+        topic = self._log.topic
+        text = new.text
         if topic.batch_bytes_max is None or len(text) * 2 < topic.batch_bytes_max:
             return
         size_bytes = (
@@ -395,7 +397,8 @@ class SchemaRegistry:
         try:
             async with asyncio.timeout(WRITE_S), self._turn:
                 for _ in range(ATTEMPTS_MAX):
-                    turn, state = await self._log.catch_up(), self.state
+                    turn = await self._log.catch_up()
+                    state = self.state
                     decision = await decide(state)
                     records = [
                         (data, encode_value(value))
@@ -435,7 +438,8 @@ def _judged(candidate: Candidate, subject: str) -> StoredSchema:
 
     Called in a thread.
     """
-    new, mode = candidate.new, candidate.mode
+    new = candidate.new
+    mode = candidate.mode
     known = candidate.registered()
     if known is not None:
         return known
@@ -474,7 +478,8 @@ def _judged(candidate: Candidate, subject: str) -> StoredSchema:
 
 
 def _decide_add(state: State, wanted: StoredSchema, candidate: Candidate) -> Decision:
-    subject, context = wanted.subject, context_of(wanted.subject)
+    subject = wanted.subject
+    context = context_of(wanted.subject)
     texts = (wanted.schema, *candidate.other_texts)
     ids = (
         state.id_of(context, content_of(structs.replace(wanted, schema=text)), wanted.kind)

@@ -81,7 +81,8 @@ class RegistryRequest:
 
     def page(self, found: Sequence[Item]) -> list[Item]:
         """Return the part of a list that the parameters `offset` and `limit` ask for."""
-        offset, limit = self.text("offset", "0"), self.text("limit", "-1")
+        offset = self.text("offset", "0")
+        limit = self.text("limit", "-1")
         try:
             start, count = max(0, int(offset)), int(limit)
         except ValueError:
@@ -140,7 +141,8 @@ class RegistryRequest:
 
     async def _body(self, size_bytes_max: int) -> bytearray:
         """A body that is too large is read to its end, and forgotten."""
-        content, size_bytes = bytearray(), 0
+        content = bytearray()
+        size_bytes = 0
         try:
             async for part in self._request.stream():
                 size_bytes += len(part)

@@ -211,7 +211,8 @@ class State:
     ) -> None:
         if schema is not None and (schema.subject, schema.version) != (subject, version):
             schema = msgspec.structs.replace(schema, subject=subject, version=version)
-        context, place = context_of(subject), (subject, version)
+        context = context_of(subject)
+        place = (subject, version)
         guid = None if schema is None else content_of(schema)
         before = self.version(subject, version)
         if before is not None:

@@ -126,7 +126,8 @@ class Access:
 
         A user `app` that was deleted does not return.
         """
-        image, is_new = state.image, not was_closed(state)
+        image = state.image
+        is_new = not was_closed(state)
         has_program = any(user == PROGRAM for user, _ in image.scram)
         renewed = (
             NODE,

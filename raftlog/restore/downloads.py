@@ -245,7 +245,8 @@ class _Downloader:
             )
         except (ObjectMissing, ObjectDamaged):
             return
-        is_after_damage, first_offset = False, self._offset
+        is_after_damage = False
+        first_offset = self._offset
         manifest = self._changed.get(source)
         batches = (
             salvage_changed(content, manifest) if manifest else salvage(content, source.size_bytes)
@@ -292,7 +293,8 @@ class _Downloader:
             self._offset = offset
 
     def _write(self, batches: Iterable[Batch]) -> None:
-        result, contents = self._result, list[bytes | memoryview]()
+        result = self._result
+        contents = list[bytes | memoryview]()
         for batch in batches:
             if result.holes and result.holes[-1].stop == self._offset:
                 contents += self._abort_in(result.holes[-1], before=batch.header)
@@ -324,7 +326,9 @@ class _Downloader:
         return numbered
 
     def _note(self, batch: Batch) -> None:
-        header, result, wanted = batch.header, self._result, self._wanted
+        header = batch.header
+        result = self._result
+        wanted = self._wanted
         result.first_offset = min(result.first_offset, header.base_offset)
         self._reach(header.end_offset)
         self._last_epoch = header.leader_epoch

@@ -49,7 +49,8 @@ def expired_topics(survey: Survey, *, now_ms: int, keeps: bool = False) -> list[
 
     With `keeps`, return all that have records and a retention by time.
     """
-    found, noted_ms = [], {note.topic.topic_id: note.head.written_ms for note in survey.deleted}
+    found = []
+    noted_ms = {note.topic.topic_id: note.head.written_ms for note in survey.deleted}
     for name, topic in survey.chosen.topics.items():
         former, config = (
             TopicConfig.resolve(survey.former, topic.configs),
@@ -57,7 +58,10 @@ def expired_topics(survey: Survey, *, now_ms: int, keeps: bool = False) -> list[
         )
         if name in INTERNAL_TOPICS or not config.deletes or config.retention_ms < 0:
             continue
-        is_undeleted, expired, total, is_late = name in survey.chosen.undeleted, 0, 0, False
+        is_undeleted = name in survey.chosen.undeleted
+        expired = 0
+        total = 0
+        is_late = False
         known_ms = noted_ms[topic.topic_id] if is_undeleted else survey.state.head.written_ms
         for each in survey.partitions[name]:
             last_ms = known_ms if each.position is None else each.position.written_ms

@@ -201,9 +201,11 @@ def _offset(
     former_offset = last.offset if isinstance(last, OffsetValue) else value.offset
     reason = chosen.reason
     if value.offset > log.stop:
-        value, reason = replace(value, offset=log.stop, leader_epoch=NO_LEADER_EPOCH), "end"
+        value = replace(value, offset=log.stop, leader_epoch=NO_LEADER_EPOCH)
+        reason = "end"
     elif 0 <= value.offset < log.start:  # A negative offset means that the group has none.
-        value, reason = replace(value, offset=log.start, leader_epoch=NO_LEADER_EPOCH), "start"
+        value = replace(value, offset=log.start, leader_epoch=NO_LEADER_EPOCH)
+        reason = "start"
     if value.expire_timestamp_ms != NO_TIMESTAMP_MS:
         value = replace(
             value,
@@ -260,7 +262,8 @@ def _share_snapshots(
             or (isinstance(known, ShareStates) and key.topic_id in known.deleting)
         ):
             continue
-        state, end_offset = states.get(key, last), logs[name].stop
+        state = states.get(key, last)
+        end_offset = logs[name].stop
         start_offset = min(state.start_offset, end_offset)
         batches = [
             one._replace(last_offset=min(one.last_offset, end_offset - 1))
@@ -271,7 +274,8 @@ def _share_snapshots(
             key not in states or state.start_offset == share.NO_OFFSET
         ):
             # It began after the moment, and would begin at the end again.
-            start_offset, batches = logs[name].start, []
+            start_offset = logs[name].start
+            batches = []
         if start_offset != last.start_offset:
             reason: _Reason = (
                 "end" if key in states and state.start_offset > end_offset else "moment"

@@ -115,7 +115,8 @@ async def write_logs(
 
 
 async def _fill(replicas: Sequence[Log], archived: RestoredPartition) -> None:
-    lineage, download = archived.lineage, archived.download
+    lineage = archived.lineage
+    download = archived.download
     first_offset = (
         archived.start_offset
         if download is None

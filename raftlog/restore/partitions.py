@@ -167,7 +167,8 @@ class _Chooser:
         self._deleted_end: Offset = 0
 
     async def run(self) -> RestoredPartition:
-        found, position = self._found, self._goal.position
+        found = self._found
+        position = self._goal.position
         stamp_epochs = (stamp.leader_epoch for stamp, _ in self._listing)
         found.epoch_max = max(
             self._segments.epoch_max,
@@ -210,7 +211,8 @@ class _Chooser:
 
     def _leave_empty(self, history: History) -> None:
         """Let an excluded partition begin at its highest known offset, so that none is used again."""
-        position, cut = self._found.position, self._goal.cut
+        position = self._found.position
+        cut = self._goal.cut
         ends = (
             history.end_offset,
             0 if position is None else position.high_watermark,
@@ -258,7 +260,8 @@ class _Chooser:
         return heads
 
     def _wanted_heads(self) -> list[Stamp]:
-        cut, moment = self._goal.cut, self._goal.moment
+        cut = self._goal.cut
+        moment = self._goal.moment
         if cut is None or moment is None:
             return self._heads.stamps[-1:]
         stamps = []
@@ -275,7 +278,8 @@ class _Chooser:
 
         A log that lacks some of them never counts, because the groups of the moment rely on them.
         """
-        cut, moment = self._goal.cut, self._goal.moment
+        cut = self._goal.cut
+        moment = self._goal.moment
         at_moment = History((), 0) if cut is None else History(cut.epochs, cut.end_offset)
         if not self._goal.keeps_later:
             return at_moment
@@ -308,7 +312,9 @@ class _Chooser:
 
         End at the last archived record.
         """
-        found, cut, position = self._found, self._goal.cut, self._found.position
+        found = self._found
+        cut = self._goal.cut
+        position = self._found.position
         if cut is None and heads and not (self._kind.is_tiered and self._segments.whole):
             self._deleted_end = max(self._deleted_end, heads[-1].start_offset)
         elif cut is None:  # A copy has only the records that were on the disk.
@@ -344,7 +350,9 @@ class _Chooser:
 
     async def _fill(self, epochs: EpochCache, heads: Sequence[Head]) -> None:
         """Leave the first records in their remote segments if possible, and download the rest."""
-        found, kind, segments = self._found, self._kind, self._segments
+        found = self._found
+        kind = self._kind
+        segments = self._segments
         await segments.verify(start_offset=found.start_offset, end_offset=found.end_offset)
         heads = _without_outdated(heads, kind.tombstones_ms)
         # The first source of an offset wins. So the moment's head comes before later, compacted
@@ -382,7 +390,8 @@ class _Chooser:
         sources: Sequence[Source],
     ) -> list[range]:
         """Download the log from an offset to its end, and return its holes."""
-        found, kind = self._found, self._kind
+        found = self._found
+        kind = self._kind
         needed = [source for source in sources if source.end_offset > start_offset]
         wanted = Wanted(
             start_offset=start_offset,
@@ -476,7 +485,8 @@ class _Chooser:
 
     def _complete_ms(self) -> int:
         """Return the latest time up to which the log is known to have all committed records, or 0."""
-        found, moment = self._found, self._goal.moment
+        found = self._found
+        moment = self._goal.moment
         times_ms = [0]
         if (
             moment is not None

@@ -93,7 +93,8 @@ def _make_plan(
     groups = _restored_groups(survey, own, rewound, now_ms=now_ms)
     if _continue_after_groups(own, groups):  # Then those groups need not move.
         groups = _restored_groups(survey, own, rewound, now_ms=now_ms)
-    logs, schemas = [], []
+    logs = []
+    schemas = []
     for each in own:
         appended: list[bytes] = []
         if not each.is_excluded and each.source != "empty":

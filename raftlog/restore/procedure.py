@@ -234,7 +234,8 @@ class _Restorer:
         self._link_losses: list[str] = []
 
     def run(self, of_store: Mapping[str, str]) -> Restore:
-        options, store = self._options, self._store
+        options = self._options
+        store = self._store
         # 1. Prepare the nodes. Their settings depend on those of the former cluster.
         owner = self._read_owner(of_store[URL])
         self._refuse_future()
@@ -424,7 +425,8 @@ class _Restorer:
 
         A dry run returns True instead.
         """
-        options, urgent = self._options, [each for each in expired if each.needs_choice]
+        options = self._options
+        urgent = [each for each in expired if each.needs_choice]
         if not urgent or options.keep_expired or options.drop_expired or not options.takes_over:
             return False
         if options.dry_run:
@@ -533,7 +535,8 @@ class _Restorer:
                 "Nothing was taken over. Give this user write access, or restore with --read-only"
             )
             raise ClientError(f"the archive can't be written: {error}. {advice}") from None
-        environment, silence_ms = self._environment, _silence_ms(first_seen)
+        environment = self._environment
+        silence_ms = _silence_ms(first_seen)
         age_ms = max(0, environment.clock.wall_ms() - first_seen.written_ms)
         if age_ms < silence_ms:
             used = (
@@ -600,7 +603,8 @@ class _Restorer:
 
         The first active controller copies that file to the metadata log, in one transaction.
         """
-        environment, nodes = self._environment, cluster.nodes
+        environment = self._environment
+        nodes = cluster.nodes
         numbers = _numbers(survey, generation)
         topics = dict(survey.chosen.topics)
         if cluster.remote_metadata is not None:

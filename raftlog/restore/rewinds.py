@@ -182,7 +182,8 @@ def _values_before(
         for part in _aborting(backup, rewinds)
     )
     for key in undone:
-        value, before = values.get(key), earlier.get(key)
+        value = values.get(key)
+        before = earlier.get(key)
         if before is None:
             values.pop(key, None)
         elif (

@@ -241,7 +241,8 @@ class Segments:
     async def verify(self, *, start_offset: Offset, end_offset: Offset) -> None:
         """Read all objects of the segments in a range, if that was asked for."""
         for described in list(self.whole):
-            segment, key = described.segment, key_of(self.name, described.segment)
+            segment = described.segment
+            key = key_of(self.name, described.segment)
             if (
                 self._verified is None
                 or key in self._verified
@@ -261,7 +262,8 @@ class Segments:
 
     async def _ending_with(self, described: Described) -> Lineage | None:
         """Return what the indexes of a segment say about its log, or None if they are damaged."""
-        last, key = described.segment, key_of(self.name, described.segment)
+        last = described.segment
+        key = key_of(self.name, described.segment)
         try:
             manifest = Manifest.parse(
                 await get_limited(self._store, key + MANIFEST, MANIFEST_BYTES_MAX)
@@ -309,7 +311,8 @@ class SegmentReader:
 
     def note(self, stored: StoredObject) -> None:
         """Add an object to `listed`, if it is one of a segment."""
-        match, topic = _KEY.fullmatch(stored.key), topic_of(stored.key)
+        match = _KEY.fullmatch(stored.key)
+        topic = topic_of(stored.key)
         if match is None or topic is None:
             return
         key, of_partition = (

@@ -93,7 +93,9 @@ def _split(content: bytes) -> tuple[list[Batch], bytes]:
 
     Raises CorruptMessage, UnsupportedForMessageFormat.
     """
-    view, position, batches = memoryview(content), 0, []
+    view = memoryview(content)
+    position = 0
+    batches = []
     while position + HEADER_BYTES <= len(view) and position + size_at(view, position) <= len(view):
         header = verify(view, position)
         batches.append(Batch(header, view[position : position + header.size_bytes]))
@@ -163,7 +165,9 @@ def salvage(content: bytes, size_bytes: int | None) -> Iterator[Batch | None]:
 
     `size_bytes` is the size that the object should have.
     """
-    view, position, end_offset = memoryview(content), 0, 0
+    view = memoryview(content)
+    position = 0
+    end_offset = 0
     while 0 <= position < len(view):
         header = _whole_at(view, position, end_offset)
         if header is None:
@@ -171,7 +175,8 @@ def salvage(content: bytes, size_bytes: int | None) -> Iterator[Batch | None]:
             position = _next_whole(content, position, end_offset)
         else:
             yield Batch(header, view[position : position + header.size_bytes])
-            position, end_offset = position + header.size_bytes, header.end_offset
+            position = position + header.size_bytes
+            end_offset = header.end_offset
     if size_bytes is not None and len(view) < size_bytes:
         yield None
 

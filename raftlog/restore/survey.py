@@ -127,7 +127,9 @@ class Surveyor:
 
     async def survey(self) -> Survey:
         """Raises StoreError, InvalidArgument, OSError."""
-        store, reader, at = self._store, self._segments, self._selection.at
+        store = self._store
+        reader = self._segments
+        at = self._selection.at
         notices: list[str] = []
         # Each of these names only objects that were written before it, so the listing comes last.
         reports = await read_reports(store, notice=notices.append)
@@ -217,7 +219,8 @@ class Surveyor:
         found: dict[ArchiveName, RestoredPartition] = {}
 
         async def read(name: ArchiveName) -> None:
-            goal, kind = goals.of(name), kinds[name.topic]
+            goal = goals.of(name)
+            kind = kinds[name.topic]
             # `archive.exclude.topics` may have changed since the moment, so the cut decides.
             if goal.cut is not None and goal.cut.is_archived:
                 kind = kind._replace(is_excluded=False)
@@ -258,7 +261,8 @@ class Surveyor:
         Only their objects show these. Objects that a take or a note of a deletion explains do not
         count.
         """
-        state, earlier = basis.state, basis.earlier
+        state = basis.state
+        earlier = basis.earlier
         taken = {
             topic_id
             for topic_id, take in takes.items()
@@ -315,7 +319,8 @@ class Surveyor:
 
     def _kind_of(self, name: TopicName, configs: Mapping[str, str], former: Settings) -> Kind:
         config = TopicConfig.resolve(former, configs)
-        is_internal, has_schemas = name in INTERNAL_TOPICS, name in former.archive_schemas_topics
+        is_internal = name in INTERNAL_TOPICS
+        has_schemas = name in former.archive_schemas_topics
         return Kind(
             is_tiered=config.remote_storage_enable
             and not has_schemas
@@ -359,7 +364,8 @@ class _Goals:
 
         That is so without a moment, for a topic of --deleted, and for one that was excluded then.
         """
-        key, take = (name.topic_id, name.partition), self._takes.get(name.topic_id)
+        key = (name.topic_id, name.partition)
+        take = self._takes.get(name.topic_id)
         if self._moment is None or name.topic in self._undeleted:
             return Goal(position=self._positions.get(key), take=take)
         cut = self._cuts.get(key)

@@ -253,7 +253,9 @@ def _prepare_for_machines(
     is_secure: bool,
 ) -> list[str]:
     """Give each node a directory that is complete in itself, as `raftlog quorum init` does."""
-    cluster_id, commands, port = new_kafka_id(), [], options.base_port
+    cluster_id = new_kafka_id()
+    commands = []
+    port = options.base_port
     clients = addresses_of_voters(voters, port or CLIENT_PORT, 1)
     metrics = addresses_of_voters(
         voters, METRICS_PORT if port is None else port + 2 * len(clients), 1

@@ -87,7 +87,8 @@ def own_topic(
 ) -> NewTopic:
     """Return an internal topic as a broker creates it."""
     wanted = OWN_TOPICS[name](settings)
-    factor, configs = min(wanted.replication_factor, node_count), dict(wanted.configs)
+    factor = min(wanted.replication_factor, node_count)
+    configs = dict(wanted.configs)
     if wanted.min_isr is not None:
         configs |= {
             MIN_ISR_CONFIG: str(min(wanted.min_isr, factor)),

@@ -265,7 +265,8 @@ class LastTransactions:
         # Where the producer's previous transaction is in `found`, if it is.
         places: dict[ProducerId, int] = {}
         for commit in self._commits:
-            producer_id, time_ms = commit.prepared.producer_id, commit.prepared.updated_ms
+            producer_id = commit.prepared.producer_id
+            time_ms = commit.prepared.updated_ms
             answers: dict[_Has, list[TopicPartition]] = {has: [] for has in _Has}
             for one in sorted(one for one in commit.prepared.partitions if one in self._ends):
                 answers[
@@ -352,7 +353,8 @@ def _states(batches: Iterable[bytes]) -> Iterator[tuple[str, Transaction | None,
 
 def _has(end: ArchivedEnd, commit: _Commit, rewind: Rewind | None = None) -> _Has:
     """Return whether a restored partition has a transaction."""
-    has, prepared = _has_marker(end, commit), commit.prepared
+    has = _has_marker(end, commit)
+    prepared = commit.prepared
     if (
         rewind is None
         or has is _Has.NO
@@ -365,7 +367,8 @@ def _has(end: ArchivedEnd, commit: _Commit, rewind: Rewind | None = None) -> _Ha
 
 
 def _has_marker(end: ArchivedEnd, commit: _Commit) -> _Has:
-    prepared, state = commit.prepared, end.producers.get(commit.prepared.producer_id)
+    prepared = commit.prepared
+    state = end.producers.get(commit.prepared.producer_id)
     if commit.marked_ms + SKEW_MS_MAX < end.complete_ms:
         return _Has.YES
     if prepared.updated_ms - SKEW_MS_MAX > end.cut_ms:

@@ -24,7 +24,8 @@ async def for_each(
     on_progress: OnProgress = lambda _: None,
 ) -> None:
     """Do the work for several items at a time. The first error ends all, and is raised."""
-    waiting, done_count = iter(items), 0
+    waiting = iter(items)
+    done_count = 0
 
     async def work_on() -> None:
         nonlocal done_count

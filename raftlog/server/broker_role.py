@@ -239,7 +239,9 @@ class BrokerRole:
 
     def _connect_transactions(self) -> None:
         """Coordinators send markers to partitions; partitions ask coordinators about transactions."""
-        environment, settings, metadata = self._environment, self._settings, self.metadata
+        environment = self._environment
+        settings = self._settings
+        metadata = self.metadata
         self.marker_writer = MarkerWriter(self.replicas, self.coordinators)
         self._marker_requests = GatheredRequests(
             WRITE_TXN_MARKERS, environment, settings, metadata, handle=self.marker_writer.write
@@ -313,7 +315,9 @@ class BrokerRole:
         return archive_manager
 
     def _router(self, access: Access | None, quotas: QuotaMeter) -> Router:
-        settings, environment, metadata = self._settings, self._environment, self.metadata
+        settings = self._settings
+        environment = self._environment
+        metadata = self.metadata
         self.fetches = FetchHandlers(
             settings, replicas=self.replicas, metadata=metadata, quotas=quotas, access=access
         )

@@ -202,7 +202,8 @@ def _bootstrap(settings: Settings, environment: Environment) -> list[r.MetadataR
     Raises StorageError if the file is damaged, or if this release does not support its
     metadata.version.
     """
-    files, directory = environment.files, settings.metadata_directory
+    files = environment.files
+    directory = settings.metadata_directory
     values = read_bootstrap_checkpoint(files, directory)
     if not values:
         begin, *records, end = bootstrap_records()

@@ -81,7 +81,8 @@ def user_records(users: Iterable[FirstUser]) -> list[r.MetadataRecord]:
 
 
 def _credential(user: FirstUser) -> r.MetadataRecord:
-    kind, salt = scram.MECHANISMS[user.mechanism], secrets.token_bytes()
+    kind = scram.MECHANISMS[user.mechanism]
+    salt = secrets.token_bytes()
     salted = scram.salted_password(user.password, kind, salt=salt, iterations=user.iterations)
     return scram.credential(
         user.name, kind, salt=salt, iterations=user.iterations, salted_password=salted

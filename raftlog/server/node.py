@@ -189,7 +189,8 @@ class Node:
             raise
 
     async def _start(self) -> None:
-        settings, environment = self.settings, self._environment
+        settings = self.settings
+        environment = self._environment
         for directory in settings.log_dirs:
             with contextlib.suppress(StorageError):  # Opening the directory reports it.
                 self._healed += heal_identity(
@@ -284,7 +285,8 @@ class Node:
 
         Return the damage that was found since the last call, also by the start.
         """
-        found, self._healed = self._healed, []
+        found = self._healed
+        self._healed = []
         if self.logs is not None and not self._stopping:
             found += await self.logs.log_trust.scrub()
         if self.controller is not None:
@@ -436,7 +438,8 @@ class Node:
         """Return None if the directory is not prepared, or if it can't be read and the node can
         start without it.
         """
-        files, path = self._environment.files, f"{directory}/{checkpoints.META_PROPERTIES}"
+        files = self._environment.files
+        path = f"{directory}/{checkpoints.META_PROPERTIES}"
         try:
             return (
                 checkpoints.read(files, path, checkpoints.MetaProperties.parse).cluster_id

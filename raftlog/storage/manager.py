@@ -68,7 +68,8 @@ class LogManager:
         )
         self.environment = environment
         self.log_trust = LogTrust(environment, self.directories)
-        self._files, self._clock = environment.files, environment.clock
+        self._files = environment.files
+        self._clock = environment.clock
 
     @property
     def online(self) -> list[LogDirectory]:

@@ -44,7 +44,9 @@ def _calls() -> _Calls | None:
         import ctypes  # Late, because a node without large fetches does not need it.
 
         libc = ctypes.PyDLL(None)  # These calls are short, so they keep the GIL.
-        map_file, mincore, unmap = libc.mmap, libc.mincore, libc.munmap
+        map_file = libc.mmap
+        mincore = libc.mincore
+        unmap = libc.munmap
     except (ImportError, OSError, AttributeError):
         return None
     map_file.restype = ctypes.c_ssize_t
@@ -100,7 +102,9 @@ class Pages:
         """Return 1 for each page of a range that is cached and 0 for the others, or None if that is
         not known.
         """
-        calls, start, end = _calls(), position - position % _PAGE_BYTES, position + size_bytes
+        calls = _calls()
+        start = position - position % _PAGE_BYTES
+        end = position + size_bytes
         if calls is None or not (
             self._start <= start < end <= self._end or self._map(calls, start, end)
         ):
@@ -115,10 +119,13 @@ class Pages:
 
     def _map(self, calls: _Calls, start: int, end: int) -> bool:
         self.close()
-        start, end = start - start % _MAPPED_BYTES, end + -end % _MAPPED_BYTES
+        start = start - start % _MAPPED_BYTES
+        end = end + -end % _MAPPED_BYTES
         address = calls.map_file(None, end - start, _NO_ACCESS, _PRIVATE, self._fd, start)
         if address != -1:
-            self._address, self._start, self._end = address, start, end
+            self._address = address
+            self._start = start
+            self._end = end
             self._is_kept = not _are_addresses_limited()
         return address != -1
 
@@ -136,7 +143,8 @@ def load(fd: int, position: int, size_bytes: int) -> None:
             while size_bytes > 0 and (
                 loaded_bytes := os.sendfile(nowhere.fileno(), fd, position, size_bytes)
             ):
-                position, size_bytes = position + loaded_bytes, size_bytes - loaded_bytes
+                position = position + loaded_bytes
+                size_bytes = size_bytes - loaded_bytes
 
 
 def read_around(fd: int, position: int, size_bytes: int) -> memoryview | None:

@@ -85,7 +85,8 @@ class _SecurityAttributes(ctypes.Structure):
 
 def _function(library: str, name: str, *arguments: Any, result: Any = BOOL) -> Callable[..., int]:
     function = ctypes.WinDLL(library, use_last_error=True)[name]
-    function.argtypes, function.restype = arguments, result
+    function.argtypes = arguments
+    function.restype = result
     return function
 
 
@@ -152,7 +153,10 @@ def _owner_only() -> _SecurityAttributes:
 
     It inherits none: only this user has access, and the system and its administrators, like root.
     """
-    token, user, name, descriptor = HANDLE(), (c_void_p * 64)(), LPWSTR(), c_void_p()
+    token = HANDLE()
+    user = (c_void_p * 64)()
+    name = LPWSTR()
+    descriptor = c_void_p()
     _require(_open_token(_CURRENT_PROCESS, _TOKEN_QUERY, byref(token)))
     try:
         _require(_token_information(token, _TOKEN_USER, user, ctypes.sizeof(user), byref(DWORD())))
@@ -213,7 +217,8 @@ def duplicate(fd: int, /) -> int:
 
 
 def pread(fd: int, size_bytes: int, offset: int, /) -> bytes:
-    buffer, done = ctypes.create_string_buffer(size_bytes), DWORD()
+    buffer = ctypes.create_string_buffer(size_bytes)
+    done = DWORD()
     is_read = _read_file(
         msvcrt.get_osfhandle(fd), buffer, size_bytes, byref(done), byref(_Overlapped(offset=offset))
     )
@@ -226,7 +231,8 @@ pread_cached: Final[Callable[[int, Sequence[bytearray], int, int], int] | None] 
 
 
 def pwritev(fd: int, buffers: Sequence[bytes | bytearray | memoryview], offset: int, /) -> int:
-    data, done = b"".join(buffers), DWORD()
+    data = b"".join(buffers)
+    done = DWORD()
     _require(
         _write_file(
             msvcrt.get_osfhandle(fd),

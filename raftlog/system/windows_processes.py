@@ -146,6 +146,7 @@ def allow_escape_codes(fd: int) -> None:
 
     The old console of Windows prints the codes otherwise.
     """
-    handle, mode = HANDLE(msvcrt.get_osfhandle(fd)), DWORD()
+    handle = HANDLE(msvcrt.get_osfhandle(fd))
+    mode = DWORD()
     if _kernel.GetConsoleMode(handle, ctypes.byref(mode)):
         _kernel.SetConsoleMode(handle, mode.value | _ESCAPE_CODES)

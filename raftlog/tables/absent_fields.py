@@ -136,7 +136,8 @@ def _avro_field(avro: AvroType, place: Place) -> AvroField | None:
     """Return the field at a place. In a union, the first branch that has one counts."""
     if avro.kind == "union":
         return next(filter(None, (_avro_field(branch, place) for branch in avro.branches)), None)
-    name, rest = place[0], place[1:]
+    name = place[0]
+    rest = place[1:]
     if avro.kind in ("array", "map"):
         return _avro_field(avro.items, rest) if rest else None
     field = next((field for field in avro.fields if field.name == name), None)

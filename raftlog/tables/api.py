@@ -80,7 +80,8 @@ def read(
         None if when is None else timestamp_of(when, name)
         for name, when in (("since", since), ("until", until))
     )
-    count, events = whole_number(plain_integer(sample), "sample", minimum=1), Events()
+    count = whole_number(plain_integer(sample), "sample", minimum=1)
+    events = Events()
     if not isinstance(latest, bool):
         raise InvalidArgument(f"latest must be True or False, not {type(latest).__name__}")
     with ExitStack() as stack:

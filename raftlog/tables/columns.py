@@ -51,7 +51,8 @@ WHOLE_VALUE: Final = b"raftlog.whole"  # The column is the whole value.
 
 def distinct(names: Iterable[str], *, reserved: Iterable[str] = ()) -> list[str]:
     """Add underscores to names that are empty, reserved or used before. SQL ignores their case."""
-    used, found = {"", *reserved}, []
+    used = {"", *reserved}
+    found = []
     for name in names:
         while name.lower() in used:
             name += "_"

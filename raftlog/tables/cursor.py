@@ -42,7 +42,8 @@ class Cursor:
     def among(self, indexes: np.ndarray, read: Callable[[Cursor], T], *, passes: int = 1) -> T:
         """Read only from some of the strings, as one of so many passes."""
         some = Cursor(self.data, self.at[indexes], self.ends[indexes])
-        some.is_bad, some.passes = self.is_bad[indexes], self.passes * passes
+        some.is_bad = self.is_bad[indexes]
+        some.passes = self.passes * passes
         found = read(some)
         self.at[indexes], self.is_bad[indexes] = some.at, some.is_bad
         return found
@@ -52,7 +53,8 @@ class Cursor:
         byte = self.data.take(self.at, mode="clip")
         self.at += 1
         found = (byte & 0x7F).astype(np.uint64)
-        longer, shift = np.flatnonzero(byte > 0x7F), 7
+        longer = np.flatnonzero(byte > 0x7F)
+        shift = 7
         while len(longer):
             byte = self.data.take(self.at[longer], mode="clip")
             self.at[longer] += 1
@@ -60,7 +62,8 @@ class Cursor:
             if shift == LAST_SHIFT:
                 self.is_bad[longer[byte > 1]] = True
                 break
-            longer, shift = longer[byte > 0x7F], shift + 7
+            longer = longer[byte > 0x7F]
+            shift = shift + 7
         found = (found >> np.uint64(1)).view(np.int64) ^ -(found.view(np.int64) & 1)
         if allowed is not None:
             is_outside = (found < allowed.start) | (found >= allowed.stop)
@@ -77,7 +80,8 @@ class Cursor:
     def skip(self, sizes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Pass so many bytes. Return where they begin, and their numbers."""
         self.is_bad |= (sizes < 0) | (sizes > self.ends - self.at)
-        starts, sizes = np.minimum(self.at, self.ends), np.where(self.is_bad, 0, sizes)
+        starts = np.minimum(self.at, self.ends)
+        sizes = np.where(self.is_bad, 0, sizes)
         self.at += sizes
         return starts, sizes
 

@@ -79,8 +79,11 @@ class Decoder:
         # False if the one column is the whole value, also with a schema.
         self.has_fields = has_fields and not is_whole
         self.type = with_simple_types(kind, lambda each: pa.string() if each == MIXED else each)
-        self._kind, self._origin, self._is_whole = kind, origin, is_whole
-        self._declared, self._option = declared, option
+        self._kind = kind
+        self._origin = origin
+        self._is_whole = is_whole
+        self._declared = declared
+        self._option = option
         self._time_columns = [
             index for index, field in enumerate(kind) if is_for_sql and has_times(field.type)
         ]
@@ -103,7 +106,8 @@ class Decoder:
             for piece in self._pieces(*group, reasons)
             if len(piece.rows)
         ]
-        places, start = np.full(len(raw), -1), 0
+        places = np.full(len(raw), -1)
+        start = 0
         for rows, _, problems, schema_fields in pieces:
             places[rows], start = np.arange(start, start + len(rows)), start + len(rows)
             for index, problem in problems.items():

@@ -71,14 +71,18 @@ def _write_parquet(file: BinaryIO, schema: pa.Schema, batches: Iterable[pa.Recor
     schema = _for_parquet(
         pa.record_batch([pa.nulls(0, kind) for kind in schema.types], schema=schema)
     ).schema
-    group, size_bytes, count = [], 0, 0
+    group = []
+    size_bytes = 0
+    count = 0
     with pq.ParquetWriter(file, schema, compression="zstd") as writer:
         for batch in batches:
             group.append(_for_parquet(batch))
-            size_bytes, count = size_bytes + batch.nbytes, count + len(batch)
+            size_bytes = size_bytes + batch.nbytes
+            count = count + len(batch)
             if size_bytes >= GROUP_BYTES:
                 writer.write_table(pa.Table.from_batches(group, schema))
-                group, size_bytes = [], 0
+                group = []
+                size_bytes = 0
         if group:
             writer.write_table(pa.Table.from_batches(group, schema))
     return count

@@ -47,7 +47,8 @@ class FrameColumn(NamedTuple):
         return pa.nulls(len(array), self.field.type)
 
     def converted(self, array: pa.Array) -> pa.Array:
-        kind, categories = self.field.type, self.categories
+        kind = self.field.type
+        categories = self.categories
         if array.type == kind:
             return array
         if categories is None:
@@ -84,7 +85,8 @@ class FrameTable(TopicTable):
 
     def __init__(self, table: TopicTable, columns: dict[str, FrameColumn]) -> None:
         vars(self).update(vars(table))
-        self._table, self._frame_columns = table, columns
+        self._table = table
+        self._frame_columns = columns
         fields = []
         for field in table.schema:
             own = columns[field.name].field if field.name in columns else field
@@ -178,7 +180,8 @@ def _is_same(column: FrameColumn, other: FrameColumn) -> bool:
         return bool(
             column.field.type == other.field.type and column.field.metadata == other.field.metadata
         )
-    kind, other_kind = column.field.type, other.field.type
+    kind = column.field.type
+    other_kind = other.field.type
     if (kind.value_type, kind.ordered, column.field.metadata) != (
         other_kind.value_type,
         other_kind.ordered,

@@ -53,7 +53,8 @@ def to_stored(array: pa.Array, *, keeps_times: bool = False) -> pa.Array:
     With `keeps_times`, so do durations and times of day. The schema that they are written with then
     decides whether they become SECONDS.
     """
-    kind, inner = array.type, partial(to_stored, keeps_times=keeps_times)
+    kind = array.type
+    inner = partial(to_stored, keeps_times=keeps_times)
     if kind == pa.uuid():
         return pa.array(
             [None if value is None else str(value) for value in array.to_pylist()], pa.string()
@@ -191,7 +192,9 @@ def with_categories(array: pa.Array, kind: Type, categories: pa.Array) -> pa.Arr
 
 
 def _lists_from_stored(array: pa.Array, kind: Type) -> pa.Array:
-    offsets, items, mask = _offsets(array), array.flatten(), array.is_null()
+    offsets = _offsets(array)
+    items = array.flatten()
+    mask = array.is_null()
     if types.is_fixed_size_list(kind):
         if pc.not_equal(pc.list_value_length(array), kind.list_size).true_count:
             raise ValueError(f"a list does not have {kind.list_size} items")

@@ -27,7 +27,8 @@ class QueryThread:
     """
 
     def __init__(self, *, cancel: Callable[[], None], check: Callable[[], None]) -> None:
-        self._cancel, self._check = cancel, check
+        self._cancel = cancel
+        self._check = check
         self._calls: SimpleQueue[tuple[Callable[[], Any], SimpleQueue[Outcome]] | None] = (
             SimpleQueue()
         )

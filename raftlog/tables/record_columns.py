@@ -122,7 +122,8 @@ def headers_of(given: Any) -> Headers:
 
 def _header(entry: Any) -> tuple[str, bytes | None]:
     if isinstance(entry, Mapping) and "key" in entry and ("value" in entry or len(entry) == 1):
-        name, value = entry["key"], entry.get("value")
+        name = entry["key"]
+        value = entry.get("value")
     elif isinstance(entry, list | tuple | np.ndarray) and len(entry) == 2:
         name, value = entry
     else:

@@ -75,7 +75,8 @@ def _read_avro(file: BinaryIO) -> RowFile:
     if has_fields and not shape.type.num_fields:
         raise ClientError(f"{file.name} can't be read as Avro: its records have no fields")
     row_shape = shape if has_fields else struct_shape({VALUE: shape})
-    root, known = container.schema.root, container.schema.types
+    root = container.schema.root
+    known = container.schema.types
     kind = _exact_type(root, shape.type, known)
     has_long_decimals = any(is_beyond_arrow(avro, known) for avro in list(known.logical))
     schema = pa.schema(kind if has_fields else {VALUE: kind})

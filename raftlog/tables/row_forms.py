@@ -78,7 +78,8 @@ class RowForms:
 
     def __init__(self, versions: Versions | None, convert: Callable[[Target], Texts]) -> None:
         """Raises InvalidArgument."""
-        self._versions, self._convert = versions, convert
+        self._versions = versions
+        self._convert = convert
         self.texts = convert(Target() if versions is None else versions.chosen.target)
         self._older_texts: dict[SchemaId, Texts | None] = {}
 

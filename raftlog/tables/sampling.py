@@ -74,7 +74,8 @@ def sample_of(scanner: Scanner, offsets: Offsets, count: int) -> Iterator[pa.Rec
         rest = filled[partition]
         share = len(rest) if is_all else max(1, count // (2 * len(chosen)))
         for is_end in (False, True):
-            rows_left, bytes_left = share, (count if is_all else share) * BYTES_PER_RECORD
+            rows_left = share
+            bytes_left = (count if is_all else share) * BYTES_PER_RECORD
             with closing(
                 scanner.chunks(
                     {partition: rest[-share:] if is_end else rest}, rows_max=min(share, ROWS_MAX)
@@ -83,7 +84,8 @@ def sample_of(scanner: Scanner, offsets: Offsets, count: int) -> Iterator[pa.Rec
                 for batch, covered in chunks:
                     yield batch
                     rest = range(covered[partition].stop, rest.stop)
-                    rows_left, bytes_left = rows_left - len(batch), bytes_left - batch.nbytes
+                    rows_left = rows_left - len(batch)
+                    bytes_left = bytes_left - batch.nbytes
                     if bytes_left <= 0 or (rows_left <= 0 and not is_end):
                         break
 
@@ -95,7 +97,8 @@ class Survey:
         self, topic: str, part: Part, find_registry: Callable[[], SchemaRegistry | None]
     ) -> None:
         """`find_registry` is called only if records seem to have a schema, or there are none."""
-        self._topic, self._find_registry = topic, find_registry
+        self._topic = topic
+        self._find_registry = find_registry
         self._origin = Origin(part, subject_of(topic, part), None)
         self._found: dict[SchemaId, Any] = {}  # The newest version comes first.
         self._versions: set[SchemaId] = set()
@@ -107,7 +110,8 @@ class Survey:
         self._json, self._times = Guess(), Times()
         self._plain_numbers = Guess()  # The values that are only a number.
         self._count = self._objects = self._numbers = self._framed = 0
-        self._is_text, self._has_asked = True, False
+        self._is_text = True
+        self._has_asked = False
         # Set it before `add` if the records are known not to be text or bytes. Then no majority is
         # needed.
         self.is_structured = False
@@ -216,7 +220,8 @@ class Survey:
             self._versions,
             self._has_asked,
         )
-        part.is_structured, part.has_text_times = True, self.has_text_times
+        part.is_structured = True
+        part.has_text_times = self.has_text_times
         part.add(raw)
         return part
 
@@ -235,7 +240,8 @@ class Survey:
             for schema_id in versions:
                 with suppress(Unconvertible):
                     self._found[schema_id] = registry.codec.format(schema_id)
-            self._versions, self._has_asked = set(versions), True
+            self._versions = set(versions)
+            self._has_asked = True
             self._origin = self._origin._replace(
                 versions=tuple(each for each in versions if each in self._found)
             )
@@ -306,7 +312,8 @@ class Survey:
 
         `option` spells a declaration. Raises ClientError.
         """
-        found, whole = self.fields(), self.whole()
+        found = self.fields()
+        whole = self.whole()
         origin = self._origin if self._schemas else self._origin._replace(codec=None)
         decoder = partial(
             Decoder, origin, declared=self._declared.places, option=option, is_for_sql=is_for_sql
@@ -432,14 +439,16 @@ class Survey:
         of_schemas = self._declared.over(self.declared()) if places else NO_FIELDS
         for place in places:
             if is_for_sql:
-                effect, other = "its numbers are compared as text", pa.float64()
+                effect = "its numbers are compared as text"
+                other = pa.float64()
             elif type_at(of_schemas, place) == UNKNOWN:
                 # The others are misfits, and keep their bytes.
                 kind = with_type_at(kind, place, pa.string())
                 continue
             else:
                 kind = with_type_at(kind, place, JSON)
-                effect, other = "it is JSON, in which text has quotes", pa.string()
+                effect = "it is JSON, in which text has quotes"
+                other = pa.string()
             if option is not None:
                 fix = option(declaration_of(place, other))
                 warn(
@@ -529,7 +538,8 @@ class Survey:
         return pa.struct({VALUE: pa.string() if self._is_text else pa.binary()})
 
     def _types_of(self, schema_id: SchemaId) -> list[Type]:
-        schema, kinds = self._found[schema_id], self._messages_of(schema_id)
+        schema = self._found[schema_id]
+        kinds = self._messages_of(schema_id)
         return (
             [self._times.type(kind, is_text=self.has_text_times) for kind in kinds]
             if kind_of(schema) == "Protobuf"

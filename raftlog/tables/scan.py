@@ -131,7 +131,10 @@ class Scanner:
                     )
                 if rows >= rows_max or size_bytes >= BYTES_MAX:
                     yield from _cut(unpack(parts), covered, ends, rows_max, part_bytes)
-                    parts, ends, rows, size_bytes = [], {}, 0, 0
+                    parts = []
+                    ends = {}
+                    rows = 0
+                    size_bytes = 0
             self._note_epoch(batches)
         if ends := {
             key.partition: each.stop

@@ -436,7 +436,9 @@ class Scans(Events):
     def __init__(
         self, client: TableClient, warn: Callable[[str], None], progress: OnProgress
     ) -> None:
-        self._client, self._warn, self._progress = client, warn, progress
+        self._client = client
+        self._warn = warn
+        self._progress = progress
         self.topic_names: Sequence[str] = ()  # These two are for the advice in errors.
         self.is_sampled = False  # A topic has more records than its sample.
         self.operands = Operands()
@@ -589,7 +591,9 @@ class TopicDataset(ds.Dataset):  # type: ignore[misc]
     """
 
     def __init__(self, table: TopicTable, scans: Scans, *, is_latest: bool) -> None:
-        self._table, self._scans, self._is_latest = table, scans, is_latest
+        self._table = table
+        self._scans = scans
+        self._is_latest = is_latest
 
     @property
     def schema(self) -> pa.Schema:

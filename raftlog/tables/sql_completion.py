@@ -45,7 +45,8 @@ class Completer:
     def __init__(
         self, topics: Callable[[], Sequence[str]], columns: Callable[[str], Sequence[str]]
     ) -> None:
-        self._ask_topics, self._ask_columns = topics, columns
+        self._ask_topics = topics
+        self._ask_columns = columns
         self._topics: Sequence[str] | None = None
         self._columns: dict[str, Sequence[str]] = {}
         self._recent_statements: list[str] = []

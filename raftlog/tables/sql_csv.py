@@ -84,7 +84,8 @@ def csv_views(
         if copy is not None:
             # The view has the name that DuckDB gives to a file, so that `cities.land` is a column
             # of 'cities.csv'.
-            schema, alias = f"raftlog_csv_{number}", path.name.strip(".").partition(".")[0]
+            schema = f"raftlog_csv_{number}"
+            alias = path.name.strip(".").partition(".")[0]
             views[name] = f"{schema}.{quoted_name(alias)}"
             database.execute(f"create schema {schema}").fetchall()
             query = _with_numbers(database, copy, name, words, uses.of_table(name), warn)

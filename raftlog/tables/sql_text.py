@@ -93,7 +93,8 @@ def split_statements(text: str) -> tuple[list[str], str]:
 
     The rest is empty if it has only comments. Raises InvalidArgument.
     """
-    tokens, data = tokens_of(text), text.encode()
+    tokens = tokens_of(text)
+    data = text.encode()
     statements = []
     start = 0
     has_words = False
@@ -103,7 +104,8 @@ def split_statements(text: str) -> tuple[list[str], str]:
             continue
         if has_words:
             statements.append(data[start : token.start].decode().strip())
-        start, has_words = token.end, False
+        start = token.end
+        has_words = False
     rest = data[start:].decode()
     is_in_comment = rest.count("/*") > rest.count("*/")
     return statements, rest if has_words or is_in_comment else ""

@@ -67,7 +67,9 @@ class TopicTable:
 
     def __init__(self, session: Session, topic: Topic, *, keys: Decoder, values: Decoder) -> None:
         self.topic = topic
-        self._session, self._keys, self._values = session, keys, values
+        self._session = session
+        self._keys = keys
+        self._values = values
         self._fields = distinct(values.type.names, reserved=OF_RECORD)
         fields = []
         for name, field in zip(self._fields, values.type, strict=True):
@@ -97,7 +99,8 @@ class TopicTable:
 
         If not `is_decoded`, they have only the columns UNDECODED. Raises ClientError.
         """
-        rows_max, part_bytes = self.rows_max, self.part_bytes if is_decoded else None
+        rows_max = self.rows_max
+        part_bytes = self.part_bytes if is_decoded else None
         with closing(Scanner(self._session, self.topic, events)) as scanner:
 
             def selected() -> Iterator[Chunk]:
@@ -227,7 +230,8 @@ class Misfits:
 
     def __init__(self, topic: str) -> None:
         self.count = 0
-        self._topic, self._first = topic, ""
+        self._topic = topic
+        self._first = ""
 
     def add(self, batch: pa.RecordBatch) -> None:
         if ERROR in batch.schema.names and (count := len(batch) - batch[ERROR].null_count):
@@ -257,7 +261,9 @@ def batches_of(
     table: TopicTable, cut: Cut, events: Events, progress: OnProgress = lambda report: None
 ) -> Generator[pa.RecordBatch]:
     """Yield the rows, and warn at the end if some do not fit. Raises ClientError."""
-    misfits, completed, total = Misfits(table.topic.name), 0, count_of(cut.offsets)
+    misfits = Misfits(table.topic.name)
+    completed = 0
+    total = count_of(cut.offsets)
     try:
         with closing(table.chunks(cut, events)) as chunks:
             for batch, offsets in chunks:

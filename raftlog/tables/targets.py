@@ -129,7 +129,8 @@ class Target:
         """Equal numbers are the same key, because the other rows of a frame decide whether 1 is 1.0
         or 1.00.
         """
-        texts, array = self._texts(batch, column), _decoded(batch[column])
+        texts = self._texts(batch, column)
+        array = _decoded(batch[column])
         kind = array.type
         if self.is_bare and types.is_decimal(kind):
             return [
@@ -153,7 +154,8 @@ class Target:
 
         Its numbers are written as those of a simple key.
         """
-        texts, array = self._simple_keys(batch, column), _decoded(batch[column])
+        texts = self._simple_keys(batch, column)
+        array = _decoded(batch[column])
         values = json_values(array)
         if not (types.is_floating(array.type) or types.is_decimal(array.type)):
             return values

@@ -105,7 +105,8 @@ def _all_at_once(batches: Sequence[Packed]) -> pa.RecordBatch | None:
     cursor.at += 1  # The attributes of a record are unused.
     times_ms = np.where(attributes & LOG_APPEND_TIME, max_ms, base_ms + cursor.numbers())
     offsets = base_offsets + cursor.numbers()
-    keys, values = _nullable_bytes(cursor), _nullable_bytes(cursor)
+    keys = _nullable_bytes(cursor)
+    values = _nullable_bytes(cursor)
     headers = _headers(content, cursor)
     if not (cursor.is_complete() & (base_offsets <= offsets) & (offsets < end_offsets)).all():
         return None
@@ -129,7 +130,9 @@ def _bounds(content: bytes, batches: Sequence[Packed]) -> np.ndarray | None:
 
     Only this needs a step for each record. Raises IndexError.
     """
-    bounds, at, end = [0], 0, 0
+    bounds = [0]
+    at = 0
+    end = 0
     for batch in batches:
         for _ in range(batch.header.record_count):
             at += STEPS[content[at]][content[at + 1]] or _long_step(content, at)

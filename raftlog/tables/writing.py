@@ -223,9 +223,11 @@ class Rows:
             raise ClientError("librdkafka can't send a header with a zero byte in its name")
         as_bytes: tuple[str, ...] = ()
         if parts.raw_key is not None and self.key_column is None and self._key_columns:
-            key, as_bytes = parts.raw_key, ("key",)
+            key = parts.raw_key
+            as_bytes = ("key",)
         if parts.raw_value is not None:
-            value, as_bytes = parts.raw_value, (*as_bytes, "value")
+            value = parts.raw_value
+            as_bytes = (*as_bytes, "value")
         if value is None and parts.is_tombstone is False:
             raise ClientError(
                 f"column {VALUE}: null would be sent as a tombstone, "

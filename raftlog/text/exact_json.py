@@ -116,7 +116,8 @@ def order(value: Any, text: str) -> int | None:
     """
     if isinstance(value, bool) or not isinstance(value, (str, int, msgspec.Raw)):
         return None
-    found, wanted = _number(text_of(value)), _number(text)
+    found = _number(text_of(value))
+    wanted = _number(text)
     if found is not None and wanted is not None:
         return (found > wanted) - (found < wanted)
     if found is None and wanted is None and isinstance(value, str):
@@ -239,7 +240,8 @@ def _shortest(digits: str) -> msgspec.Raw:
         return _as_written(f"{sign}0.0")
     if not -LEADING_ZEROS_MAX < point <= DOUBLE_DIGITS:
         return _as_written(f"{sign}{kept}e{power}")
-    whole, fraction = kept[: max(point, 0)].ljust(point, "0"), "0" * -point + kept[max(point, 0) :]
+    whole = kept[: max(point, 0)].ljust(point, "0")
+    fraction = "0" * -point + kept[max(point, 0) :]
     return _as_written(f"{sign}{whole or 0}.{fraction or 0}")
 
 

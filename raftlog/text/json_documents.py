@@ -94,7 +94,8 @@ def _over_lines(numbered: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, by
             sign = found[0]
             if sign in b"[{":
                 if is_first and sign == b"[":
-                    outside, begin = 1, found.end()
+                    outside = 1
+                    begin = found.end()
                 is_first = False
                 depth += 1
             elif sign in b"]}":
@@ -105,7 +106,9 @@ def _over_lines(numbered: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, by
                 parts.append(line[begin : found.end() if is_end else found.start()].strip())
                 if any(parts):
                     yield start or number, _in_one_line(parts)
-                parts, start, begin = [], 0, found.end()
+                parts = []
+                start = 0
+                begin = found.end()
                 if depth < outside:
                     outside = 0  # Another array may follow.
                     is_first = True

@@ -29,7 +29,9 @@ def name_matcher(source: str, *, is_whole: bool = True) -> Callable[[str], bool]
         return compile_portable(source, is_whole=is_whole)
     options = re2.Options()
     # Capturing makes it much slower.
-    options.max_mem, options.log_errors, options.never_capture = MEMORY_BYTES_MAX, False, True
+    options.max_mem = MEMORY_BYTES_MAX
+    options.log_errors = False
+    options.never_capture = True
     try:
         compiled = re2.compile(source, options)
     except re2.error as error:

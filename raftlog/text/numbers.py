@@ -40,7 +40,9 @@ def parse_size(text: str) -> int:
     found = re.fullmatch(_SIZE, number)
     if found is None or len(number) > NUMBER_LENGTH_MAX:
         raise ValueError(f"{text!r} is not a number of bytes, such as 1048576 or 1MiB")
-    amount, power, binary = float(found[1]), _POWERS[found[2].upper()], bool(found[3])
+    amount = float(found[1])
+    power = _POWERS[found[2].upper()]
+    binary = bool(found[3])
     if power and not binary:
         unit = found[2].upper()
         raise ValueError(

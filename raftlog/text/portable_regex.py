@@ -81,7 +81,8 @@ class _Translator:
     """
 
     def __init__(self, source: str) -> None:
-        self._source, self._at = source, 0
+        self._source = source
+        self._at = 0
         self._span = 0  # The number of characters in the classes of the current atom.
         self._folded = 0  # The same for all atoms that ignore case.
 
@@ -145,7 +146,8 @@ class _Translator:
         return f"(?:{text})", len(choices) + sum(size for parts in choices for _, size in parts)
 
     def _repeated(self, text: str, size: int, repeat: re.Match[str]) -> tuple[str, int]:
-        fewest, most = int(repeat[1] or 0), int(repeat[2] or repeat[1] or 0)
+        fewest = int(repeat[1] or 0)
+        most = int(repeat[2] or repeat[1] or 0)
         if not fewest <= most <= REPEATS_MAX:
             raise ValueError("invalid repeat count")
         if self._take(REPEAT):
@@ -153,7 +155,8 @@ class _Translator:
         return f"(?:{text}{repeat[0]})", size * most if most else size + 2
 
     def _brackets(self) -> str:
-        negation, members = "^" * self._skip("^"), ""
+        negation = "^" * self._skip("^")
+        members = ""
         while not (members and self._skip("]")):
             if self._at == len(self._source):
                 raise ValueError("missing closing ]")

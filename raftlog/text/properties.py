@@ -182,7 +182,8 @@ def _logical_lines(text: str) -> Iterator[tuple[int, int, str]]:
         if begun is None:
             if not line or line[0] in "#!":
                 continue
-            begun, first = "", number
+            begun = ""
+            first = number
         line = begun + line
         if (len(line) - len(line.rstrip("\\"))) % 2:
             begun = line[:-1]

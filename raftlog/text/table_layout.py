@@ -105,10 +105,12 @@ class Ahead:
 
 def recognise(ahead: Ahead, options: Options) -> Layout:
     """Raises TableProblem."""
-    line, separator = options.names_line or 1, options.separator
+    line = options.names_line or 1
+    separator = options.separator
     marked = _SEPARATOR_LINE.fullmatch(next(ahead.lines_from(0), ""))
     if marked is not None:
-        line, separator = max(line, 2), separator or marked[1].replace("\\t", "\t")
+        line = max(line, 2)
+        separator = separator or marked[1].replace("\\t", "\t")
     if options.names_line is not None and not next(ahead.lines_from(line - 1), "").strip():
         raise TableProblem(f"--header-line {line}: this line is empty, or does not exist")
     separators = [separator] if separator else list(SEPARATORS)

@@ -40,7 +40,8 @@ class Table:
         gets the rows that do not fit the columns; without it, the first one ends the table. Raises
         TableProblem, NotText.
         """
-        self._refuse, self._note = refuse, note
+        self._refuse = refuse
+        self._note = note
         csv.field_size_limit(FIELD_CHARS_MAX)
         text = _lines_with_newlines(_decoded(lines, fix))
         ahead = Ahead(text)
@@ -56,7 +57,9 @@ class Table:
     def __iter__(self) -> Iterator[dict[str, str]]:
         """Raises TableProblem, NotText."""
         layout = self._layout
-        names, width, before = layout.names, len(layout.names), layout.lines_before
+        names = layout.names
+        width = len(layout.names)
+        before = layout.lines_before
         is_plain = all(names)
         rows = csv.reader(
             self._text,

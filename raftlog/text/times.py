@@ -138,7 +138,8 @@ def moment_or_number(value: str | int, unit: str) -> datetime | int:
         not re.fullmatch(_DIGITS, value.strip()) or _is_day(value.strip())
     ):
         return parse_moment(value)
-    number, digits = int(value), str(value).strip()
+    number = int(value)
+    digits = str(value).strip()
     if re.fullmatch(_DATE_AND_TIME_DIGITS, digits) and (isinstance(value, str) or len(digits) > 12):
         raise ValueError(
             f"{digits} may be a date or a number: write {digits[:8]}T{digits[8:14]}, "
@@ -234,7 +235,8 @@ def _in_iso(found: re.Match[str]) -> str:
     """The text for `datetime.fromisoformat`, which accepts less, or in older Pythons something
     else.
     """
-    date, zone = found["date"].upper(), (found["zone"] or "").upper()
+    date = found["date"].upper()
+    zone = (found["zone"] or "").upper()
     if found["mark"]:
         year, month, day = date.split(found["mark"])
         date = f"{year}-{month:0>2}-{day:0>2}"

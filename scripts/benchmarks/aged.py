@@ -240,7 +240,8 @@ def measure_all(
 
     Return the same rows for each, and the errors that have ended a run early.
     """
-    results, problems = [], []
+    results = []
+    problems = []
     with ExitStack() as stack:
         clusters = [
             stack.enter_context(

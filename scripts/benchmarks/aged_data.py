@@ -160,7 +160,8 @@ def copy_data(source: LocalCluster, target: LocalCluster, *, segments_max: int) 
             segments = sorted(
                 name.removesuffix(LOG_SUFFIX) for name in names if name.endswith(LOG_SUFFIX)
             )
-            closed, left_out = set(segments[:-1]), set(segments[:-segments_max])
+            closed = set(segments[:-1])
+            left_out = set(segments[:-segments_max])
             for name in names:
                 if (stem := name.partition(".")[0]) not in left_out:
                     (os.link if stem in closed else shutil.copyfile)(
@@ -274,8 +275,10 @@ def _add_segment(
 ) -> int:
     """Add the three files of one segment. Return the offset after its last record."""
     content = bytearray()
-    index, time_index = OffsetIndex(base_offset), TimeIndex(base_offset)
-    offset, indexed = base_offset, 0
+    index = OffsetIndex(base_offset)
+    time_index = TimeIndex(base_offset)
+    offset = base_offset
+    indexed = 0
     for batch in batches:
         position = len(content)
         content += batch.content
@@ -319,7 +322,8 @@ def _by_partition(keys: Iterable[str]) -> list[list[str]]:
 
 def transaction(transactional_id: str, producer_id: int) -> Iterator[Batch]:
     """Return the three records of a committed transaction."""
-    now_ms, written = time.time_ns() // 1_000_000, frozenset({TopicPartition(TOPIC, 0)})
+    now_ms = time.time_ns() // 1_000_000
+    written = frozenset({TopicPartition(TOPIC, 0)})
     for state, partitions in (
         (State.ONGOING, written),
         (State.PREPARE_COMMIT, written),

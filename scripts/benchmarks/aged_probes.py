@@ -36,7 +36,8 @@ class Probe:
 
         Raises ClientError after TIMEOUT_S, and if a node has ended.
         """
-        deadline_s, problem = time.monotonic() + TIMEOUT_S, ""
+        deadline_s = time.monotonic() + TIMEOUT_S
+        problem = ""
         try:
             while time.monotonic() < deadline_s:
                 used_s = time.thread_time()

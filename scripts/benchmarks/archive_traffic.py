@@ -111,7 +111,8 @@ def _rows(
 
     Those that are not shown are lists of their own.
     """
-    is_shown, is_ours = part in plan.parts, isinstance(cluster, WatchedCluster)
+    is_shown = part in plan.parts
+    is_ours = isinstance(cluster, WatchedCluster)
     found = [
         plan.row(what, unit, target * is_ours) if is_shown else [] for what, unit, target in rows
     ]
@@ -154,7 +155,9 @@ def _upload(plan: Plan, store: str, cluster: LocalCluster) -> dict[int, str]:
         for path in steps.segments_of(cluster, topic):
             with path.open("rb") as file:
                 os.fsync(file.fileno())
-        holds, before_s, began_s = Holds(cluster), cpu_s(pid), time.monotonic()
+        holds = Holds(cluster)
+        before_s = cpu_s(pid)
+        began_s = time.monotonic()
         size_mib = steps.tier(cluster, topic) / MEBIBYTE
         _note(
             rows,
@@ -184,7 +187,9 @@ def _read(plan: Plan, store: str, cluster: LocalCluster, topics: Mapping[int, st
         pids_of(cluster),
     )
     for run, topic in topics.items():
-        holds, before_s, began_s = Holds(cluster), cpu_s(pid), time.monotonic()
+        holds = Holds(cluster)
+        before_s = cpu_s(pid)
+        began_s = time.monotonic()
         size_mib = read_to(cluster.nodes[1].port, topic, ends[topic]) / MEBIBYTE
         _note(
             rows,
@@ -202,7 +207,8 @@ def read_to(port: int, topic: str, end_offset: int) -> int:
 
     Return their size. Raises ClientError.
     """
-    buffer, batch_bytes = memoryview(bytearray(2 * FETCH_BYTES)), len(steps.batch_of(BATCH_RECORDS))
+    buffer = memoryview(bytearray(2 * FETCH_BYTES))
+    batch_bytes = len(steps.batch_of(BATCH_RECORDS))
     count = empty_count = 0
     with connect(port) as connection:
         while (offset := count * BATCH_RECORDS) < end_offset:
@@ -326,7 +332,8 @@ def _loaded_topic(cluster: LocalCluster, kind: str, run: int) -> Iterator[Target
 
     Afterwards, delete all of it at once, so that this disturbs no other load.
     """
-    topic, place = f"{kind}{run}", cluster.directory.parent
+    topic = f"{kind}{run}"
+    place = cluster.directory.parent
     steps.create(
         cluster,
         topic,

@@ -42,7 +42,9 @@ from raftlog.protocol.messages import encode_request
 SIZE_VARIABLE: Final = "BENCH_COLD_MB"  # Replaces COLD_MB.
 COLD_MB: Final = 10_000
 SPARE_BYTES: Final = 2 * 10**9  # This much of the disk stays free.
-OLD, NEW = "cold", "beside-cold"  # The topics of the consumer and of the producers.
+# The topics of the consumer and of the producers.
+OLD = "cold"
+NEW = "beside-cold"
 RECORDS_PER_BATCH: Final = 255  # Each has 1,000 random bytes. Four such batches fit into a fetch.
 LINGERS_MS: Final = (5, 0)  # One producer has each. The first is librdkafka's default.
 PAUSE_S: Final = 0.001  # Between two records of a producer.
@@ -97,7 +99,9 @@ def read_old(port: int, *, count: int, batch_bytes: int) -> float:
 
     Return the bytes per second.
     """
-    buffer, found, began_s = memoryview(bytearray(2 * FETCH_BYTES)), 0, time.monotonic()
+    buffer = memoryview(bytearray(2 * FETCH_BYTES))
+    found = 0
+    began_s = time.monotonic()
     with connect(port) as connection:
         while found < count:
             more = (
@@ -219,7 +223,8 @@ def cold_reading(runs: int, kinds: Sequence[type[LocalCluster]]) -> list[list[Me
 
     After a failure, return the samples so far.
     """
-    size_mb, batch = int(os.environ.get(SIZE_VARIABLE) or COLD_MB), old_batch()
+    size_mb = int(os.environ.get(SIZE_VARIABLE) or COLD_MB)
+    batch = old_batch()
     count = max(size_mb * 10**6 // len(batch), 1)
     measures = [_rows(size_mb) for _ in kinds]
     try:

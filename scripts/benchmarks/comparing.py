@@ -46,14 +46,16 @@ class Work(NamedTuple):
 def timed(cluster: LocalCluster, load: Callable[[LocalCluster], int]) -> Work:
     """Run a load, which returns the number of its requests or records."""
     pids = pids_of(cluster)
-    before_s, began_s = sum(map(cpu_s, pids)), time.monotonic()
+    before_s = sum(map(cpu_s, pids))
+    began_s = time.monotonic()
     units = load(cluster)
     return Work(units, time.monotonic() - began_s, sum(map(cpu_s, pids)) - before_s)
 
 
 def repeated(step: Callable[[], T]) -> list[T]:
     """Call `step` again and again for one round, and return its results."""
-    results, end_s = [], time.monotonic() + ROUND_S
+    results = []
+    end_s = time.monotonic() + ROUND_S
     while time.monotonic() < end_s:
         results.append(step())
     return results

@@ -89,7 +89,8 @@ class Trial:
         end.
         """
         print(f"{what} …", file=sys.stderr, flush=True)
-        before_s, started_s = {pid: cpu_s(pid) for pid in self._pids().values()}, time.monotonic()
+        before_s = {pid: cpu_s(pid) for pid in self._pids().values()}
+        started_s = time.monotonic()
         yield
         self._add(what, "s", time.monotonic() - started_s)
         active = self._pids()[self._fleet.controller]
@@ -103,7 +104,8 @@ class Trial:
         """Add the memory of the controllers, their longest hold, and the wrong fencings since the
         last look.
         """
-        pids, fleet = self._pids(), self._fleet
+        pids = self._pids()
+        fleet = self._fleet
         holds_ms = [
             1000 * await asyncio.to_thread(self._cluster.figure, node_id, HOLD) for node_id in pids
         ]
@@ -197,7 +199,8 @@ class Trial:
             kill_processes([process])
 
     async def _lose_controllers(self) -> None:
-        cluster, fleet = self._cluster, self._fleet
+        cluster = self._cluster
+        fleet = self._fleet
         if len(cluster.nodes) > 1:
             async with self._step("kill -9 of the active controller: until a topic is created"):
                 await asyncio.to_thread(cluster.kill, fleet.controller)

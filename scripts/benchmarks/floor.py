@@ -46,7 +46,8 @@ class Appender(asyncio.BufferedProtocol):
         return self._view[self._pending_bytes :] if self._pending_bytes else self._view
 
     def buffer_updated(self, nbytes: int) -> None:
-        buffer, end = self._buffer, self._pending_bytes + nbytes
+        buffer = self._buffer
+        end = self._pending_bytes + nbytes
         size = self._request_bytes = self._request_bytes or 4 + int.from_bytes(buffer[:4], "big")
         pending = self._pending_bytes = end % size
         os.write(self._descriptor, self._view[: end - pending])

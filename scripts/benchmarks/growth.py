@@ -84,7 +84,8 @@ def load(servers: str, rate_per_s: float, acknowledged: Synchronized[int]) -> No
         nonlocal count
         count += error is None
 
-    began_s, sent = time.monotonic(), 0
+    began_s = time.monotonic()
+    sent = 0
     while True:
         due = int((time.monotonic() - began_s) * rate_per_s) if rate_per_s else sent + 1000
         try:
@@ -116,7 +117,8 @@ class Load:
 
     def rate_during(self, action: Callable[[], object]) -> float:
         """Acknowledged records per second during the action."""
-        began_s, before = time.monotonic(), self._acknowledged.value
+        began_s = time.monotonic()
+        before = self._acknowledged.value
         action()
         return (self._acknowledged.value - before) / (time.monotonic() - began_s)
 
@@ -125,7 +127,8 @@ class Client:
     """What the clients of the cluster notice."""
 
     def __init__(self, load: Load, writer: SteadyWriter) -> None:
-        self._load, self._writer = load, writer
+        self._load = load
+        self._writer = writer
 
     def during(self, action: Callable[[], object]) -> tuple[float, float]:
         """Acknowledged records per second during the action, and the 99th percentile of the time to
@@ -240,7 +243,8 @@ class Growing:
     """What the operators of the cluster do. Each method returns when it is done."""
 
     def __init__(self, cluster: LocalCluster, brokers: Brokers) -> None:
-        self._cluster, self._brokers = cluster, brokers
+        self._cluster = cluster
+        self._brokers = brokers
 
     def move_to_disk(self, name: str, count: int = PARTITIONS) -> None:
         """Have the first partitions of a node in one of its directories."""
@@ -307,7 +311,8 @@ def growth(runs: int) -> list[Measure]:
             running_cluster(3, directory=Path(place), settings=settings) as cluster,
             Brokers(Session(cluster.bootstrap_servers, timeout_s=TIMEOUT_S)) as brokers,
         ):
-            servers, growing = cluster.bootstrap_servers, Growing(cluster, brokers)
+            servers = cluster.bootstrap_servers
+            growing = Growing(cluster, brokers)
             fill(cluster)
             with closing(Load(servers)) as unlimited:
                 maximum = unlimited.rate_during(lambda: time.sleep(MAXIMUM_S))

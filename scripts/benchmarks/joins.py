@@ -158,7 +158,8 @@ def joins(runs: int, count: int = CONSUMERS) -> Iterator[Measure]:
         running_cluster(1, WatchedCluster, settings=SETTINGS) as cluster,
         cluster.client() as client,
     ):
-        node, client.timeout_s = cluster.nodes[1], TIMEOUT_MS / 1000
+        node = cluster.nodes[1]
+        client.timeout_s = TIMEOUT_MS / 1000
         assert node.process is not None
         topic = {"name": TOPIC, "num_partitions": count, "replication_factor": 1}
         check(
@@ -186,7 +187,9 @@ def joins(runs: int, count: int = CONSUMERS) -> Iterator[Measure]:
                 Measure("  CPU time of the node", "s"),
             )
             for run in range(runs):
-                holds, started_s, used_s = Holds(cluster), time.monotonic(), cpu_s(pid)
+                holds = Holds(cluster)
+                started_s = time.monotonic()
+                used_s = cpu_s(pid)
                 asyncio.run(join_all(node, count, protocol, f"{name}-{run}"))
                 took.samples.append(time.monotonic() - started_s)
                 cpu.samples.append(cpu_s(pid) - used_s)

@@ -107,7 +107,8 @@ def drive(
     time begins, each connection sends one request that is not counted. Raises NoCompiler, and
     ClientError for a response with an error or a wrong correlation id.
     """
-    now_ms, value = time.time_ns() // 1_000_000, b"v" * record_bytes
+    now_ms = time.time_ns() // 1_000_000
+    value = b"v" * record_bytes
     batch = bytes(encode_batch([Record(offset, now_ms, None, value) for offset in range(records)]))
     described = b"".join(
         struct.pack(">ii", port, error_at(topic))

@@ -104,7 +104,8 @@ class Machines:
 
         Return the monotonic time in seconds just before.
         """
-        processes, killed_s = self.processes(number), time.monotonic()
+        processes = self.processes(number)
+        killed_s = time.monotonic()
         for process in processes:
             process.kill()
         self.services.pop(number).wait()
@@ -152,7 +153,8 @@ def cpu_us_per_record(machines: Machines, topic: str) -> float:
 def compare_cpu(clusters: list[Machines], measures: list[Measure], *, runs: int) -> None:
     """Measure the clusters alternately."""
     for replicas in (1, 3):
-        topic, rows = f"replicas-{replicas}", []
+        topic = f"replicas-{replicas}"
+        rows = []
         for machines in clusters:
             with machines.admin() as admin:
                 admin.create_topic(
@@ -239,7 +241,8 @@ def read_numbers(servers: str, topic: str) -> set[int]:
     consumer.assign(
         [TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(PARTITIONS)]
     )
-    found, ended = set(), set()
+    found = set()
+    ended = set()
 
     def has_all() -> bool:
         for message in consumer.consume(10_000, 0.1):

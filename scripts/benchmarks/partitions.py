@@ -105,7 +105,8 @@ class ManyPartitions:
         yield lambda key: self._measures[key].samples.append(time.monotonic() - started_s)
 
     def run(self) -> None:
-        cluster, everything = self.cluster, range(self._count)
+        cluster = self.cluster
+        everything = range(self._count)
         with self.phase("creation") as reached:
             self._create()
             self.wait_for_all(is_in_sync, "all replicas to be in sync")
@@ -126,7 +127,8 @@ class ManyPartitions:
             self.wait_for_all(is_in_sync, "all replicas to be in sync")
             reached("start")
         self.write(everything)  # Then the killed node has to check every log.
-        controller, counts = cluster.controller(), Counter(self._leaders.values())
+        controller = cluster.controller()
+        counts = Counter(self._leaders.values())
         victim = max(counts, key=lambda node_id: (node_id != controller, counts[node_id]))
         first = min(number for number, leader in self._leaders.items() if leader == victim)
         with self.phase("kill -9") as reached:

@@ -94,7 +94,8 @@ def fetch(connection: socket.socket, frame: bytes, buffer: memoryview) -> int:
     Raises ClientError.
     """
     connection.sendall(frame)
-    received, size = 0, 4
+    received = 0
+    size = 4
     while received < size:
         more = connection.recv_into(buffer[received:])
         if not more:
@@ -110,7 +111,9 @@ def catching_up(port: int, topic: str, *, count: int) -> list[bytes]:
 
     Each begins where the last response has ended.
     """
-    frames, offset, buffer = [], 0, memoryview(bytearray(2 * FETCH_BYTES))
+    frames = []
+    offset = 0
+    buffer = memoryview(bytearray(2 * FETCH_BYTES))
     with connect(port) as connection:
         while offset < count:
             frames.append(fetch_frame(topic, offset))
@@ -132,9 +135,11 @@ def large_fetches(port: int, requests: Sequence[bytes], *, seconds: float) -> in
 
     Return the number of bytes. Raises ClientError.
     """
-    frames, buffer = itertools.cycle(requests), memoryview(bytearray(2 * FETCH_BYTES))
+    frames = itertools.cycle(requests)
+    buffer = memoryview(bytearray(2 * FETCH_BYTES))
     with connect(port) as connection:
-        end_s, total = time.monotonic() + seconds, 0
+        end_s = time.monotonic() + seconds
+        total = 0
         while time.monotonic() < end_s:
             size = fetch(connection, next(frames), buffer)
             if size < FETCH_BYTES // 2:
@@ -152,7 +157,8 @@ def _consume(bootstrap_servers: str, size: int) -> tuple[int, float]:
 
     Return the number of records, and the CPU time of this process.
     """
-    count, began_s = OLD_BYTES // size, time.process_time()
+    count = OLD_BYTES // size
+    began_s = time.process_time()
     passes = -(-RECORDS_MIN // count)
     for _ in range(passes):
         consume_records({"bootstrap.servers": bootstrap_servers}, f"old-{size}", count)
@@ -193,7 +199,8 @@ def _alternate(
     ]
     for _ in range(runs):
         for (port, pids), own, (rate, cost) in zip(servers, requests, rows, strict=True):
-            began_s, used_s = time.monotonic(), sum(map(cpu_s, pids))
+            began_s = time.monotonic()
+            used_s = sum(map(cpu_s, pids))
             total = large_fetches(port, own, seconds=SECONDS)
             rate.samples.append(total / (time.monotonic() - began_s) / 1e6)
             cost.samples.append(1e6 * (sum(map(cpu_s, pids)) - used_s) * FETCH_BYTES / total)
@@ -258,7 +265,8 @@ def _measure_consumers(
             ]
         for _ in range(runs):
             for cluster, found in zip(clusters, measures, strict=True):
-                began_s, used_s = time.monotonic(), sum(map(cpu_s, pids_of(cluster)))
+                began_s = time.monotonic()
+                used_s = sum(map(cpu_s, pids_of(cluster)))
                 counts, times_s = zip(
                     *pool.map(_consume, [cluster.bootstrap_servers] * readers, [size] * readers),
                     strict=True,

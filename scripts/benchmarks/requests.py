@@ -82,7 +82,8 @@ class Requests:
         self._error_at = error_at(topic)
 
     def next(self) -> bytes:
-        frame, at = self._frame, self._batch_at
+        frame = self._frame
+        at = self._batch_at
         struct.pack_into(">i", frame, 8, self._sent)
         self._sent += 1
         if self._records:
@@ -166,7 +167,8 @@ def exchange(
         selector.register(client.socket, selectors.EVENT_READ, client)
         client.send(in_flight)
     deadline_s = time.monotonic() + (seconds or SAMPLE_TIMEOUT_S)
-    answered, open_requests = 0, in_flight * len(clients)
+    answered = 0
+    open_requests = in_flight * len(clients)
     while open_requests:
         ready = selector.select(SAMPLE_TIMEOUT_S)
         if not ready:

@@ -137,7 +137,8 @@ def register(kind: str, versions: Versions) -> None:
 def measure(kind: str, what: str, size: int) -> dict[str, float]:
     register(kind, MAKERS[kind]("fields", 1))  # Imports the modules.
     versions = MAKERS[kind](what, size)
-    peak, start_s = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss, time.process_time()
+    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    start_s = time.process_time()
     register(kind, versions)
     cpu_s, grown = (
         time.process_time() - start_s,

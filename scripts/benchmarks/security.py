@@ -107,7 +107,8 @@ def logins(runs: int, kinds: Kinds) -> Comparison:
     def sample(cluster: LocalCluster, count: int = LOGINS) -> list[float]:
         (pid,) = pids_of(cluster)
         with cluster.client(cluster.nodes[1]) as writer:
-            before_s, started_s = cpu_s(pid), time.monotonic()
+            before_s = cpu_s(pid)
+            started_s = time.monotonic()
             crowds = [
                 pool.submit(log_in, clients[cluster], count // PROCESSES) for _ in range(PROCESSES)
             ]

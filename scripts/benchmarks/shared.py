@@ -118,7 +118,8 @@ def _start(kinds: Sequence[type[LocalCluster]], nodes: int) -> None:
 
 
 def _add_secure_listener(cluster: LocalCluster) -> None:
-    node, authority = cluster.nodes[1], Authority.create("benchmark")
+    node = cluster.nodes[1]
+    authority = Authority.create("benchmark")
     (cluster.directory / AUTHORITY_FILE).write_text(authority.certificate)
     (node.directory / CERTIFICATE_FILE).write_text(authority.issue("node", (HOST,)))
     prefix = f"listener.name.{SECURE_LISTENER.lower()}"

@@ -127,7 +127,8 @@ def finish(workers: Sequence[Client[Fetches]], count: int) -> float:
                 if not key.data.receive():
                     continue
                 if taken := key.data.requests.taken:
-                    count, ended_s = count - taken, time.monotonic()
+                    count = count - taken
+                    ended_s = time.monotonic()
                 if taken or count > 0:
                     key.data.send(1)
                 else:
@@ -180,7 +181,8 @@ def produce(
         }
     )
     producer.list_topics(topic, timeout=SAMPLE_TIMEOUT_S)
-    value, began_s = b"v" * RECORD_BYTES, time.monotonic()
+    value = b"v" * RECORD_BYTES
+    began_s = time.monotonic()
     for number in range(count):
         producer.produce(topic, value, partition=number % partitions)
         while rate_per_s and (left_s := began_s + number / rate_per_s - time.monotonic()) > 0:
@@ -193,7 +195,9 @@ class Queue:
     """A topic of a cluster, and a share group with the same name."""
 
     def __init__(self, cluster: LocalCluster, *, workers: int, partitions: int) -> None:
-        self._cluster, self._workers, self._partitions = cluster, workers, partitions
+        self._cluster = cluster
+        self._workers = workers
+        self._partitions = partitions
         self.topic = f"jobs-{workers}"
         with admin_of(cluster) as admin:
             admin.create_topic(self.topic, partitions=partitions, replication_factor=1)

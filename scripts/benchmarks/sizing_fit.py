@@ -37,7 +37,9 @@ def solve(
     """
     matrix = np.array([[units[name] / scale for name in names] for units, _, scale in rows])
     wanted = np.array([total / scale for _, total, scale in rows])
-    products, targets, costs = matrix.T @ matrix, matrix.T @ wanted, np.zeros(len(names))
+    products = matrix.T @ matrix
+    targets = matrix.T @ wanted
+    costs = np.zeros(len(names))
     for _ in range(2000):  # Coordinate descent: each step gives one cost its best value.
         for index in range(len(names)):
             costs[index] = max(
@@ -55,7 +57,8 @@ def fit(measured: Mapping[Workload, Measured]) -> Costs:
     basic = [found for wanted, found in measured.items() if wanted == plain(wanted)]
 
     def with_turn(turn_s: float) -> Costs:
-        cpu, framing = [], []
+        cpu = []
+        framing = []
         for load, used, _ in basic:
             units = counts(load, turn_s)
             cpu.append((units, used.cores * 1e6, used.cores * 1e6))

@@ -306,7 +306,8 @@ def foreign_cpu_s() -> float:
     """Return the CPU time that the machine has spent on other programs than this one and its nodes
     and clients, plus a constant.
     """
-    own, spent = psutil.Process(), psutil.cpu_times()
+    own = psutil.Process()
+    spent = psutil.cpu_times()
     return float(
         spent.user
         + spent.nice

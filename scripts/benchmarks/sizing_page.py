@@ -144,7 +144,8 @@ def predictions(costs: Costs, measured: Mapping[Workload, Sequence[Measured]]) -
 
     They use the wanted rate, as a user would.
     """
-    rows, hits = [], 0
+    rows = []
+    hits = 0
     for load, samples in measured.items():
         ordered = sorted(samples, key=lambda found: found.used.cores)
         reached, used, _ = ordered[len(ordered) // 2]
@@ -193,7 +194,8 @@ def example(wanted: Workload, costs: Costs) -> dict[str, str]:
             "cores": figure(needs(most, costs).cores),
             "brokers": f"{most.brokers:,} are too few, and more would lead no partition. {advice}",
         }
-    units, used = counts(load, costs.turn_s), needs(load, costs)
+    units = counts(load, costs.turn_s)
+    used = needs(load, costs)
     sent_gbit = (used.network_bytes - 1000 * units["produced kB"]) * 8 / 1e9
     stored_tb = used.disk_bytes / PEAK * DAY_S * RETENTION_DAYS / 1e12
     machines = {

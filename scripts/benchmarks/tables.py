@@ -80,7 +80,8 @@ def fill(servers: str, url: str, topic: str, count: int, time_ms: int) -> None:
 @contextmanager
 def watched_memory() -> Iterator[list[int]]:
     """Yield a list that gets the resident memory of this process every 50 ms."""
-    sizes, is_done = [memory_bytes(os.getpid())], threading.Event()
+    sizes = [memory_bytes(os.getpid())]
+    is_done = threading.Event()
 
     def watch() -> None:
         while not is_done.wait(0.05):
@@ -177,7 +178,8 @@ def read_in_loop(servers: str, url: str, topic: str, count: int, is_to_arrow: bo
             "fetch.queue.backoff.ms": 10,
         }
     )
-    start_s, rows = time.process_time(), 0
+    start_s = time.process_time()
+    rows = 0
     consumer.assign(
         [TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(PARTITIONS)]
     )
@@ -223,7 +225,9 @@ def main() -> None:
     )
     parser.add_argument("--runs", type=int, default=3, help="runs of each measurement (default 3)")
     options = parser.parse_args()
-    count, runs, rows = options.records, range(max(1, options.runs)), []
+    count = options.records
+    runs = range(max(1, options.runs))
+    rows = []
     with (
         running_cluster(1) as cluster,
         multiprocessing.get_context("spawn").Pool(1, maxtasksperchild=1) as pool,
@@ -243,7 +247,8 @@ def main() -> None:
             tables, loops, bare_loops = zip(
                 *([pool.apply(*step) for step in steps] for _ in runs), strict=True
             )
-            rate, memory = max(rate for rate, _ in tables), max(memory for _, memory in tables)
+            rate = max(rate for rate, _ in tables)
+            memory = max(memory for _, memory in tables)
             rows += [
                 [
                     f"{topic} to Arrow, records per CPU second",

@@ -72,7 +72,8 @@ class Producers:
         return [self._timed(way, seconds) for way in ways]
 
     def _timed(self, way: Callable[[], int], seconds: float) -> tuple[int, float]:
-        count, started_s = 0, time.monotonic()
+        count = 0
+        started_s = time.monotonic()
         while time.monotonic() - started_s < seconds:
             count += way()
         self._free.flush(SAMPLE_TIMEOUT_S)
@@ -92,7 +93,9 @@ class Producers:
 
 def write_for_a_while(producer: Producer) -> int:
     """Produce for TRANSACTION_S, and return the number of records."""
-    value, count, end_s = b"v" * RECORD_BYTES, 0, time.monotonic() + TRANSACTION_S
+    value = b"v" * RECORD_BYTES
+    count = 0
+    end_s = time.monotonic() + TRANSACTION_S
     while time.monotonic() < end_s:
         try:
             for _ in range(100):

@@ -49,7 +49,8 @@ def warm_up(load: Callable[[], int], pids: Sequence[int], *, seconds_min: float 
     rounds: list[Round] = []
     began_s = time.monotonic()
     while True:
-        before_s, compiled_s = sum(map(cpu_s, pids)), sum(map(compiler_cpu_s, pids))
+        before_s = sum(map(cpu_s, pids))
+        compiled_s = sum(map(compiler_cpu_s, pids))
         units = load()
         used_s = max(sum(map(cpu_s, pids)) - before_s, 1e-9)
         rounds.append(
@@ -76,7 +77,8 @@ def is_warm(rounds: Sequence[Round]) -> bool:
     if len(rounds) < ROUNDS_MIN:
         return False
     size = min(WINDOW, (len(rounds) + 1) // 2)
-    older, newer = rounds[:-size][-size:], rounds[-size:]
+    older = rounds[:-size][-size:]
+    newer = rounds[-size:]
     before_s, now_s = (
         statistics.median(each.cost_s for each in window) for window in (older, newer)
     )

@@ -194,7 +194,8 @@ def main() -> int:
             run_program_tests(Path(directory), asked.only, results)
     groups = {group: list(checks) for group, checks in FEATURES.items()}
     if not asked.only:
-        full, short = table.in_full(results, groups), table.in_short(results, groups)
+        full = table.in_full(results, groups)
+        short = table.in_short(results, groups)
         print(f"\n{full}\n{short}")
         if asked.write:
             text = between(PAGE.read_text(encoding="utf-8"), "clients", short)

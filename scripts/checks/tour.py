@@ -113,7 +113,9 @@ class Running:
 
 class Tour:
     def __init__(self, place: Path, port: int) -> None:
-        self.place, self.port, self.servers = place, port, f"127.0.0.1:{port},127.0.0.1:{port + 1}"
+        self.place = place
+        self.port = port
+        self.servers = f"127.0.0.1:{port},127.0.0.1:{port + 1}"
         self.data = place / "data"
 
     def command(self, *arguments: object) -> list[str]:

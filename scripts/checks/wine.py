@@ -63,11 +63,13 @@ def install_wine(place: Path) -> None:
         "WINEDLLOVERRIDES": "mscoree,mshtml=",
         "LC_ALL": "C.UTF-8",
     }
-    wine, server = shutil.which("wine"), shutil.which("wineserver")
+    wine = shutil.which("wine")
+    server = shutil.which("wineserver")
     if wine is None or server is None:
         unpack_from_debian(place / "debian", PACKAGES)
         usr = place / "debian" / "usr"
-        wine, server = str(usr / "lib/wine/wine64"), str(usr / "lib/wine/wineserver")
+        wine = str(usr / "lib/wine/wine64")
+        server = str(usr / "lib/wine/wineserver")
         # Debian's script of that name looks for it in /usr.
         (usr / "lib/wine/wineserver64").replace(server)
         variables |= {

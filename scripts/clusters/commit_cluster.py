@@ -36,7 +36,8 @@ class CommitCluster(LocalCluster):
         subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)
         (directory / "cli").rename(directory / "raftlog_cli")
         subprocess.run([sys.executable, "-m", "compileall", "-q", str(directory)], check=True)
-        cls.name, cls.tree = f"commit {commit}", directory
+        cls.name = f"commit {commit}"
+        cls.tree = directory
 
     def command(self, node: Node) -> list[str]:
         return ["env", f"PYTHONPATH={self.tree}", *super().command(node)]

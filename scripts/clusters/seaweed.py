@@ -132,7 +132,8 @@ class Seaweed:
                 socket.unlink(missing_ok=True)
 
     async def _wait_ready(self) -> None:
-        settings, deadline_s = self.settings("ready"), time.monotonic() + READY_TIMEOUT_S
+        settings = self.settings("ready")
+        deadline_s = time.monotonic() + READY_TIMEOUT_S
         store = open_url(settings["archive.url"], settings)
         while True:
             try:

@@ -58,7 +58,8 @@ READ_SILENCE_S_MAX: Final = 60.0
 # A partition counts for the pause in writes if it got an event this soon after the kill.
 STEADY_S: Final = 0.25
 SLICE_S: Final = 0.05  # The picture of a kill has one character for each slice of time.
-SLICES_BEFORE, SLICES_AFTER = 10, 50
+SLICES_BEFORE = 10
+SLICES_AFTER = 50
 HEIGHTS: Final = " ▁▂▃▄▅▆▇█"
 # Shares of the stream.
 KILL_LEADER_AT, RESTART_LEADER_AT, KILL_CONTROLLER_AT, RESTART_CONTROLLER_AT = (
@@ -284,7 +285,9 @@ class Member(threading.Thread):
         self._consumer.subscribe(
             [TOPIC], on_assign=self._on_assign, on_revoke=self._on_revoke, on_lost=self._on_revoke
         )
-        heard_s, before, paused = time.monotonic(), 0, True
+        heard_s = time.monotonic()
+        before = 0
+        paused = True
         try:
             while not self._group.done:
                 if paused and self._group.complete:

@@ -11,7 +11,8 @@ from xml.sax.saxutils import escape
 
 from manual import comparison_table
 
-RATIO_MIN, RATIO_MAX = 0.25, 64.0
+RATIO_MIN = 0.25
+RATIO_MAX = 64.0
 TEXT_PX: Final = 480
 PLOT_PX: Final = 300
 ROW_PX: Final = 18

@@ -67,7 +67,8 @@ class Clients:
     def __init__(self, servers: str, registry_url: str) -> None:
         self.is_over = threading.Event()
         self._config = {"bootstrap.servers": servers, "log_level": 0}
-        self._servers, self._registry_url = servers, registry_url
+        self._servers = servers
+        self._registry_url = registry_url
         self._schema_id = 0
         self._lock = threading.Lock()
 
@@ -147,7 +148,8 @@ class Clients:
                 rng.sample(OF_TRANSACTIONS, rng.randint(1, 3)),
                 read[-1] + 1 if read else None,
             )
-            value, is_committed = f"{name} {number}", name == COPIER or rng.random() < 0.7
+            value = f"{name} {number}"
+            is_committed = name == COPIER or rng.random() < 0.7
             self._note(
                 "begin", id=name, value=value, places=places, offset=offset, commits=is_committed
             )

@@ -41,7 +41,9 @@ def read_all(
         | _reading(isolation)
     )
     consumer.assign([TopicPartition(topic, number, 0) for topic, number in partitions])
-    records, ends, deadline_s = {}, {}, time.monotonic() + TIMEOUT_S
+    records = {}
+    ends = {}
+    deadline_s = time.monotonic() + TIMEOUT_S
     while len(ends) < len(partitions):
         if time.monotonic() > deadline_s:
             raise ClientError(
@@ -166,14 +168,16 @@ class Comparison:
         )
         visible = {(topic, number, key) for (topic, number, _), (key, _) in self._visible.items()}
         ended_ms = {event["value"]: event["ms"] for event in self._events["end"]}
-        copied_offset, input_end = self._offsets(COPIER)[0], self._ends[EVENTS, 0]
+        copied_offset = self._offsets(COPIER)[0]
+        input_end = self._ends[EVENTS, 0]
         if copied_offset > input_end:
             yield (
                 f"group {COPIER} is at offset {copied_offset} of {EVENTS}-0, "
                 f"which ends at {input_end}"
             )
         for event in self._events["begin"]:
-            name, end_ms = event["value"], ended_ms.get(event["value"], float("inf"))
+            name = event["value"]
+            end_ms = ended_ms.get(event["value"], float("inf"))
             parts = [(topic, number, name) in visible for topic, number in event["places"]]
             if not event["commits"]:
                 self.counts["transactions aborted"] += 1

@@ -60,7 +60,8 @@ class Run:
     """The restored cluster has the ports of the lost one."""
 
     def __init__(self, options: argparse.Namespace, directory: Path) -> None:
-        self.options, self.directory = options, directory
+        self.options = options
+        self.directory = directory
         self.port = (
             options.base_port or free_ports(3 * max(options.nodes, options.restored_nodes) + 1)[0]
         )
@@ -144,7 +145,8 @@ class Run:
             time.sleep(QUIET_EXTRA_S + (0 if self.options.unhurried else self.options.interval))
         if not self.options.unhurried:
             return float(now_ms() - self.options.interval * 1000)
-        safe_ms, acl_count = now_ms(), sum(event["kind"] == "acl" for event in self._history())
+        safe_ms = now_ms()
+        acl_count = sum(event["kind"] == "acl" for event in self._history())
         if not self.options.quiet:
             wait_until(
                 lambda: all_work() and self._has_markers(safe_ms),

@@ -258,7 +258,8 @@ def test_mistakes_change_nothing(admin: Admin, witness: Witness) -> None:
 
 
 def test_replicas_move_to_another_disk(tmp_path: Path) -> None:
-    first, second = str(tmp_path / "a"), str(tmp_path / "b")
+    first = str(tmp_path / "a")
+    second = str(tmp_path / "b")
     with (
         Cluster(1, {"log.dirs": f"{first},{second}"}, directory=str(tmp_path)) as cluster,
         Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin,

@@ -138,7 +138,8 @@ def test_an_idle_reader_names_no_partition_in_its_fetches(
 def test_a_reader_follows_a_topic_that_is_created_again(
     group: str | None, cluster: Cluster, admin: Admin
 ) -> None:
-    topic, gaps = f"again-{group}", []
+    topic = f"again-{group}"
+    gaps = []
 
     class Continuing(Events):
         def gap(self, problem: str) -> None:
@@ -169,7 +170,8 @@ def test_only_a_reader_that_follows_outlasts_a_deleted_topic(
     for topic in ("deleted", "kept"):
         cluster.create_topic(topic)
     admin.produce("deleted", ["a"])
-    ending, following = admin.consume("deleted"), admin.consume(["deleted", "kept"], follow=True)
+    ending = admin.consume("deleted")
+    following = admin.consume(["deleted", "kept"], follow=True)
     admin.delete_topic("deleted")
     with pytest.raises(NotFound, match="deleted: the topic was deleted"):
         next(ending)

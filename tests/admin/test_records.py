@@ -230,7 +230,9 @@ def test_a_rejected_line_does_not_hide_an_outage(tmp_path: Path) -> None:
 
 def test_files(admin: Admin, tmp_path: Path) -> None:
     admin.create_topic("rows", partitions=1, configs={"cleanup.policy": "compact"})
-    table, lines, rejects = tmp_path / "rows.csv.gz", tmp_path / "lines.json", tmp_path / "rejects"
+    table = tmp_path / "rows.csv.gz"
+    lines = tmp_path / "lines.json"
+    rejects = tmp_path / "rejects"
     table.write_bytes(gzip.compress("id;name\n1;Käse\n2;Brot\n".encode("cp1252")))
     with pytest.raises(ClientError, match="give its encoding with encoding,"):
         admin.produce("rows", RecordFile(table, format="csv", key_field="id"))

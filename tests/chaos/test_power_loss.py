@@ -59,7 +59,8 @@ class PowerlessCluster(LocalCluster):
             ]
             synced = {path: int(size) for size, path in notes}
             for log in node.directory.glob("data/*/*.log"):
-                kept, size = synced.get(str(log.resolve()), 0), log.stat().st_size
+                kept = synced.get(str(log.resolve()), 0)
+                size = log.stat().st_size
                 if size > kept:
                     lost += size - kept
                     with log.open("r+b") as file:
@@ -94,7 +95,8 @@ def read_all(servers: str) -> set[str]:
     for partition in range(PARTITIONS):
         end_offset = end_of(consumer, TopicPartition(TOPIC, partition))
         consumer.assign([TopicPartition(TOPIC, partition, 0)])
-        deadline_s, position = time.monotonic() + WAIT_S, 0
+        deadline_s = time.monotonic() + WAIT_S
+        position = 0
         while position < end_offset and time.monotonic() < deadline_s:
             for message in consumer.consume(1000, 1.0):
                 assert message.error() is None, message.error()

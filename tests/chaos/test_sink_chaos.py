@@ -33,7 +33,8 @@ class Running:
     """A sink in a process of its own."""
 
     def __init__(self, lake: Lake, servers: str, log: Path) -> None:
-        self.lake, self._log = lake, log
+        self.lake = lake
+        self._log = log
         self._command = [
             sys.executable,
             "-m",
@@ -121,7 +122,9 @@ def nodes(tmp_path: Path) -> Iterator[LocalCluster]:
 def test_each_committed_record_arrives_once(
     nodes: LocalCluster, tmp_path: Path, rounds: int
 ) -> None:
-    rng, is_done, servers = Random(rounds), Event(), nodes.bootstrap_servers
+    rng = Random(rounds)
+    is_done = Event()
+    servers = nodes.bootstrap_servers
     lakes = [Lake(form, tmp_path / form / TOPIC) for form in FORMATS]
     with ExitStack() as stack:
         admin = stack.enter_context(Admin(servers, timeout_s=WAIT_S))
@@ -177,6 +180,7 @@ def test_each_committed_record_arrives_once(
         logged = sorted(record.key.decode() for record in admin.consume(TOPIC, read_committed=True))
     assert committed and committed <= set(logged) and aborted.isdisjoint(logged)
     for lake in lakes:
-        good, bad = lake.column("_key"), [key.decode() for key in lake.errors.column("_raw_key")]
+        good = lake.column("_key")
+        bad = [key.decode() for key in lake.errors.column("_raw_key")]
         assert sorted(good + bad) == logged
         assert all(key.endswith("-0") for key in bad)

@@ -10,8 +10,10 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.messages import Fields
 from raftlog.testing import Cluster
 
-BROKER, TOPIC = 4, 2
-SET, DELETE = 0, 1
+BROKER = 4
+TOPIC = 2
+SET = 0
+DELETE = 1
 
 
 def ask(

@@ -21,7 +21,8 @@ class ShareMember:
     HEARTBEAT = 76
 
     def __init__(self, cli: CommandLine, group: str, topic: str) -> None:
-        self._group, self._topic = group, topic
+        self._group = group
+        self._topic = topic
         host, _, port = cli.cluster.bootstrap_servers.split(",")[0].rpartition(":")
         self._server = (host, int(port))
 

@@ -116,7 +116,8 @@ def test_a_regular_expression_finds_only_topics_that_the_member_may_see(cluster:
         cluster.create_topic(name)
 
     async def main() -> None:
-        admin, member = await connect(cluster, "admin"), await connect(cluster, "reader")
+        admin = await connect(cluster, "admin")
+        member = await connect(cluster, "reader")
         pairs = (
             (ResourceType.GROUP, "readers", PatternType.LITERAL),
             (ResourceType.TOPIC, "seen-", PatternType.PREFIXED),
@@ -143,7 +144,8 @@ def test_a_regular_expression_finds_only_topics_that_the_member_may_see(cluster:
             "rebalance_timeout": 300_000,
             "topic_partitions": [],
         }
-        epoch, owned = 0, 0
+        epoch = 0
+        owned = 0
         while owned < 2:  # The topics are found after the first response.
             fields = joining | {"member_epoch": epoch, "subscribed_topic_regex": "seen-.*|hidden"}
             answer = await when_ready(member, ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, fields)
@@ -174,7 +176,8 @@ def test_a_consumer_that_loses_its_permission_reads_nothing_more(cluster: Cluste
     rights = {"operation": Operation.READ, "permission_type": Permission.ALLOW}
 
     async def main() -> None:
-        admin, guest = await connect(cluster, "admin"), await connect(cluster, "guest")
+        admin = await connect(cluster, "admin")
+        guest = await connect(cluster, "guest")
         await admin.request(
             ApiKey.CREATE_ACLS,
             {"creations": [acl | rights | {"resource_pattern_type": PatternType.LITERAL}]},

@@ -108,7 +108,8 @@ def test_the_working_directory_may_change(tmp_path: Path, monkeypatch: pytest.Mo
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
 def test_a_node_can_be_killed_after_a_fork() -> None:
     fork = multiprocessing.get_context("fork")
-    answers, end = fork.Queue(), fork.Event()
+    answers = fork.Queue()
+    end = fork.Event()
 
     def use_in_child(cluster: Cluster) -> None:
         producer = KafkaProducer(bootstrap_servers=cluster.bootstrap_servers)

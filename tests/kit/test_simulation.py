@@ -210,7 +210,8 @@ def test_minutes_pass_at_once_and_the_real_clock_and_random_numbers_come_back() 
 
     random.seed(1)
     expected = random.Random(1).random()
-    began, began_s = datetime.now(UTC), time.monotonic()
+    began = datetime.now(UTC)
+    began_s = time.monotonic()
     simulate(waits, checks=[five_minutes_passed], seed=0)
     assert random.random() == expected
     assert 0 <= time.monotonic() - began_s < 300

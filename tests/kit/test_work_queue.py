@@ -56,7 +56,8 @@ def worker_of(cluster: Cluster) -> Any:
 
 
 def test_time_ends_the_lock_of_a_worker(cluster: Cluster) -> None:
-    slow, other = worker_of(cluster), worker_of(cluster)
+    slow = worker_of(cluster)
+    other = worker_of(cluster)
     (job,) = slow.poll(TIMEOUT_S)
     assert [record.value for record in cluster.records_in_flight("jobs", group="workers")] == [
         b"tea"

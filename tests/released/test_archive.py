@@ -28,7 +28,8 @@ MOMENTS = Path(__file__).with_name("archive-moments-1")
 
 @pytest.mark.long
 def test_the_bucket_is_restored(tmp_path: Path) -> None:
-    archive, new = shutil.copytree(SAMPLE / "bucket", tmp_path / "bucket"), tmp_path / "new"
+    archive = shutil.copytree(SAMPLE / "bucket", tmp_path / "bucket")
+    new = tmp_path / "new"
     findings = restore_cluster(
         RestoreOptions(
             archive=str(archive),

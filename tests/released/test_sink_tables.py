@@ -49,7 +49,8 @@ STATES = {"sink-1": STATE, "sink-2": STATE._replace(layout=SECOND_LAYOUT, repair
 
 def test_a_table_keeps_its_version_until_it_needs_a_later_one() -> None:
     stored = json.loads((Path(__file__).with_name("sink-1") / "iceberg.json").read_bytes())
-    first, written = json.loads(stored["raftlog.columns"]), json.loads(LAYOUT.text())
+    first = json.loads(stored["raftlog.columns"])
+    written = json.loads(LAYOUT.text())
     assert (written["version"], written.keys(), written["values"].keys()) == (
         1,
         first.keys(),
@@ -68,7 +69,8 @@ def test_a_table_keeps_its_version_until_it_needs_a_later_one() -> None:
 
 @pytest.mark.parametrize("name", STATES)
 def test_a_sink_finds_its_offsets_and_columns(name: str, tmp_path: Path) -> None:
-    stored, state = Path(__file__).with_name(name), STATES[name]
+    stored = Path(__file__).with_name(name)
+    state = STATES[name]
     shutil.copytree(stored / "_delta_log", tmp_path / "delta" / "_delta_log")
     catalog = SqlCatalog("raftlog", uri=f"sqlite:///{tmp_path}/catalog.db")
     catalog.create_namespace("default")

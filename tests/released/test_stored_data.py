@@ -41,7 +41,8 @@ def cluster(
 def test_everything_is_as_it_was(cluster: StoredCluster) -> None:
     expected = json.loads((cluster.directory / "expected.json").read_text(encoding="utf-8"))
     found = json.loads(json.dumps(cluster.state()))
-    before, now = expected.pop("uncommitted"), found.pop("uncommitted")
+    before = expected.pop("uncommitted")
+    now = found.pop("uncommitted")
     assert found == expected
     assert now.keys() == before.keys()
     for name, log in before.items():

@@ -26,7 +26,8 @@ USERS_ID = uuid.UUID("ce27993d-2222-4246-a1a3-dbb3205c2349")
     [("orders", 7, [ORDERS_ID]), ("users", 3, [USERS_ID]), ("unknown", 5, [ORDERS_ID, USERS_ID])],
 )
 def test_an_offset_counts_only_for_its_topic(topic, offset, valid_ids):
-    files, name = checkpoints.OffsetCheckpoints(OsFiles(), str(SAMPLES)), TopicPartition(topic, 0)
+    files = checkpoints.OffsetCheckpoints(OsFiles(), str(SAMPLES))
+    name = TopicPartition(topic, 0)
     assert files.read(checkpoints.RECOVERY_POINTS)[name] == offset
     assert [
         each for each in (ORDERS_ID, USERS_ID) if not files.reject_others(name, each)

@@ -69,7 +69,8 @@ def former_python(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 
 def test_nodes_are_replaced_one_by_one(former_python: Path, tmp_path: Path) -> None:
-    scenario, history = tmp_path / "upgrade.toml", tmp_path / "history.jsonl"
+    scenario = tmp_path / "upgrade.toml"
+    history = tmp_path / "history.jsonl"
     scenario.write_text(SCENARIO, encoding="utf-8")
     command = [
         sys.executable,

@@ -74,7 +74,8 @@ async def test_a_question_is_pending_while_the_store_hangs(scene: Scene) -> None
 
 def test_each_restored_cluster_may_take_the_archive_back_until_one_has_run() -> None:
     async def main() -> None:
-        store, rng = MemoryStore().client(), random.Random(1)
+        store = MemoryStore().client()
+        rng = random.Random(1)
         first = Link(number=0, generation=1, chance="0", cluster_id="old", written_ms=0)
         await add_link(store, first)
         tokens: dict[str, list[Token]] = {"old": [first.token]}

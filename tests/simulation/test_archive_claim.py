@@ -146,7 +146,8 @@ def test_of_two_copies_that_start_together_exactly_one_wins(seed: int) -> None:
 def test_an_old_copy_takes_the_archive_only_on_request_and_deletes_no_topic_that_it_lacks() -> None:
     async def main() -> None:
         original = await started()
-        store, second = original.store.client(), copy_of(original, 2)
+        store = original.store.client()
+        second = copy_of(original, 2)
         await create(original, "later")
         await asyncio.sleep(PERIOD_S * (2 * LINKS_KEPT + 2))
         numbers = await link_numbers(store)
@@ -225,7 +226,8 @@ def test_the_claim_outlasts_a_faulty_store_and_a_replacement_of_all_configs() ->
 def test_callers_share_an_answer_but_never_one_that_was_asked_for_before_their_call() -> None:
     async def main() -> None:
         cluster = await started()
-        claim, store = archive_manager(cluster).archive.claim, cluster.store
+        claim = archive_manager(cluster).archive.claim
+        store = cluster.store
         before = store.requests["list"]
         await asyncio.gather(*(claim.confirm() for _ in range(50)))
         assert store.requests["list"] - before < 5

@@ -68,7 +68,8 @@ async def test_a_restore_names_each_object_that_is_huge_nested_or_out_of_range(
         StoreFault.DOWN, only=lambda method, _: method in ("put", "create", "delete")
     )
     await asyncio.sleep(1)
-    objects, client = scene.store.objects, type(scene.store.client())
+    objects = scene.store.objects
+    client = type(scene.store.client())
     kinds = (
         (STATES, ""),
         (DELETED, ""),

@@ -71,7 +71,8 @@ async def test_tiering_is_switched_on_again_while_a_record_of_the_deletion_is_un
     scene: Scene, failing: str, is_committed: bool
 ) -> None:
     await archived(scene, 2, 3)
-    topic, failed = scene.archive_manager().archive.topic, []
+    topic = scene.archive_manager().archive.topic
+    failed = []
     append = topic.append
 
     async def fail(name: Any, news: Any) -> Any:
@@ -464,7 +465,8 @@ async def test_an_upload_that_was_deleted_meanwhile_leaves_no_object(
 @on_stage()
 async def test_segments_that_the_store_has_lost_in_silence_are_a_problem(scene: Scene) -> None:
     await archived(scene)
-    lost, problems = scene.keys("")[-3:], scene.archive_manager().archive.problems
+    lost = scene.keys("")[-3:]
+    problems = scene.archive_manager().archive.problems
     for key in lost:
         del scene.store.objects[key]
     await asyncio.sleep(CHECK_INTERVALS * INTERVAL_S)

@@ -208,7 +208,8 @@ async def coordinator_other_than_controller(scene: Scene) -> int:
 async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of(
     scene: Scene, wait_s: float, fault: StoreFault | None
 ) -> None:
-    cluster, coordinator = scene.cluster, await coordinator_other_than_controller(scene)
+    cluster = scene.cluster
+    coordinator = await coordinator_other_than_controller(scene)
     for other in {1, 2, 3} - {coordinator}:
         cluster.network.cut(coordinator, other)
         cluster.network.cut(other, coordinator)

@@ -85,7 +85,8 @@ async def test_a_restore_has_only_the_records_of_the_copy_that_took_the_archive_
     old = await saved(scene)
     await scene.start(1)
     await scene.write(5)
-    epochs, other = scene.log().epochs.entries(), await saved(scene)
+    epochs = scene.log().epochs.entries()
+    other = await saved(scene)
     await run_from(scene, old, count=count)
     assert scene.log().epochs.entries() == epochs
     for state in (other, None):

@@ -114,12 +114,14 @@ async def test_all_records_can_be_saved_after_a_new_archive_in_an_empty_mount_po
 ) -> None:
     await tiered(scene)
     await asyncio.sleep(SETTLED_S)
-    drive, scene.store.objects = scene.store.objects, {}
+    drive = scene.store.objects
+    scene.store.objects = {}
     await asyncio.sleep(SETTLED_S)
     await request(scene, "new")
     await scene.write(3)
     await scene.until_remote()
-    later, scene.store.objects = scene.store.objects, dict(drive)
+    later = scene.store.objects
+    scene.store.objects = dict(drive)
     assert "or keep both" in await refusal(scene)
     assert records_of(await backup_of(scene)) == scene.written[:4]
     scene.store.objects |= {key: each for key, each in later.items() if key.startswith(TOPIC)}

@@ -134,9 +134,11 @@ async def put(scene: Scene, key: bytes, value: bytes | None, topic: str = TOPIC)
 
 def table_of(content: bytes) -> dict[bytes | None, bytes]:
     """Return the keys and values of a log after a restore has aborted its open transactions."""
-    batches, ended = list(batches_in(content)), set()
+    batches = list(batches_in(content))
+    ended = set()
     for batch in reversed(batches.copy()):
-        attributes, producer_id = batch.content[22], batch.content[43:51]
+        attributes = batch.content[22]
+        producer_id = batch.content[43:51]
         if attributes & 0x20:
             ended.add(producer_id)
         elif attributes & 0x10 and producer_id not in ended:
@@ -454,14 +456,18 @@ async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(
     scene: Scene, seed: int
 ) -> None:
     await scene.create(**COMPACTED)
-    rng, watch, checked = random.Random(seed), TierWatch(scene.cluster, {TOPIC: -1}), set()
-    until_s, scene.store.slow_s = scene.cluster.loop.time() + 25, 0.4
+    rng = random.Random(seed)
+    watch = TierWatch(scene.cluster, {TOPIC: -1})
+    checked = set()
+    until_s = scene.cluster.loop.time() + 25
+    scene.store.slow_s = 0.4
 
     def check_heads() -> None:
         watch.look()
         for key in set(keys(scene, HEAD)) - checked:
             checked.add(key)
-            name, head = parse_key(key)[0], head_at(scene, key)
+            name = parse_key(key)[0]
+            head = head_at(scene, key)
             history = b"".join(
                 batch.content
                 for batch in watch.committed[TopicPartition(TOPIC, 0)]

@@ -75,7 +75,8 @@ class Trial:
         self.lost: dict[TopicPartition, set[int]] = {name: set() for name in NAMES}
 
     async def run(self) -> None:
-        cluster, node_id = self.cluster, self.place.node_id
+        cluster = self.cluster
+        node_id = self.place.node_id
         await asyncio.sleep(self.before.time_s)
         for each, disk in self.before.disks.items():
             cluster.put_disk(each, disk)
@@ -139,7 +140,8 @@ class Trial:
                     header.end_offset if is_hit else header.base_offset if is_after_hit else 0,
                 )
             )
-            lost_end, is_after_hit = header.end_offset, is_hit
+            lost_end = header.end_offset
+            is_after_hit = is_hit
 
     async def _check_exact_report(self, reported) -> None:
         for name in NAMES:

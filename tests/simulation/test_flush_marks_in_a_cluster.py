@@ -21,7 +21,8 @@ pytestmark = pytest.mark.usefixtures("quiet")
     "seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 50))]
 )
 def test_nodes_recover_from_their_flush_marks(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    resume, resumed = Segment.resume, []
+    resume = Segment.resume
+    resumed = []
 
     def noted(segment: Segment, mark: flush_marks.FlushMark) -> bool:
         resumed.append(resume(segment, mark))

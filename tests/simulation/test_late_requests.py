@@ -25,7 +25,9 @@ from tests.simulation.cluster.history import Recorder
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
-OLD, NEW = 0, 2  # What clients support: before KIP-890, and transaction.version 2.
+# What clients support: before KIP-890, and transaction.version 2.
+OLD = 0
+NEW = 2
 VERSIONS = {ApiKey.PRODUCE: (11, 12), ApiKey.END_TXN: (4, 5), ApiKey.ADD_PARTITIONS_TO_TXN: (3, 3)}
 ANSWER_MS_MAX = 10_000
 TRANSACTION_KEY = 1

@@ -51,7 +51,8 @@ async def started(*, nodes: int, voters: int) -> tuple[FragileCluster, Admin]:
 
 
 def test_no_snapshot_has_a_part_of_a_metadata_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
-    finish, counts = SnapshotWriter.finish, []
+    finish = SnapshotWriter.finish
+    counts = []
 
     def noted(writer: SnapshotWriter, *, durable: bool) -> None:
         kinds = [

@@ -158,7 +158,8 @@ async def test_a_topic_is_not_compacted_if_it_became_so_after_the_moment(scene: 
 
 @on_stage()
 async def test_only_one_deletion_waits_for_an_upload_that_is_stuck(scene: Scene) -> None:
-    program, loop = await with_work(scene, TIERED), scene.cluster.loop
+    program = await with_work(scene, TIERED)
+    loop = scene.cluster.loop
     hold_uploads(scene, "work")
     await program.write("work", values(6))
     await asyncio.sleep(INTERVAL_S)
@@ -193,7 +194,8 @@ async def test_an_open_transaction_holds_the_moment_back_and_costs_other_topics_
             assert ("--at leaves out 1 offset" in str(findings.notices)) is (at is not None)
         return True
 
-    program, producer = await with_work(scene, TIERED), scene.transactional("slow")
+    program = await with_work(scene, TIERED)
+    producer = scene.transactional("slow")
     with mock.patch("tests.simulation.cluster.transactional.TIMEOUT_MS", 60_000):
         assert await producer.transact(stay_open) == "ok"
     await asyncio.sleep(INTERVAL_S)
@@ -222,7 +224,8 @@ async def test_each_moment_has_a_transaction_in_all_its_partitions_or_in_none(sc
             await producer.write(topic, 0, [(None, b"%d" % number)])
         return True
 
-    program, producer = Program(scene), scene.transactional("shop", is_old=True)
+    program = Program(scene)
+    producer = scene.transactional("shop", is_old=True)
     for topic in ("work", "done"):
         await program.create(topic, COPIED)
     for number in range(150):  # noqa: B007 - `work` reads it
@@ -311,7 +314,8 @@ async def test_deleted_records_leave_the_archive_with_the_last_moment_that_has_t
     await program.create("other-work", COPIED)
     await program.write("other-work", values(0))
     await asyncio.sleep(INTERVAL_S)
-    before_ms, keys = scene.cluster.clocks[1].wall_ms(), stored()
+    before_ms = scene.cluster.clocks[1].wall_ms()
+    keys = stored()
     await program.purge("work", 6)
     await program.purge("other-work", 1)
     await asyncio.sleep(19)
@@ -508,14 +512,16 @@ async def test_an_earlier_moment_has_the_acls_users_and_schemas_that_were_remove
     scene: Scene,
 ) -> None:
     async def held(cluster: Scene) -> tuple[int, int, list[bytes | None]]:
-        image, schemas = cluster.cluster.newest, await Program(cluster).read_all("_schemas")
+        image = cluster.cluster.newest
+        schemas = await Program(cluster).read_all("_schemas")
         return (
             len(image.acls),
             len(image.scram),
             [each.value for each in schemas if each.key == key],
         )
 
-    program, key = Program(scene), b'{"keytype":"SCHEMA","subject":"orders","version":1,"magic":1}'
+    program = Program(scene)
+    key = b'{"keytype":"SCHEMA","subject":"orders","version":1,"magic":1}'
     schema = b'{"subject":"orders","version":1,"id":1,"schema":"\\"int\\"","deleted":false}'
     rule = {"operation": Operation.READ, "permission_type": Permission.ALLOW}
     resource = {
@@ -713,7 +719,8 @@ async def test_a_moment_is_given_up_if_a_topic_is_recreated_after_the_groups_wer
     coordinator = scene.cluster.node_at(await coordinator_of(program, "stage"))
     (other,) = set(scene.cluster.node_ids) - {coordinator}
     cuts = scene.archive_manager(other).cuts
-    answer, recreated = cuts.answer, asyncio.Event()
+    answer = cuts.answer
+    recreated = asyncio.Event()
 
     async def answer_late(question: Question) -> Answer:
         if question.step is Step.REFERENCES and not recreated.is_set():

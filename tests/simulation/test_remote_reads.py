@@ -240,7 +240,8 @@ async def test_remote_and_local_partitions_take_turns_however_slow_a_read_is(
         return await read(*args, **limits)
 
     await tiered(scene, 3, local_count=1)
-    read, counts = ArchivedLogs.read, dict.fromkeys((3, 0, 1, 2), 0)
+    read = ArchivedLogs.read
+    counts = dict.fromkeys((3, 0, 1, 2), 0)
     with mock.patch.object(ArchivedLogs, "read", slow):
         for _ in range(500):
             asked = [number for number, count in counts.items() if number == 3 or not count]
@@ -278,7 +279,8 @@ async def test_a_slow_consumer_with_local_records_gets_remote_ones_in_a_crowd(
             await fetch(scene, dict.fromkeys(range(1, 17), 0), size_bytes=MIB + number)
 
     await tiered(scene, 17, local_count=1)
-    read, consumer = ArchivedLogs.read, Consumer(scene, has_session=has_session)
+    read = ArchivedLogs.read
+    consumer = Consumer(scene, has_session=has_session)
     with mock.patch.object(ArchivedLogs, "read", slow):
         crowd = [asyncio.ensure_future(catch_up(number)) for number in range(3)]
         for expected in ({17}, {0, 17}, {0, 17}):
@@ -301,7 +303,8 @@ async def test_slow_consumers_do_not_crowd_each_other_out(
         return await read(*args, **limits)
 
     async def consume(number: int) -> int:
-        consumer, read_count = Consumer(scene, size_bytes=MIB - number), 0
+        consumer = Consumer(scene, size_bytes=MIB - number)
+        read_count = 0
         await asyncio.sleep(0.37 * number)
         for _ in range(8):
             read_count += len(await consumer.fetch(dict.fromkeys(range(17), 0))) > 1
@@ -322,7 +325,8 @@ async def test_only_a_consumer_that_has_paused_waits_longer_beside_local_records
 ) -> None:
     await tiered(scene, 1, local_count=1)
     scene.store.set_fault(StoreFault.HANGS, only=is_read)
-    consumer, now_s = Consumer(scene, has_session=has_session), scene.cluster.loop.time
+    consumer = Consumer(scene, has_session=has_session)
+    now_s = scene.cluster.loop.time
     for pause_s, wait_s in [
         (0, 0.01),
         (0, 0.01),
@@ -387,7 +391,8 @@ async def test_unreadable_partitions_hide_no_others(
 async def test_a_consumer_with_a_low_limit_uses_up_a_block_and_then_moves_on(
     scene: Scene, size_bytes: int, has_session: bool
 ) -> None:
-    count, batch = 20, encode_batch([Record(0, T0, None, bytes(100_000))])
+    count = 20
+    batch = encode_batch([Record(0, T0, None, bytes(100_000))])
     await scene.create(
         partitions=count, segment_bytes=4 * MIB, local_retention_bytes=-2, remote_copy_lag_ms=10**9
     )

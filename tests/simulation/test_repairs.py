@@ -107,7 +107,8 @@ def old_messages(offsets: range) -> bytes:
 
 def test_a_scrub_does_not_replace_messages_of_an_old_format() -> None:
     async def scenario(cluster: Cluster) -> None:
-        log, disk = cluster.log(1, PLAIN), cluster.disks[1]
+        log = cluster.log(1, PLAIN)
+        disk = cluster.disks[1]
         segment = log.segments.from_offset(0)[1]
         content = old_messages(log.offsets_of(segment))
         await cluster.stop_all()
@@ -123,7 +124,8 @@ def test_a_scrub_does_not_replace_messages_of_an_old_format() -> None:
 
 def test_a_start_does_not_replace_messages_of_an_old_format() -> None:
     async def scenario(cluster: Cluster) -> None:
-        log, disk = cluster.log(1, PLAIN), cluster.disks[1]
+        log = cluster.log(1, PLAIN)
+        disk = cluster.disks[1]
         segment = log.segments.active
         content = old_messages(log.offsets_of(segment))
         await cluster.stop_all()

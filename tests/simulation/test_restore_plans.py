@@ -40,7 +40,8 @@ from tests.simulation.cluster.groups import commit_offsets
 from tests.simulation.test_archived_copies import INTERVAL_S, PLAIN, SCHEMAS, newest, put
 
 WRITES = ("put", "create")
-HOUR_MS, DAY_MS = 3_600_000, 86_400_000
+HOUR_MS = 3_600_000
+DAY_MS = 86_400_000
 
 
 async def surveyed(scene: Scene, folder: Path, *deleted: str, verifies: bool = False) -> Survey:

@@ -16,7 +16,8 @@ from tests.simulation.cluster.operating.plans import OperatorPlan
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
-CONTROLLER, BROKER = 1, 2
+CONTROLLER = 1
+BROKER = 2
 
 
 async def without_controller() -> Machines:
@@ -31,7 +32,8 @@ async def without_controller() -> Machines:
 def test_a_second_process_does_not_displace_a_broker_before_its_first_heartbeat() -> None:
     async def main() -> None:
         cluster = await without_controller()
-        epoch, resume = cluster.newest.brokers[BROKER].epoch, cluster.pause(BROKER)
+        epoch = cluster.newest.brokers[BROKER].epoch
+        resume = cluster.pause(BROKER)
         cluster.start(cluster.add_machine(BROKER))
         cluster.start(CONTROLLER)
         await asyncio.sleep(2)

@@ -32,7 +32,10 @@ SETTINGS = {
     "group.share.max.share.sessions": "3",
 }
 LOCK_S = 30.0
-ACCEPT, RELEASE, REJECT, RENEW = 1, 2, 3, 4
+ACCEPT = 1
+RELEASE = 2
+REJECT = 3
+RENEW = 4
 
 
 class World:
@@ -79,7 +82,10 @@ class World:
 
 class Member:
     def __init__(self, world: World, name: str, connection: PeerConnection) -> None:
-        self.world, self.name, self.connection, self.epoch = world, name, connection, 0
+        self.world = world
+        self.name = name
+        self.connection = connection
+        self.epoch = 0
 
     def _fields(
         self, said: Sequence[tuple[int, int, Sequence[int]]], more: dict[str, Any]
@@ -221,7 +227,8 @@ def test_the_end_of_a_session_releases_its_records() -> None:
 def test_locks_end_unless_they_are_renewed() -> None:
     async def test(world: World) -> None:
         world.produce("a", "b")
-        first, second = await world.member("a"), await world.member("b")
+        first = await world.member("a")
+        second = await world.member("b")
         assert await first.got() == [(0, 1, 1)]
         await asyncio.sleep(LOCK_S - 1)
         assert await first.acknowledge(0, 0, RENEW) == ErrorCode.none
@@ -236,7 +243,8 @@ def test_locks_end_unless_they_are_renewed() -> None:
 def test_wrong_acknowledgements_get_kafkas_error_codes_and_change_nothing() -> None:
     async def test(world: World) -> None:
         world.produce(*"abcdef")
-        first, second = await world.member("a"), await world.member("b")
+        first = await world.member("a")
+        second = await world.member("b")
         assert await first.got(max_records=4, share_acquire_mode=1) == [(0, 3, 1)]
         assert await second.got() == [(4, 5, 1)]
         assert await first.acknowledge(2, 2, ACCEPT) == ErrorCode.none

@@ -120,7 +120,8 @@ def test_a_new_leader_epoch_during_pruning_deletes_no_state() -> None:
         runtime = brokers[
             (await brokers[1].share_coordinators.runtime.find(str(part), "PLAINTEXT")).node_id
         ].share_coordinators.runtime
-        decide, elections = runtime.decide, []
+        decide = runtime.decide
+        elections = []
 
         async def decide_and_load_again(*arguments: Any, **options: Any) -> Any:
             """The round's snapshot is written, and then the shard is replaced, as in a new leader

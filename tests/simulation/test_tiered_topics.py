@@ -40,7 +40,10 @@ from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.share_workers import REJECT
 from tests.unit.storage.storage_helpers import read_whole
 
-NEWEST, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING = -3, -4, -5, -6
+NEWEST = -3
+EARLIEST_LOCAL = -4
+LATEST_TIERED = -5
+EARLIEST_PENDING = -6
 QUIET_S = 5.0  # Longer than `archive.interval.ms`, and than several checks of the retention.
 
 
@@ -207,7 +210,8 @@ async def test_a_damaged_object_is_one_error_until_it_is_repaired(
     await scene.until_remote()
     await scene.cluster.stop(1)  # This empties the cache.
     key = scene.keys(suffix)[-1]
-    content, offset = scene.store.objects[key], int(key.rpartition("/")[2][:20]) + 1
+    content = scene.store.objects[key]
+    offset = int(key.rpartition("/")[2][:20]) + 1
     scene.store.objects[key] = content[:-1] + b"?"
     await scene.start(1)
     for _ in range(3):
@@ -310,7 +314,8 @@ async def test_a_share_group_reads_the_archive_and_its_dead_letters_wait_for_it(
     )
     await scene.write(1, records=2)
     await scene.until_remote()
-    node, topic_id = scene.cluster.nodes[1], scene.cluster.newest.topics[TOPIC].topic_id
+    node = scene.cluster.nodes[1]
+    topic_id = scene.cluster.newest.topics[TOPIC].topic_id
     await node.broker.share_states.initialize(
         SharePartition("workers", topic_id, 0), state_epoch=1, start_offset=0
     )

@@ -228,7 +228,9 @@ async def test_a_slow_read_finishes_into_the_cache_and_holds_up_nothing(scene: S
 @on_stage()
 async def test_a_start_reads_only_what_a_valid_snapshot_lacks(scene: Scene, snapshot: str) -> None:
     """KIP-1266."""
-    disk, path, contents = scene.cluster.disks[1], f"/node-1/{SNAPSHOT_FILE}", []
+    disk = scene.cluster.disks[1]
+    path = f"/node-1/{SNAPSHOT_FILE}"
+    contents = []
     await scene.create()
     for _ in range(2):
         await scene.write(4)
@@ -238,7 +240,8 @@ async def test_a_start_reads_only_what_a_valid_snapshot_lacks(scene: Scene, snap
         if len(contents) == 1:
             await scene.start(1)
     stale, current = (at_once(Catalog.from_snapshot(content)) for content in contents)
-    stale_count, count = stale.positions[0].offset, current.positions[0].offset
+    stale_count = stale.positions[0].offset
+    count = current.positions[0].offset
     if snapshot == "foreign":
         stale.topic_id, stale.positions = (
             scene.cluster.newest.topics[TOPIC].topic_id,

@@ -112,7 +112,8 @@ def test_retention_by_size_applies_during_the_delay() -> None:
 @pytest.mark.parametrize("content", [None, b"", bytes(64)], ids=["missing", "empty", "zeroed"])
 def test_a_long_stop_is_noticed_without_the_file(content: bytes | None) -> None:
     async def play(run: ClockRun) -> None:
-        disk, path = run.cluster.disks[1], f"/node-1/{CLOCK_FILE}"
+        disk = run.cluster.disks[1]
+        path = f"/node-1/{CLOCK_FILE}"
         assert disk.exists(path)
         disk.remove(path)
         if content is not None:

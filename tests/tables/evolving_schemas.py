@@ -68,7 +68,8 @@ class Dialect:
         )
 
     def changed(self, fields: Fields) -> Fields:
-        chosen, change = self.rng.choice(fields), self.rng.choice(self.CHANGES)
+        chosen = self.rng.choice(fields)
+        change = self.rng.choice(self.CHANGES)
         if chosen.kind == "record" and change in ("retype", "add", "remove"):
             successor = replace(chosen, fields=self.changed(chosen.fields))
         elif change == "add":
@@ -191,9 +192,11 @@ class Avro(Dialect):
             kind = {"type": "enum", "name": f"E{field.number}", "symbols": WORDS}
         default: Any = self.DEFAULTS.get(field.kind, 1)
         if field.is_list:
-            kind, default = {"type": "array", "items": kind}, []
+            kind = {"type": "array", "items": kind}
+            default = []
         if field.is_optional:
-            kind, default = ["null", *(kind if isinstance(kind, list) else [kind])], None
+            kind = ["null", *(kind if isinstance(kind, list) else [kind])]
+            default = None
         aliases = (
             [field.name[:end] for end in range(len(field.alias), len(field.name))]
             if field.alias

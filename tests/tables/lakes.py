@@ -17,7 +17,8 @@ FORMATS = ("delta", "iceberg")
 
 class Lake:
     def __init__(self, form: str, path: Path) -> None:
-        self.form, self.path = form, path
+        self.form = form
+        self.path = path
         self.partition = "_partition" if form == "delta" else "_topic_partition"
         self.option = (f"--{form}", str(path))
 

@@ -59,7 +59,8 @@ def before_commit(
     lake: Lake, action: Callable[[], object], method: str = "_commit"
 ) -> Iterator[None]:
     """Act once, after a sink has looked at the main table for the last time and before it writes."""
-    kind, left = STORES[lake.form], [action]
+    kind = STORES[lake.form]
+    left = [action]
     original = getattr(kind, method)
 
     def late(store: stores.Store, *arguments: Any) -> None:

@@ -72,7 +72,8 @@ def events(cluster: Cluster, admin: Admin) -> pa.Table:
 @pytest.fixture
 def scanned(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The numbers of offsets in the chunks that queries have read."""
-    counts, chunks = [], tables.TopicTable.chunks
+    counts = []
+    chunks = tables.TopicTable.chunks
 
     def counted(*arguments: Any, **options: Any) -> Iterator[Any]:
         for chunk in chunks(*arguments, **options):
@@ -110,7 +111,8 @@ def condition_of(rng: Random, depth: int = 0) -> str:
 
 @pytest.mark.parametrize("seed", seeds(50, short=1, long=3))
 def test_a_shortened_scan_never_changes_a_result(seed: int, events: pa.Table) -> None:
-    rng, database = Random(seed), duckdb.connect()
+    rng = Random(seed)
+    database = duckdb.connect()
     database.from_arrow(events).create("events")
     parts = [
         f"select {index} i, count(*) c, sum(n) s from events where {condition_of(rng)}"
@@ -148,7 +150,8 @@ def test_conditions_on_each_type_mean_what_they_mean_in_duckdb(
     topic_with: TopicWith, tmp_path: Path
 ) -> None:
     """DuckDB leaves most conditions to Arrow."""
-    topic, schema = topic_with(), tmp_path / "all.avsc"
+    topic = topic_with()
+    schema = tmp_path / "all.avsc"
     price, at = (
         {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2},
         {"type": "long", "logicalType": "timestamp-millis"},
@@ -168,7 +171,8 @@ def test_conditions_on_each_type_mean_what_they_mean_in_duckdb(
         {"name": "j", "type": ["null", "int", "string"]},
     ]
     schema.write_text(json.dumps({"type": "record", "name": "All", "fields": fields}))
-    numbers, texts = [0.5, float("nan"), None], ["é", "Z", None]
+    numbers = [0.5, float("nan"), None]
+    texts = ["é", "Z", None]
     columns = {
         "f": numbers,
         "d": numbers,
@@ -487,7 +491,9 @@ def test_a_query_fails_with_the_error_of_its_reader(
 def test_a_topic_goes_to_a_file_and_back(
     events: pa.Table, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    parquet, csv, copy = tmp_path / "events.parquet", tmp_path / "events.csv", topic_with()
+    parquet = tmp_path / "events.parquet"
+    csv = tmp_path / "events.csv"
+    copy = topic_with()
     assert run("consume", "events", "--output", parquet)[1] == f"wrote {COUNT} rows to {parquet}\n"
     assert pq.read_table(parquet).sort_by("n").equals(events.sort_by("n"))
     assert json.loads(run("consume", "events", "--output", csv, "-p", 1, "--json")[0]) == {
@@ -515,7 +521,9 @@ def test_a_topic_goes_to_a_file_and_back(
 
 
 def test_produce_encodes_parquet_with_a_schema(topic_with: TopicWith, tmp_path: Path) -> None:
-    topic, file, schema = topic_with(), tmp_path / "orders.parquet", tmp_path / "order.avsc"
+    topic = topic_with()
+    file = tmp_path / "orders.parquet"
+    schema = tmp_path / "order.avsc"
     price = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}
     schema.write_text(
         json.dumps(
@@ -553,7 +561,8 @@ def test_produce_encodes_parquet_with_a_schema(topic_with: TopicWith, tmp_path: 
 
 @pytest.mark.parametrize("name", ["t.parquet", "t.csv"])
 def test_a_file_is_whole_or_absent_and_replaces_no_other(name: str, tmp_path: Path) -> None:
-    path, batch = tmp_path / name, pa.record_batch({"n": [1]})
+    path = tmp_path / name
+    batch = pa.record_batch({"n": [1]})
 
     def batches(then: Callable[[], object]) -> Iterator[pa.RecordBatch]:
         yield batch

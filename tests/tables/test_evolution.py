@@ -93,7 +93,8 @@ def sink_with_advice(lake: Lake, topic: str) -> None:
 def test_all_versions_are_rows_of_one_table(
     kind: type[Dialect], seed: int, topic_with: Callable[..., str], admin: Admin, tmp_path: Path
 ) -> None:
-    dialect, topic = kind(Random(seed)), topic_with()
+    dialect = kind(Random(seed))
+    topic = topic_with()
     schema, lakes = (
         tmp_path / f"row.{kind.SUFFIX}",
         [Lake(form, tmp_path / form / "rows") for form in FORMATS],
@@ -113,7 +114,8 @@ def test_all_versions_are_rows_of_one_table(
         except ClientError as refusal:
             assert "incompatible" in str(refusal)
         else:
-            newest, values = fields, values + new
+            newest = fields
+            values = values + new
             for lake in lakes:
                 sink_with_advice(lake, topic)
         fields = dialect.changed(dialect.changed(dialect.changed(newest)))
@@ -131,7 +133,8 @@ def test_all_versions_are_rows_of_one_table(
 def test_aliases_and_defaults_stay_on_the_fast_path(
     topic_with: Callable[..., str], admin: Admin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    topic, schema = topic_with(), tmp_path / "row.avsc"
+    topic = topic_with()
+    schema = tmp_path / "row.avsc"
     first = [{"name": "a", "type": "int"}, {"name": "b", "type": "string"}]
     second = [
         {"name": "c", "type": "long", "aliases": ["a"]},
@@ -159,7 +162,8 @@ def columns_of(
     """Send one value with each schema to a subject without compatibility, and read them."""
 
     def send_and_read(suffix: str, *versions: tuple[str, str]) -> dict[str, Any]:
-        topic, schema = topic_with(), tmp_path / f"row.{suffix}"
+        topic = topic_with()
+        schema = tmp_path / f"row.{suffix}"
         with SchemaRegistryClient({"url": cluster.schema_registry_url}) as registry:
             registry.set_compatibility(f"{topic}-value", "NONE")
         for text, value in versions:

@@ -51,7 +51,8 @@ def test_the_times_of_spark_keep_their_year_and_their_digits(tmp_path: Path) -> 
         )
         return tmp_path / "a.parquet"
 
-    far, fine = [datetime(9999, 12, 31), datetime(1, 1, 1)], pa.array([1, None], pa.timestamp("ns"))
+    far = [datetime(9999, 12, 31), datetime(1, 1, 1)]
+    fine = pa.array([1, None], pa.timestamp("ns"))
     assert rows_in(saved(a=far)) == [{"a": "9999-12-31T00:00:00"}, {"a": "0001-01-01T00:00:00"}]
     assert rows_in(saved(a=[{"n": 1, "b": far[:1]}])) == [
         {"a": {"n": 1, "b": ["9999-12-31T00:00:00"]}}
@@ -193,7 +194,8 @@ def test_embeddings_and_a_time_in_a_repeated_hour_are_sent() -> None:
 
 
 def test_null_needs_presence_in_protobuf(topic_with: TopicWith, tmp_path: Path) -> None:
-    topic, schema = topic_with(), tmp_path / "m.proto"
+    topic = topic_with()
+    schema = tmp_path / "m.proto"
     schema.write_text('syntax = "proto3"; message M { optional int32 a = 1; }')
     write(
         topic,
@@ -223,7 +225,9 @@ def test_null_needs_presence_in_protobuf(topic_with: TopicWith, tmp_path: Path) 
 def test_durations_go_through_sql_to_parquet_and_back(
     topic_with: TopicWith, tmp_path: Path
 ) -> None:
-    topic, schema, file = topic_with(), tmp_path / "m.proto", tmp_path / "a.parquet"
+    topic = topic_with()
+    schema = tmp_path / "m.proto"
+    file = tmp_path / "a.parquet"
     schema.write_text(
         'syntax = "proto3"; import "google/protobuf/duration.proto"; '
         "message M { google.protobuf.Duration d = 1; }"
@@ -254,7 +258,8 @@ def test_durations_go_through_sql_to_parquet_and_back(
 
 
 def test_a_failed_write_leaves_duckdb_usable(topic_with: TopicWith, tmp_path: Path) -> None:
-    topic, database = topic_with(), duckdb.connect()
+    topic = topic_with()
+    database = duckdb.connect()
     with pytest.raises(ClientError) as kept:  # Its traceback refers to the stream.
         write(
             topic,

@@ -43,7 +43,8 @@ def assert_same(found: pa.Table, frame: pa.Table) -> None:
 
 @pytest.mark.parametrize("seed", seeds(40, short=2, long=8))
 def test_a_derived_schema_keeps_all_types_of_arrow(seed: int, topic_with: TopicWith) -> None:
-    rng, topic = Random(seed), topic_with()
+    rng = Random(seed)
+    topic = topic_with()
     kinds = [*SIMPLE_TYPES, *(random_type(rng) for _ in range(40))]
     rng.shuffle(kinds)
     names = [*NAMES, *(f"c{number}" for number in range(len(kinds) - len(NAMES)))]
@@ -117,7 +118,8 @@ def test_polars_gets_its_types_back(topic_with: TopicWith) -> None:
 def test_times_of_another_library_keep_their_meaning(
     units: tuple[str, str], topic_with: TopicWith
 ) -> None:
-    topic, row = topic_with(), {"clock": [time(1, 2, 3)], "span": timedelta(seconds=-100)}
+    topic = topic_with()
+    row = {"clock": [time(1, 2, 3)], "span": timedelta(seconds=-100)}
     for unit, schema in zip(units, ("derive", None), strict=True):
         write(
             topic,

@@ -338,7 +338,8 @@ def test_protobuf(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Origin, "_later", lambda *_: [])
     rng = Random(seed)
     for _ in range(4):
-        texts, values = [protobuf_schema(rng) for _ in range(rng.choice((1, 1, 2)))], []
+        texts = [protobuf_schema(rng) for _ in range(rng.choice((1, 1, 2)))]
+        values = []
         for number, text in enumerate(texts):
             pool = Protobuf(text, {}).pool()
             for index in rng.sample(range(3), rng.choice((1, 1, 2))):
@@ -416,7 +417,8 @@ def test_a_schema_of_another_subject_must_fit_most_of_the_sample(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Registry, "versions", lambda *_: [])
-    registry, fitting = Registry("AVRO", ['"long"']), framed(0, b"\2")
+    registry = Registry("AVRO", ['"long"'])
+    fitting = framed(0, b"\2")
     for values in ([fitting, b"\xff", b"\xfe"], [framed(0, b"\xff")] * 3):
         assert table_of(values, registry, 3)[0]["value"].to_pylist() == values
     assert table_of([fitting, fitting, b"\xff"], registry, 3)[0]["value"].to_pylist() == [
@@ -432,7 +434,9 @@ def test_nested_avro_lists_share_one_budget_of_passes(
 ) -> None:
     kind: Any = "int"
     value: Any = 1
-    data, passes, simple = b"\2", [], avro_columns._simple
+    data = b"\2"
+    passes = []
+    simple = avro_columns._simple
     for length in reversed(lengths):
         kind, value, data = (
             {"type": "array", "items": kind},
@@ -502,7 +506,8 @@ def test_the_table_of_steps_has_the_size_of_each_short_record() -> None:
 
 @pytest.mark.parametrize("seed", seeds(60, short=2, long=8))
 def test_batches_are_unpacked_as_record_by_record(seed: int) -> None:
-    rng, key = Random(seed), TopicPartition("t", 3)
+    rng = Random(seed)
+    key = TopicPartition("t", 3)
     for _ in range(100):
         data, start, end = (
             b"".join(batch_of(rng, 200 * index) for index in range(3)),

@@ -39,7 +39,8 @@ def test_an_interrupt_at_any_step_of_the_wait_ends_the_call(
     step: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(query_thread, "WAIT_S", 0.001)
-    cancelled, steps = threading.Event(), count(1)
+    cancelled = threading.Event()
+    steps = count(1)
     results: list[bool] = []
 
     def interrupt(_frame: Any, event: str, _argument: Any) -> None:

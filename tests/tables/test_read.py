@@ -205,7 +205,8 @@ def test_keys_with_a_schema_and_ids_in_headers(
 ) -> None:
     from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 
-    topic, registry = topic_with(), SchemaRegistryClient({"url": cluster.schema_registry_url})
+    topic = topic_with()
+    registry = SchemaRegistryClient({"url": cluster.schema_registry_url})
     key_id, value_id = (
         registry.register_schema(f"{topic}-{part}", Schema(text, "AVRO"))
         for part, text in (("key", '"long"'), ("value", '"string"'))
@@ -304,7 +305,8 @@ def test_records_that_vanish_before_they_are_read_are_an_error(
     topic_with: TopicWith, admin: Admin
 ) -> None:
     topic = topic_with("a", "b")
-    first, second = raftlog.read(topic, timeout_s=30), raftlog.read(topic, timeout_s=30)
+    first = raftlog.read(topic, timeout_s=30)
+    second = raftlog.read(topic, timeout_s=30)
     admin.delete_records(topic, before_offset=1)
     with pytest.raises(ClientError, match="deleted before it could be read"):
         first.read_all()
@@ -318,7 +320,8 @@ def test_records_that_vanish_before_they_are_read_are_an_error(
 def test_sums_over_the_flights_are_those_of_the_file(
     has_schema: bool, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    count, topic = 4000, topic_with(partitions=3)
+    count = 4000
+    topic = topic_with(partitions=3)
     (schema := tmp_path / "flight.avsc").write_text(json.dumps(flights.avro_schema()))
     records = (Record(event.value, key=event.key) for event in flights.events(count))
     admin.produce(topic, records, **({"registry": "local", "schema": schema} if has_schema else {}))
@@ -494,7 +497,8 @@ def test_write_rounds_nothing(
 
 
 def test_write_rounds_nothing_for_protobuf(topic_with: TopicWith, tmp_path: Path) -> None:
-    topic, schema = topic_with(), tmp_path / "m.proto"
+    topic = topic_with()
+    schema = tmp_path / "m.proto"
     schema.write_text(
         'syntax="proto3"; import "google/protobuf/timestamp.proto"; message M {float a_b=1; '
         "google.protobuf.Timestamp at=2;}"

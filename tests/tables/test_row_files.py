@@ -186,7 +186,8 @@ def test_the_index_in_a_feather_file_is_a_field(
 
 
 def test_a_damaged_file_gets_one_error(tmp_path: Path) -> None:
-    rng, path = Random(0), tmp_path / "a"
+    rng = Random(0)
+    path = tmp_path / "a"
     pandas.DataFrame({"text": ["a", "bc"]}).to_feather(path, compression="uncompressed")
     for kind, whole in (
         (ARROW, path.read_bytes()),

@@ -116,7 +116,8 @@ def test_a_running_sink_waits_for_records_and_finds_new_partitions(
 def test_it_waits_for_a_cluster_that_fails(
     topic_with: TopicWith, cluster: Cluster, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     with ExitStack() as faults:
 
         def fail() -> None:
@@ -257,7 +258,8 @@ def test_avro_grows_with_its_subject(
 def test_types_that_the_formats_lack_keep_their_digits(
     lake: Lake, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    topic, schema = topic_with(), tmp_path / "all.proto"
+    topic = topic_with()
+    schema = tmp_path / "all.proto"
     imports = (
         'syntax = "proto3"; import "google/protobuf/timestamp.proto"; '
         'import "google/protobuf/duration.proto";'
@@ -433,7 +435,8 @@ def test_new_columns_make_chunks_smaller_at_once(
     monkeypatch: pytest.MonkeyPatch,
     is_in_list: bool,
 ) -> None:
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(*numbered(0))
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(0))
     lake.sink(topic)
     wide = {f"f{n}": n for n in range(90)}
     admin.produce(
@@ -447,7 +450,8 @@ def test_new_columns_make_chunks_smaller_at_once(
         f"raftlog.tables.table.{'BYTE_CELLS_MAX' if is_in_list else 'CELLS_MAX'}",
         9000 if is_in_list else 1200,
     )
-    sizes, decoded = [], TopicTable.decoded
+    sizes = []
+    decoded = TopicTable.decoded
 
     def watched(table: TopicTable, raw: pa.RecordBatch) -> pa.RecordBatch:
         sizes.append(len(raw) if len(table.schema) > 10 else 0)
@@ -460,7 +464,8 @@ def test_new_columns_make_chunks_smaller_at_once(
 
 
 def test_tables_of_others_are_refused(topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
-    topic, lake = topic_with(*numbered(1), "bad"), Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1), "bad")
+    lake = Lake("delta", tmp_path / "orders")
     write_deltalake(lake.path, pa.table({"n": [1]}))
     assert "no offsets of raftlog sink" in lake.refusal(topic)
     shutil.rmtree(lake.path)
@@ -475,7 +480,8 @@ def test_tables_of_others_are_refused(topic_with: TopicWith, admin: Admin, tmp_p
 def test_a_main_table_is_never_a_table_of_bad_records(
     lake: Lake, topic_with: TopicWith, cluster: Cluster, admin: Admin
 ) -> None:
-    topic, other = topic_with(*numbered(1)), topic_with(*numbered(7))
+    topic = topic_with(*numbered(1))
+    other = topic_with(*numbered(7))
     with pytest.raises(ClientError, match="another sink's table"):
         follow(
             cluster, topic, lake, lambda: (lake.errors.sink(other), admin.produce(topic, ["bad"]))
@@ -547,7 +553,8 @@ def test_times_that_a_column_cannot_hold_are_bad(
         all={"type": "array", "items": micros},
         day={"type": "int", "logicalType": "date"},
     )
-    topic, good = topic_with(), {"at": 1, "all": [1], "day": 1}
+    topic = topic_with()
+    good = {"at": 1, "all": [1], "day": 1}
     changes: list[dict[str, Any]] = [
         {},
         {"at": 2**63 - 1},
@@ -571,7 +578,8 @@ def test_new_fields_come_in_the_order_of_records(
     topic_with: TopicWith, admin: Admin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftlog.tables.sinks.layout.FIELDS_MAX", 4)
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with('{"at": {"x": 1}}')
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with('{"at": {"x": 1}}')
     lake.sink(topic)
     admin.produce(
         topic, ['{"new": 1}', '{"at": {"a": 1, "b": 1, "c": 1}}', '{"at": {"a": 2}}', '{"late": 1}']
@@ -603,7 +611,8 @@ def test_a_struct_has_one_limit_for_any_batches(
         {"u199": 2},
     ]
     values = [json.dumps({"all": [{"by": each}]}) for each in objects]
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with()
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with()
     for start, end in pairwise((0, 1, *ends)):
         admin.produce(topic, values[start:end], **options)
         lake.sink(topic)
@@ -617,7 +626,8 @@ def test_a_struct_has_one_limit_for_any_batches(
 def test_a_full_struct_gains_declared_fields(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with()
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with()
     for count in (200, 202):
         fields = [{"name": f"f{n}", "type": ["null", "int"], "default": None} for n in range(count)]
         schema = avro_file(tmp_path, at={"type": "record", "name": "At", "fields": fields})
@@ -650,7 +660,8 @@ def test_a_schema_of_another_subject_needs_no_majority(
     topic_with: TopicWith, admin: Admin, cluster: Cluster, tmp_path: Path
 ) -> None:
     prefix = prefix_of_schema(topic_with, admin, cluster, avro_file(tmp_path, x="long"), '{"x": 1}')
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     lake.sink(topic)
     bad = [*(b"\0" + (9000 + n).to_bytes(4) for n in range(21)), *[prefix + b"\xff"] * 21, b"text"]
     admin.produce(topic, [*bad, prefix + b"\x0e"])
@@ -664,7 +675,8 @@ def test_a_rare_schema_in_the_first_records_gives_its_types(
 ) -> None:
     schema = json_schema_file(tmp_path, price={"type": "number"})
     prefix = prefix_of_schema(topic_with, admin, cluster, schema, '{"price": 1}')
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(prefix + b'{"price": 1}', *plain)
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(prefix + b'{"price": 1}', *plain)
     lake.sink(topic)
     admin.produce(topic, [prefix + b'{"price": 1.5}'])
     lake.sink(topic)
@@ -674,7 +686,8 @@ def test_a_rare_schema_in_the_first_records_gives_its_types(
 def test_a_writer_that_is_overtaken_commits_no_bad_records(
     topic_with: TopicWith, cluster: Cluster, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     with pytest.MonkeyPatch.context() as patch:
         # The record with x is bad only for the first sink.
         patch.setattr("raftlog.tables.sinks.layout.FIELDS_MAX", 1)
@@ -714,7 +727,8 @@ def test_names_that_iceberg_confuses_are_bad(
 def test_delta_deletes_replaced_files_without_merging(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     lake.sink(topic)
     (replaced,) = lake.path.glob("*.parquet")
     lake.open().alter.set_table_properties(
@@ -746,7 +760,8 @@ def test_a_wrong_topic_or_cluster_duplicates_nothing(
 def test_iceberg_has_bounds_for_the_highest_characters(
     topic_with: TopicWith, tmp_path: Path
 ) -> None:
-    lake, last = Lake("iceberg", tmp_path / "orders"), "\U0010ffff"
+    lake = Lake("iceberg", tmp_path / "orders")
+    last = "\U0010ffff"
     value = {
         "a": "a" * 15 + "\ud7ffz",
         "b": "a" * 14 + "\ud7ff" + last * 2,
@@ -766,7 +781,9 @@ def test_iceberg_has_bounds_for_the_highest_characters(
 def test_a_nested_field_waits_for_its_first_value(
     lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:
-    topic, empty, full = topic_with(), {"id": 1, "note": None}, {"id": 1, "note": "hi"}
+    topic = topic_with()
+    empty = {"id": 1, "note": None}
+    full = {"id": 1, "note": "hi"}
     values = [
         {"before": None, "after": empty, "all": [empty], "tags": []},
         {"before": full, "after": full, "all": [full], "tags": [1]},
@@ -780,7 +797,9 @@ def test_a_nested_field_waits_for_its_first_value(
 def test_protobuf_times_of_all_years_fit(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic, schema = Lake("delta", tmp_path / "orders"), topic_with(), tmp_path / "times.proto"
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with()
+    schema = tmp_path / "times.proto"
     fields = "T fine = 1; T far = 2; repeated T both = 3; map<string, T> by_name = 4;".replace(
         "T", "google.protobuf.Timestamp"
     )
@@ -806,7 +825,8 @@ def test_protobuf_times_of_all_years_fit(
         "by_name": [[], [("k", last)]],
     }
     assert lake.read().select(list(wanted)).to_pydict() == wanted
-    table, micros = read(topic).read_all(), pa.timestamp("us", "UTC")
+    table = read(topic).read_all()
+    micros = pa.timestamp("us", "UTC")
     assert table.schema.types[:4] == [
         pa.timestamp("ns", "UTC"),
         micros,
@@ -828,7 +848,8 @@ def test_it_stops_at_a_schema_that_it_may_not_read(
     def refuse(*_: object) -> None:
         raise NotAuthorized(Code.TOPIC_AUTHORIZATION_FAILED, "you may not read the schemas")
 
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(*numbered(1, 2))
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1, 2))
     with monkeypatch.context() as patch:
         patch.setattr(TableClient, "registry", refuse)
         lake.sink(topic)
@@ -846,7 +867,8 @@ def test_it_stops_at_a_schema_that_it_may_not_read(
 def test_the_group_of_a_consumer_is_not_moved(
     topic_with: TopicWith, cluster: Cluster, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(*numbered(1, 2))
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1, 2))
     with closing(
         Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": topic})
     ) as consumer:
@@ -879,7 +901,8 @@ def test_the_catalog_of_the_user(
 
 
 def test_wrong_arguments(topic_with: TopicWith, tmp_path: Path) -> None:
-    topic, file = topic_with(*numbered(1)), tmp_path / "file"
+    topic = topic_with(*numbered(1))
+    file = tmp_path / "file"
     file.touch()
     assert run_here("sink", topic, "--iceberg", "shop.orders", "--catalog", "unknown", status=1)[
         1

@@ -77,7 +77,8 @@ def test_a_table_that_is_deleted_stops_it(
 def test_a_rollback_of_iceberg_is_filled_again(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("iceberg", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("iceberg", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     lake.sink(topic)
     first = lake.open().current_snapshot().snapshot_id
     admin.produce(topic, [*numbered(2), "bad"])
@@ -103,7 +104,8 @@ def test_a_rollback_to_a_merge_skips_nothing(
     is_own: bool,
 ) -> None:
     monkeypatch.setattr("raftlog.tables.sinks.iceberg.SMALL_FILES_MIN", 2)
-    lake, topic = Lake("iceberg", tmp_path / "orders"), topic_with()
+    lake = Lake("iceberg", tmp_path / "orders")
+    topic = topic_with()
     for n in (1, 2, 3):
         admin.produce(topic, numbered(n))
         lake.sink(topic)
@@ -127,7 +129,8 @@ def test_a_rollback_to_a_merge_skips_nothing(
 def test_a_commit_of_another_engine_hides_no_rollback(
     topic_with: TopicWith, admin: Admin, tmp_path: Path, is_traceable: bool
 ) -> None:
-    lake, topic = Lake("iceberg", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("iceberg", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
 
     def rewrite(*, expires: bool) -> int:
         table = lake.open()
@@ -158,9 +161,11 @@ def test_a_commit_of_another_engine_hides_no_rollback(
 def test_a_restored_delta_table_is_filled_again(
     topic_with: TopicWith, cluster: Cluster, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     lake.sink(topic)
-    first, then = lake.open().version(), datetime.now(UTC)
+    first = lake.open().version()
+    then = datetime.now(UTC)
     admin.produce(topic, ['{"n": 2, "new": true}', "bad"])
     lake.sink(topic)
     lake.open().restore(then)
@@ -183,7 +188,8 @@ def test_a_restored_delta_table_is_filled_again(
 
 
 def test_a_restore_sets_back_the_offsets_of_all_topics_and_partitions(tmp_path: Path) -> None:
-    lake, rows = Lake("delta", tmp_path / "orders"), pa.table({"n": [1]})
+    lake = Lake("delta", tmp_path / "orders")
+    rows = pa.table({"n": [1]})
 
     def loaded(topic_id: str) -> Any:
         store = DeltaStore(str(lake.path))
@@ -212,7 +218,8 @@ def test_a_restore_sets_back_the_offsets_of_all_topics_and_partitions(tmp_path: 
 def test_delta_without_the_version_of_its_last_commit_is_refused(
     topic_with: TopicWith, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     actions = CommitProperties(app_transactions=[Transaction("raftlog", 1)])
     write_deltalake(lake.path, pa.table({"n": [1]}), commit_properties=actions)
     lake.open().alter.set_table_properties(
@@ -239,7 +246,8 @@ def test_an_idle_sink_notices_tables_that_are_set_back(
 ) -> None:
     topic = topic_with(*numbered(1, 2), "bad")
     lake.sink(topic)
-    undo, undo_errors = way_back(lake), way_back(lake.errors)
+    undo = way_back(lake)
+    undo_errors = way_back(lake.errors)
     admin.produce(topic, [*numbered(3), "worse"])
     (warning,) = follow(cluster, topic, lake, undo)
     assert "was set back" in warning
@@ -258,7 +266,8 @@ def test_an_idle_sink_notices_tables_that_are_set_back(
 def test_deleted_bad_records_stop_each_start(
     topic_with: TopicWith, cluster: Cluster, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(*numbered(1, 2), "bad")
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1, 2), "bad")
     with pytest.raises(ClientError, match="the table was deleted"):
         follow(cluster, topic, lake, lambda: shutil.rmtree(lake.errors.path))
     assert "has 0 of 1 bad records" in lake.refusal(topic)
@@ -309,7 +318,8 @@ def test_iceberg_finds_its_bad_records_despite_equality_deletes(
     )
 
     # A bad record that was deleted by its position is copied again.
-    table, path = errors.open(), tmp_path / "positions.parquet"
+    table = errors.open()
+    path = tmp_path / "positions.parquet"
     files = [
         each
         for each in table.inspect.data_files()["file_path"].to_pylist()
@@ -350,7 +360,8 @@ def add_delete_file(table: Any, path: str, **kind: Any) -> None:
 def test_delta_with_column_mapping_needs_its_columns(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with('{"n": 1, "at": {"x": 1}}')
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with('{"n": 1, "at": {"x": 1}}')
     lake.sink(topic)
     write_deltalake(
         lake.path,
@@ -403,7 +414,8 @@ def test_iceberg_gets_dropped_and_renamed_columns_again(
 def test_iceberg_continues_after_equality_deletes(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("iceberg", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("iceberg", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     lake.sink(topic)
     add_equality_delete(table := lake.open())
     table.maintenance.expire_snapshots().by_ids(
@@ -418,7 +430,8 @@ def test_iceberg_continues_after_equality_deletes(
 def test_iceberg_remembers_that_deleted_bad_records_are_accepted(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("iceberg", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("iceberg", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     lake.sink(topic)
     admin.produce(topic, ['{"n": "x"}'])
     lake.sink(topic)
@@ -437,7 +450,8 @@ def test_iceberg_remembers_that_deleted_bad_records_are_accepted(
 def test_iceberg_may_be_partitioned_by_day(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("iceberg", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("iceberg", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     lake.sink(topic)
     lake.open().update_spec().add_field("_timestamp", "day").commit()
     admin.produce(topic, [Record('{"n": 2, "new": true}', timestamp_ms=1), *numbered(3)])
@@ -448,7 +462,8 @@ def test_iceberg_may_be_partitioned_by_day(
 def test_the_advice_for_a_lost_catalog_keeps_the_table(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("iceberg", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("iceberg", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     lake.sink(topic)
     gc.collect()  # Windows can't delete the catalog before its connections are closed.
     (tmp_path / "catalog.db").unlink()

@@ -119,7 +119,8 @@ def test_two_sinks_race(example: Example, topic_with: Callable[..., str], admin:
     """In each race, the rival commits after the first sink has looked at the table for the last
     time.
     """
-    topic, lake = topic_with(), Lake(example.form, Path("orders"))
+    topic = topic_with()
+    lake = Lake(example.form, Path("orders"))
     races: list[tuple[str, list[Any]]] = [
         ("_create", [1, 2]),
         ("_commit", [3, "bad", 4]),

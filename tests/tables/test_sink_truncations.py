@@ -141,7 +141,8 @@ def test_a_table_without_epochs_continues_and_a_clean_election_is_no_loss(
 
 @pytest.mark.parametrize("goes_back", [False, True])
 def test_a_reader_stops_or_goes_back_to_the_cut(election: Election, goes_back: bool) -> None:
-    cluster, events = election.cluster, Events()
+    cluster = election.cluster
+    events = Events()
     if goes_back:
         events.cut_off = mock.Mock()
     election.isolate()

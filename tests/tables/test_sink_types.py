@@ -332,9 +332,11 @@ def set_back(lake: Lake) -> Callable[[], object]:
 def test_a_table_that_is_set_back_loses_no_repaired_record(
     lake: Lake, with_bad_records: str
 ) -> None:
-    topic, before_retyping = with_bad_records, set_back(lake)
+    topic = with_bad_records
+    before_retyping = set_back(lake)
     lake.sink(topic, "--types", "n=double")
-    restore_main, restore_errors = set_back(lake), set_back(lake.errors)
+    restore_main = set_back(lake)
+    restore_errors = set_back(lake.errors)
     lake.sink(topic, "--repair")
     restore_main()
     assert "lacks 2 repaired records" in lake.refusal(topic)
@@ -350,7 +352,8 @@ def test_a_table_that_is_set_back_loses_no_repaired_record(
 def test_delta_has_its_new_types_without_the_property(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = Lake("delta", tmp_path / "orders"), topic_with(*numbered(1))
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(*numbered(1))
     lake.sink(topic)
     write_deltalake(
         lake.path, pa.table({"note": ["of another program"]}), mode="append", schema_mode="merge"
@@ -404,7 +407,8 @@ def test_a_declaration_converts_the_rows_or_changes_nothing(
 def test_the_table_keeps_a_declared_schema(
     lake: Lake, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    topic, schema = topic_with(), avro_file(tmp_path, n="long", price=decimal(9, 2))
+    topic = topic_with()
+    schema = avro_file(tmp_path, n="long", price=decimal(9, 2))
     for n, options in enumerate((("--types", str(schema)), ())):
         fastavro.schemaless_writer(
             bare := BytesIO(), json.loads(schema.read_text()), {"n": n, "price": Decimal("2.50")}
@@ -488,7 +492,9 @@ def test_plain_json_may_get_a_schema(
 def test_a_time_of_json_schema_may_gain_nanoseconds(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic, schema = Lake("delta", tmp_path / "orders"), topic_with(), tmp_path / "n.json"
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with()
+    schema = tmp_path / "n.json"
     schema.write_text(
         json.dumps(
             {"type": "object", "properties": {"n": {"type": "string", "format": "date-time"}}}
@@ -621,7 +627,8 @@ def test_the_days_of_a_table_are_not_written_back(
     lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:
     value = {"at": "2026-02-03T23:00:00Z", "_day": "mine"}
-    topic, copy = topic_with(json.dumps(value)), topic_with()
+    topic = topic_with(json.dumps(value))
+    copy = topic_with()
     lake.sink(
         topic, "--types", "at=timestamp", "--partition-by", "day", "--partition-by", "day(at)"
     )
@@ -634,7 +641,8 @@ def test_the_days_of_a_table_are_not_written_back(
 def test_a_field_with_other_days_is_written_back(
     lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:
-    topic, copy = topic_with('{"_day": "2020-01-01"}'), topic_with()
+    topic = topic_with('{"_day": "2020-01-01"}')
+    copy = topic_with()
     lake.sink(topic, "--types", "_day=date")
     raftlog.write(copy, lake.read())
     assert [record.value for record in admin.consume(copy)] == [b'{"_day": "2020-01-01"}']

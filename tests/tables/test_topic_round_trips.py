@@ -54,7 +54,8 @@ def levels(topic_with: TopicWith, admin: Admin) -> str:
 def test_each_way_to_send_has_both_partitioners(
     levels: str, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    frame, lines = pa.table({"id": KEYS}), "".join(f"{key}:1\n" for key in KEYS)
+    frame = pa.table({"id": KEYS})
+    lines = "".join(f"{key}:1\n" for key in KEYS)
     (properties := tmp_path / "client.conf").write_text(
         "partitioner=murmur2_random\nacks=all\ngroup.id=billing\n"
     )
@@ -260,7 +261,9 @@ def schema_text(suffix: str, kinds: dict[str, str]) -> str:
 def test_the_rows_of_all_versions_keep_their_meaning(
     seed: int, suffix: str, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    rng, topic, schema = Random(seed), topic_with(partitions=3), tmp_path / f"row{suffix}"
+    rng = Random(seed)
+    topic = topic_with(partitions=3)
+    schema = tmp_path / f"row{suffix}"
     kinds = {"f0": "long", "f1": "string"}
 
     def fields() -> dict[str, Any]:
@@ -375,7 +378,8 @@ def test_an_export_with_optional_fields_is_sent_again(
             "additionalProperties": False,
         }
 
-    text, nullable = {"type": "string"}, {"type": ["string", "null"]}
+    text = {"type": "string"}
+    nullable = {"type": ["string", "null"]}
     payment = {"oneOf": [closed(card=text, holder=nullable), closed(iban=text)]}
     (schema := tmp_path / "row.json").write_text(
         json.dumps({"properties": {"id": text, "note": text, "by": payment}, "required": ["id"]})

@@ -326,7 +326,8 @@ def test_declared_columns_take_other_forms(topic_with: TopicWith) -> None:
 
 
 def test_a_query_of_several_topics_names_them(topic_with: TopicWith) -> None:
-    first, second = topic_with(*objects("x", "9", "100")), topic_with(*objects("x", 1, 2, "3"))
+    first = topic_with(*objects("x", "9", "100"))
+    second = topic_with(*objects("x", 1, 2, "3"))
     query = f"select max(a.x) + max(b.x) from {first} a, {second} b"
     assert f"--types {first}:x=long" in run_here("sql", query, "--types", "x=long", status=2)[1]
     found, warning = sql(query, "--types", f"{first}:x=long")
@@ -342,7 +343,8 @@ def test_a_declared_schema_decodes_values_without_a_prefix(
     # The first two begin like a prefix and like JSON.
     rows = [{"a": a, "b": 0, "price": Decimal("9.50"), "at": NOON} for a in (0, -62, 7, 8)]
     texts = [json.dumps(row | {"price": 9.5, "at": "2026-01-31T12:00:00Z"}) for row in rows]
-    owner, topic = topic_with(), topic_with()
+    owner = topic_with()
+    topic = topic_with()
     admin.produce(owner, texts[3:], registry="local", schema=schema)
     for row in rows[:2]:
         fastavro.schemaless_writer(bare := BytesIO(), json.loads(schema.read_text()), row)

@@ -99,7 +99,8 @@ def parse(arguments: list[str]) -> None:
 
     Raises its usage errors.
     """
-    command, context = APP, APP.make_context("raftlog", arguments)
+    command = APP
+    context = APP.make_context("raftlog", arguments)
     while hasattr(command, "commands") and (
         context._protected_args or not command.invoke_without_command
     ):

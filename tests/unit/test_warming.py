@@ -43,7 +43,8 @@ def test_a_flat_process_gets_three_rounds(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.delenv(warming.LIMIT_VARIABLE, raising=False)
-    clock, calls = itertools.count(), itertools.count(1)
+    clock = itertools.count()
+    calls = itertools.count(1)
     monkeypatch.setattr(warming, "cpu_s", lambda _: next(clock))
     warm_up(lambda: min(next(calls), 1), [os.getpid()])
     assert next(calls) == 4

@@ -67,7 +67,8 @@ def list_all(
     The lag is the number of records that a group has not read yet. 700+ means that there are also
     partitions without a committed offset, whose lag is not known.
     """
-    states, types = kafka_names(state, STATES, "--state"), kafka_names(kind, TYPES, "--type")
+    states = kafka_names(state, STATES, "--state")
+    types = kafka_names(kind, TYPES, "--type")
     with connect(GroupAdmin, session) as admin:
         rows = [
             summary_row(group, as_json=session.as_json)

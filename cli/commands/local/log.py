@@ -99,7 +99,8 @@ def dump(
     from raftlog.datadir.dump import dump as entries_of
     from raftlog.datadir.unpacking import UNPACKED_MIB_MAX
 
-    decoder, limit = _decoder(metadata, offsets), batch_mib_max or UNPACKED_MIB_MAX
+    decoder = _decoder(metadata, offsets)
+    limit = batch_mib_max or UNPACKED_MIB_MAX
     choice = Choice(
         records=records,
         decoder=decoder,

@@ -69,7 +69,9 @@ def from_kafka(
 
 
 def _report(session: CommandSession, handover: KafkaMigration) -> int:
-    examined, written, start = handover.examined, handover.written, handover.start_command
+    examined = handover.examined
+    written = handover.written
+    start = handover.start_command
     if session.as_json:
         found = {
             "obstacles": examined.obstacles,

@@ -104,7 +104,8 @@ def start(
     )
     directory = None
     if config is not None and os.path.isfile(config / CONFIG_FILE):
-        directory, config = config if machine_to_run(config) else None, config / CONFIG_FILE
+        directory = config if machine_to_run(config) else None
+        config = config / CONFIG_FILE
     if directory is not None and health_listener:
         raise InvalidArgument(
             f"--health-listener ({HEALTH_LISTENER}) answers for one node, "

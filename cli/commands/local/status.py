@@ -40,7 +40,8 @@ def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAU
         )
         return EXIT_FAILED
     found = cluster_status(directory)
-    rows, view = [asdict(node) for node in found.nodes], found.view
+    rows = [asdict(node) for node in found.nodes]
+    view = found.view
     warning = None if view is None else view.archive_warning
     if session.as_json:
         about = {

@@ -93,7 +93,8 @@ class View(Observer):
         if view is None or not self._ready:
             return
         now = (view.controller, view.under_replicated, view.leaderless)
-        before, self._before = self._before, now
+        before = self._before
+        self._before = now
         if before is None or now[0] != before[0]:
             self.event(
                 "controller", f"active controller: {'none' if now[0] is None else f'node {now[0]}'}"

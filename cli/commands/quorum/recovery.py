@@ -80,7 +80,9 @@ def recover(
     result = recover_quorum(
         places, confirm=partial(confirm, yes=yes), dry_run=dry_run, on_plan=on_plan
     )
-    plan, kept, start = result.plan, result.kept, result.start_command
+    plan = result.plan
+    kept = result.kept
+    start = result.start_command
     if session.as_json:
         node_id = None if plan.node is None else plan.node.settings.node_id
         print_json(

@@ -30,7 +30,8 @@ class Printer(Events):
     """Prints what a reader yields, until its end or Ctrl-C."""
 
     def __init__(self, write: Callable[[Consumed], bytes], waiting_for: Callable[[], str]) -> None:
-        self._write, self._waiting_for = write, waiting_for
+        self._write = write
+        self._waiting_for = waiting_for
         self._status = StatusLine()
         # The program that reads our output may have stopped reading.
         self._interrupts = Interrupts(is_impatient=True)

@@ -34,7 +34,8 @@ HELP: Final = (
 
 class Shell:
     def __init__(self, run_statement: Callable[[str], None], completer: Completer) -> None:
-        self._run_statement, self._completer = run_statement, completer
+        self._run_statement = run_statement
+        self._completer = completer
         self._unfinished = ""  # The lines of a statement that has no semicolon yet.
 
     def run(self) -> None:

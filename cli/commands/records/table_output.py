@@ -72,7 +72,8 @@ def print_batches(rows: pa.RecordBatchReader, form: str, status: Status) -> None
             for part in (batch[start : start + step] for start in range(0, len(batch), step)):
                 if len(page) >= PAGE_ROWS or size_bytes >= PAGE_BYTES:
                     print_table(rows.schema.names, page)
-                    page, size_bytes = [], 0
+                    page = []
+                    size_bytes = 0
                 page += zip(*map(texts_of, part.columns), strict=True)
                 size_bytes += part.nbytes
         status.clear()

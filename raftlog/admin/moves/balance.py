@@ -51,7 +51,8 @@ def carry_out(
     After any exception the throttle is removed, and the few moves in progress continue. A
     KeyboardInterrupt gets a note that says so. Raises ClientError.
     """
-    mover, report = _Mover(brokers, found, plan, rate_bytes=rate_bytes), Reporter(progress)
+    mover = _Mover(brokers, found, plan, rate_bytes=rate_bytes)
+    report = Reporter(progress)
     try:
         while mover.step():
             report(*mover.progress())

@@ -146,7 +146,8 @@ class _Placement:
         """
         replicas = list(self.replicas[key])
         while len(replicas) < size:
-            used, taken = self._racks_of(replicas), {self._machines[node] for node in replicas}
+            used = self._racks_of(replicas)
+            taken = {self._machines[node] for node in replicas}
             free = [
                 node
                 for node, machine in self._machines.items()
@@ -312,7 +313,8 @@ class _Placement:
         """True if `new` gets replicas, and a partition in these racks would still be in as many
         after its move from `old`.
         """
-        here, there = self._racks[old], self._racks[new]
+        here = self._racks[old]
+        there = self._racks[new]
         return new not in self._cordoned and (
             here == there or there not in racks or racks.count(here) > 1
         )
@@ -376,7 +378,8 @@ def _level(
         if way is not None:
             for key, old, new in way:
                 move(key, old, new)
-            has_moved, is_complete = True, False
+            has_moved = True
+            is_complete = False
         elif is_complete:
             return has_moved
         else:

@@ -46,7 +46,8 @@ def start(
     origins = {key: found.assignment[key] for key in changes if key in found.assignment}
     origins |= {key: move.origin for key, move in found.ongoing.items() if key in plan}
     throttled = {key: (origin, plan[key]) for key, origin in origins.items()} if rate_bytes else {}
-    throttles, is_moving = Throttles(brokers), bool(found.ongoing)
+    throttles = Throttles(brokers)
+    is_moving = bool(found.ongoing)
     if throttled and progress is not None:
         for warning in throttles.own_rates(
             {node for both in throttled.values() for part in both for node in part}

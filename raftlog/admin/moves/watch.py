@@ -26,7 +26,9 @@ SIZES_EVERY_S: Final = 2.0  # A broker reads its directories to answer.
 
 def watch_moves(brokers: Brokers, plan: Assignment, progress: OnProgress | None) -> None:
     """Wait until no partition of the plan is being moved. Raises ClientError."""
-    meter, report, total = CopyMeter(brokers), Reporter(progress), len(plan)
+    meter = CopyMeter(brokers)
+    report = Reporter(progress)
+    total = len(plan)
     while ongoing := {key: found for key, found in list_ongoing(brokers).items() if key in plan}:
         done = total - len(ongoing)
         report(

@@ -103,7 +103,9 @@ class PartitionClient:
 
     def _ask(self, api_key: int, fields: dict[str, Any], partitions_field: str) -> Any:
         def ask() -> Any:
-            leader, self._leader = self._leader, None  # After an error it is looked up again.
+            # After an error it is looked up again.
+            leader = self._leader
+            self._leader = None
             if leader is None:
                 found = self._brokers.leaders([self.name.topic]).get(
                     self.name, ClientError(f"no such partition: {self.name}")

@@ -216,7 +216,8 @@ class Throttles:
 
         Moves continue without it, so do not wait for the whole time-out.
         """
-        retry_s, self._brokers.retry_s = self._brokers.retry_s, min(self._brokers.retry_s, ENDED_S)
+        retry_s = self._brokers.retry_s
+        self._brokers.retry_s = min(self._brokers.retry_s, ENDED_S)
         try:
             with contextlib.suppress(Unreachable):
                 yield

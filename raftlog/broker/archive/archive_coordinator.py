@@ -114,7 +114,8 @@ class ArchiveCoordinator:
         """After `leave`: True if the archive may lack changes that a restore should have, also if
         this broker is no longer the keeper.
         """
-        claim, stamp = self._archive.claim, self._last_stamp
+        claim = self._archive.claim
+        stamp = self._last_stamp
         is_written = (
             stamp is not None
             and stamp.generation == claim.generation
@@ -201,7 +202,8 @@ class ArchiveCoordinator:
                 await self.finish()  # This broker may have been elected meanwhile.
 
     async def _share_snapshots(self) -> None:
-        archive, failure_count = self._archive, 0
+        archive = self._archive
+        failure_count = 0
         while True:
             try:
                 if self.is_active:
@@ -213,7 +215,8 @@ class ArchiveCoordinator:
             await archive.rest(failure_count)
 
     def _apply_metadata(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        before, self._seen = self._seen, image
+        before = self._seen
+        self._seen = image
         is_urgent = _is_urgent(before, image, delta)
         if is_urgent:
             self._urgent_offset = image.offset
@@ -229,7 +232,8 @@ class ArchiveCoordinator:
             self._deleted.remember(before, delta.deleted_topics)
 
     async def _run(self) -> None:
-        archive, failure_count = self._archive, 0
+        archive = self._archive
+        failure_count = 0
         while True:
             rest_ms = 0
             try:
@@ -256,7 +260,8 @@ class ArchiveCoordinator:
             )
 
     def _is_due(self) -> bool:
-        archive, written = self._archive, self._written
+        archive = self._archive
+        written = self._written
         if (
             written is None
             or written.head.stamp.generation != archive.claim.generation
@@ -274,7 +279,8 @@ class ArchiveCoordinator:
 
         Return how long to rest. Raises StoreError.
         """
-        archive, clock = self._archive, self._archive.clock
+        archive = self._archive
+        clock = self._archive.clock
         link = await archive.claim.confirm()
         keys = await state_keys(archive.store)
         own = (
@@ -285,7 +291,8 @@ class ArchiveCoordinator:
         if own is not None and not self._is_due():
             self._compared_ms = clock.monotonic_ms()
             return 0
-        image, taken_ms = self._metadata.image, clock.monotonic_ms()
+        image = self._metadata.image
+        taken_ms = clock.monotonic_ms()
         head = self.head_of(image, link)
         key = state_key(head.stamp)
         if keys and keys[0] > key:

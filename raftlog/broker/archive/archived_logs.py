@@ -119,7 +119,8 @@ class ArchivedLogs:
         """
         if (part := self._known_part(partition, offset)) is not None:
             return part
-        remote, log = (await self._archive.topic.sync()).of(archive_name(partition)), partition.log
+        remote = (await self._archive.topic.sync()).of(archive_name(partition))
+        log = partition.log
         partition.advance_start(
             start_after_deletions(
                 remote,
@@ -182,7 +183,8 @@ class ArchivedLogs:
     # --- Copies, for a repair ---
 
     async def backup_head(self, partition: Partition) -> Head | None:
-        store, name = self._archive.store, archive_name(partition)
+        store = self._archive.store
+        name = archive_name(partition)
         head = await read_head(store, name, await list_backup(store, name), notice=lambda _: None)
         if head is None or head.stamp.generation != self._archive.claim.generation_min:
             return None  # Another owner's copy may have other records with the same leader epochs.
@@ -428,7 +430,8 @@ class ArchivedLogs:
 
         Their markers may be in any later segment.
         """
-        log, found = partition.log, list[tuple[ProducerId, Offset]]()
+        log = partition.log
+        found = list[tuple[ProducerId, Offset]]()
         while True:
             source = Source.of(archive_name(partition), part.segment)
             for number, aborted in enumerate(
@@ -493,7 +496,9 @@ class ArchivedLogs:
         return None
 
     async def _search(self, partition: Partition, timestamp_ms: int) -> TimestampOffset | None:
-        log, offset, count = partition.log, 0, 0
+        log = partition.log
+        offset = 0
+        count = 0
         while True:
             while (part := await self._next_part(partition, offset)) is not None:
                 claimed_ms = await self._claimed_ms(partition, part)
@@ -502,7 +507,8 @@ class ArchivedLogs:
                     and (found := await self._search_in(partition, part, timestamp_ms)) is not None
                 ):
                     return found
-                offset, count = part.end_offset, count + 1
+                offset = part.end_offset
+                count = count + 1
                 if count % PARTS_PER_SLICE == 0:
                     await asyncio.sleep(0)
             local_start_offset = log.log_start_offset
@@ -588,7 +594,8 @@ class ArchivedLogs:
 
     async def _largest_in(self, partition: Partition, part: Part) -> int:
         """Return the largest timestamp of a part."""
-        source, largest_ms = Source.of(archive_name(partition), part.segment), -1
+        source = Source.of(archive_name(partition), part.segment)
+        largest_ms = -1
         with self._files.checking(source, LOG):
             position = await self._start_for(source, part.start_offset)
             while position < source.segment.size_bytes:
@@ -613,7 +620,10 @@ def _whole_batches(
 
     Unless it `is_checked`, check their CRCs. Works in slices.
     """
-    position, next_offset, has_transactions, count = 0, -1, False, 0
+    position = 0
+    next_offset = -1
+    has_transactions = False
+    count = 0
     has_empty_batches = False
     while position + HEADER_BYTES <= len(content) and position + size_at(content, position) <= len(
         content
@@ -623,7 +633,9 @@ def _whole_batches(
             raise CorruptMessage(f"a batch has the offset {header.base_offset}")
         if header.end_offset > end_offset:
             break
-        position, next_offset, count = position + header.size_bytes, header.end_offset, count + 1
+        position = position + header.size_bytes
+        next_offset = header.end_offset
+        count = count + 1
         has_transactions = has_transactions or header.is_transactional
         has_empty_batches = has_empty_batches or not header.record_count
         if count % BATCHES_PER_SLICE == 0:

@@ -127,7 +127,8 @@ class BackupScheduler:
         """Copy each change of schemas, and now and then the transaction state that has waited for
         the longest time.
         """
-        archive, next_ms = self._archive, 0
+        archive = self._archive
+        next_ms = 0
         while True:
             for topic in archive.settings.archive_schemas_topics:
                 for backup in self._changed(topic):

@@ -138,7 +138,8 @@ async def check(archive: Archive, tiered_state: TieredReplicaState) -> None:
     """Look for all segments of a partition with one listing. Raises Incomplete."""
     await archive.claim.confirm()
     name = tiered_state.name
-    segments, suspects = list(archive.topic.catalog.of(name).finished), []
+    segments = list(archive.topic.catalog.of(name).finished)
+    suspects = []
     sizes = await sizes_below(
         archive, f"{topic_folder(name.topic, name.topic_id)}{name.partition}/"
     )
@@ -155,4 +156,5 @@ async def check(archive: Archive, tiered_state: TieredReplicaState) -> None:
             await asyncio.sleep(0)
     await require_all(archive, name, suspects)
     if tiered_state.next_check is not None:
-        tiered_state.checked, tiered_state.next_check = tiered_state.next_check[0], None
+        tiered_state.checked = tiered_state.next_check[0]
+        tiered_state.next_check = None

@@ -176,7 +176,8 @@ class Claim:
 
         Wait a little if the answer may be out of date. Raises StoreError.
         """
-        start_ms, pause_ms = self._clock.monotonic_ms(), PAUSE_MS_MIN
+        start_ms = self._clock.monotonic_ms()
+        pause_ms = PAUSE_MS_MIN
         while True:
             was_claimed = has_claimed(tokens_of(self._metadata.image))
             waited_ms = self._clock.monotonic_ms() - start_ms

@@ -44,7 +44,8 @@ class ClaimOverrides:
 
     def forget(self) -> None:
         """Note that this broker does not know what the store has."""
-        self._seen, self.ignored = None, ""
+        self._seen = None
+        self.ignored = ""
 
     def note(self, found: Link | None) -> bool:
         """Note the newest link that the store has just shown.
@@ -60,7 +61,8 @@ class ClaimOverrides:
         )
         if situation == self._seen:
             return True
-        self._seen, self.ignored = None if request_of(image) else situation, ""
+        self._seen = None if request_of(image) else situation
+        self.ignored = ""
         return False
 
     def ignore(self, request: str, reason: str) -> None:

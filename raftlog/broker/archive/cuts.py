@@ -187,7 +187,8 @@ class Cuts:
         """Learn which moments the archive has, and say for how long changes have waited for the
         next.
         """
-        history, recording = self._archive.history, self._recording
+        history = self._archive.history
+        recording = self._recording
         history.newest = question.moment
         if recording is not None and recording.id == question.moment:
             self._recording = None
@@ -320,7 +321,9 @@ class Cuts:
     def _advance(self, recording: _Recording, cut: _PendingCut) -> None:
         """Complete a cut if the archive has its records. Otherwise begin their upload."""
         assert cut.end is not None
-        archive, backup, progress = self._archive, cut.backup, cut.backup.progress
+        archive = self._archive
+        backup = cut.backup
+        progress = cut.backup.progress
         config = progress.partition.log.config
         if (
             not progress.is_current
@@ -359,7 +362,8 @@ class Cuts:
         An archive that reaches the end may still lack the first ones, if they were deleted before
         their upload. That raises Obstacle.
         """
-        progress, log = cut.backup.progress, cut.backup.progress.partition.log
+        progress = cut.backup.progress
+        log = cut.backup.progress.partition.log
         first_offset = max(cut.start_offset, cut.tiered_end)
         if cut.mode is Mode.EXCLUDED or end_offset <= cut.start_offset:
             return True
@@ -375,7 +379,8 @@ class Cuts:
                 and end_offset <= head.end_offset
             )
         else:
-            catalog, tiered_state = self._archive.topic.catalog, progress.tiered_state
+            catalog = self._archive.topic.catalog
+            tiered_state = progress.tiered_state
             if (
                 tiered_state is None
                 or not tiered_state.is_current(catalog)
@@ -444,7 +449,8 @@ def _end_of(cut: _PendingCut) -> _End:
 
     The high watermark of a new or cut-off leader may be too low: it could lack acknowledged output.
     """
-    progress, partition = cut.backup.progress, cut.backup.progress.partition
+    progress = cut.backup.progress
+    partition = cut.backup.progress.partition
     end_offset = partition.high_watermark
     if cut.mode is Mode.EXCLUDED:
         # Its uploads are off, but its older records are in the archive.

@@ -170,7 +170,9 @@ class DeletedTopics:
     # --- Deleting ---
 
     async def run(self) -> None:
-        archive, failure_count, round_count = self._archive, 0, 0
+        archive = self._archive
+        failure_count = 0
+        round_count = 0
         while True:
             await archive.clock.sleep_ms(period_ms(archive.settings))
             try:
@@ -180,7 +182,8 @@ class DeletedTopics:
                     await self._look_at_all(
                         state, lists_backups=round_count % ROUNDS_PER_LISTING == 0
                     )
-                round_count, failure_count = 0 if state is None else round_count + 1, 0
+                round_count = 0 if state is None else round_count + 1
+                failure_count = 0
                 archive.succeeded(PURGING)
             except Refused:
                 pass  # The renewals report it.
@@ -218,7 +221,9 @@ class DeletedTopics:
                     )
                 )
         self._quiet_state = None if keys or unnoted else state
-        known, self._notes, problem = self._notes, {}, None
+        known = self._notes
+        self._notes = {}
+        problem = None
         for count, (topic_id, own_keys) in enumerate(keys.items(), 1):
             try:
                 note = self._notes[own_keys[0]] = known.get(own_keys[0]) or await read_note(
@@ -257,7 +262,8 @@ class DeletedTopics:
     async def _look_at(
         self, note: DeletedTopic, keys: list[str], state: State, tiered: Iterable[ArchiveName]
     ) -> None:
-        archive, topic = self._archive, note.topic
+        archive = self._archive
+        topic = note.topic
         retention_ms = archive.settings.archive_deleted_topics_retention_ms
         if note.head.stamp > state.head.stamp or self._written() is None:
             return  # The state that belongs to it may not be written yet.
@@ -274,7 +280,8 @@ class DeletedTopics:
     async def _purge(
         self, note: DeletedTopic, keys: list[str], tiered: Iterable[ArchiveName]
     ) -> None:
-        archive, topic = self._archive, note.topic
+        archive = self._archive
+        topic = note.topic
         await self._delete(keys[1:])
         # No restore brings back a part of it.
         await self._put(DeletedTopic(note.head, Topic(topic.name, topic.topic_id, {}), EMPTY))

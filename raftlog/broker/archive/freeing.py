@@ -199,7 +199,8 @@ class Freeing:
 
         A note goes last. A restore would take the objects that are left without it for a new topic.
         """
-        store, image = self._archive.store, self._metadata.image
+        store = self._archive.store
+        image = self._metadata.image
         notes = await note_keys(store)
         # A topic that was deleted while the store was full has no note yet.
         deletions = dict.fromkeys(image.deletions, await self._metadata_stamp())
@@ -339,7 +340,8 @@ class Freeing:
             raise StoreError("a partition has got another leader meanwhile: try again")
 
     async def _give_up(self, item: _Item) -> None:
-        archive, name = self._archive, item.name
+        archive = self._archive
+        name = item.name
         for keys in (item.keys, item.later_keys):
             for start in range(0, len(keys), KEYS_PER_STEP):
                 await self._require_allowed(item)

@@ -169,7 +169,8 @@ class ArchiveManager:
 
         Works in slices, and asks nobody.
         """
-        archive, partitions = self.archive, []
+        archive = self.archive
+        partitions = []
         unrecorded_ms = self.recorder.behind_ms()
         for number, partition in enumerate(list(self._replicas.hosted()), 1):
             if (
@@ -246,7 +247,8 @@ class ArchiveManager:
         return self._tiered_states[partition]
 
     async def _run(self) -> None:
-        archive, failure_count = self.archive, 0
+        archive = self.archive
+        failure_count = 0
         while True:
             try:
                 await self._look_at_all()
@@ -295,7 +297,8 @@ class ArchiveManager:
     async def _look_at(
         self, tiered_state: TieredReplicaState, catalog: Catalog, *, applies_retention: bool
     ) -> None:
-        partition, clock = tiered_state.partition, self.archive.clock
+        partition = tiered_state.partition
+        clock = self.archive.clock
         await tiered_state.update(catalog)
         tiered_state.note_time(now_ms=clock.wall_ms())
         tiered_state.note_gap(
@@ -374,7 +377,8 @@ class ArchiveManager:
 
     async def _trim(self, tiered_state: TieredReplicaState) -> None:
         """Delete local segments, but not while the archive is out of reach: it may be lost."""
-        archive, log = self.archive, tiered_state.partition.log
+        archive = self.archive
+        log = tiered_state.partition.log
         await (
             archive.claim.require_archive()
             if archive.settings.archive_read_only
@@ -464,7 +468,8 @@ class ArchiveManager:
         tiered_state: TieredReplicaState,
         work: Callable[[TieredReplicaState], Awaitable[None]],
     ) -> None:
-        archive, log = self.archive, tiered_state.partition.log
+        archive = self.archive
+        log = tiered_state.partition.log
         failure_count = tiered_state.retries.get(kind, (0, 0))[0] + 1
         try:
             await work(tiered_state)

@@ -56,7 +56,8 @@ class Merges:
         Brokers of earlier releases do not expect that segments are replaced. Merging came with
         the moments, so it waits until all brokers record those.
         """
-        leading, config = tiered_state.partition.leading, tiered_state.partition.log.config
+        leading = tiered_state.partition.leading
+        config = tiered_state.partition.log.config
         is_uploaded = config.remote_storage_enable and not config.remote_log_copy_disable
         may_merge = self._archive.history.is_on and not self._archive.settings.archive_read_only
         if leading is None or not is_uploaded or not may_merge:
@@ -79,13 +80,15 @@ class Merges:
 
         Call it only if `is_due`, which is what waits for the end of the grace time.
         """
-        archive, state = self._archive, self._state_of(tiered_state)
+        archive = self._archive
+        state = self._state_of(tiered_state)
         if state is None:
             return
         basis = self._basis(tiered_state)
         step = await self._search(tiered_state, state)
         if not step.sources:
-            state.searched, state.written = basis, None
+            state.searched = basis
+            state.written = None
         elif step.merged is None:
             state.written = None
             async with self._turn:
@@ -102,7 +105,8 @@ class Merges:
         archive = self._archive
         limits = self._limits(tiered_state)
         if limits != state.limits:
-            state.limits, state.settled_offset = limits, 0
+            state.limits = limits
+            state.settled_offset = 0
         search = next_step(
             archive.topic.catalog.of(tiered_state.name),
             limits,
@@ -190,8 +194,11 @@ class Merges:
     async def _upload(
         self, tiered_state: TieredReplicaState, found: UploadRange, chunks: Sequence[Buffer]
     ) -> None:
-        archive, name, segment = self._archive, tiered_state.name, found.segment
-        node_id, key = archive.settings.node_id, key_of(name, segment)
+        archive = self._archive
+        name = tiered_state.name
+        segment = found.segment
+        node_id = archive.settings.node_id
+        key = key_of(name, segment)
         has_aborted = len(found.indexes.aborted) > 0
         added = records.added(name, segment, broker_id=node_id, has_aborted=has_aborted)
         catalog = await archive.topic.append(name, [added])
@@ -280,6 +287,7 @@ async def _in_blocks(chunks: Sequence[Buffer]) -> AsyncIterator[Buffer]:
         size_bytes += len(chunk)
         if size_bytes >= BLOCK_BYTES:
             yield b"".join(parts)
-            parts, size_bytes = [], 0
+            parts = []
+            size_bytes = 0
     if parts:
         yield b"".join(parts)

@@ -85,7 +85,8 @@ class MetadataTopic:
         It goes on if they give up, so that a later request finds it done.
         """
         while (asked := self._next) is not None:
-            self._next, problem = None, "this broker is stopping"
+            self._next = None
+            problem = "this broker is stopping"
             try:
                 await self._read_all()
                 problem = ""
@@ -171,7 +172,9 @@ class MetadataTopic:
                 "%s no longer has the records that this broker has read: reading it again",
                 REMOTE_METADATA_TOPIC,
             )
-        self.catalog, self._compared, self.snapshots.saved_count = Catalog(topic.topic_id), {}, 0
+        self.catalog = Catalog(topic.topic_id)
+        self._compared = {}
+        self.snapshots.saved_count = 0
 
     async def offsets(
         self, topic: Topic, indexes: Sequence[int], timestamp_ms: int

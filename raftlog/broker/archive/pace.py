@@ -68,7 +68,8 @@ class Pace:
 
     def _note_time(self) -> int:
         now_ms = self._clock.monotonic_ms()
-        passed_ms, self._noted_ms = now_ms - self._noted_ms, now_ms
+        passed_ms = now_ms - self._noted_ms
+        self._noted_ms = now_ms
         self._busy_ms = (
             min(self._busy_ms + passed_ms, BEHIND_MS)
             if self._upload_count

@@ -195,7 +195,8 @@ class PartitionBackup:
 
         Its failures do not end that, unless they last very long.
         """
-        draft, archive = self._draft, self._archive
+        draft = self._draft
+        archive = self._archive
         if draft is None or not draft.is_renewal:
             return False
         return (
@@ -204,7 +205,9 @@ class PartitionBackup:
         )
 
     def _is_write_due(self) -> bool:
-        progress, head, clock = self.progress, self.progress.head, self._archive.clock
+        progress = self.progress
+        head = self.progress.head
+        clock = self._archive.clock
         due_ms = self._archive.settings.archive_interval_ms * DUE_SHARE
         if head is None and self._newest is not None:
             return True
@@ -233,7 +236,8 @@ class PartitionBackup:
 
     def _is_outdated(self, head: Head) -> bool:
         """Return True if the copy has records that the log no longer has: many, or for a long time."""
-        log, archive = self.progress.partition.log, self._archive
+        log = self.progress.partition.log
+        archive = self._archive
         log_bytes = log.segments.size_bytes
         if head.start_offset < log.log_start_offset:  # The next head drops some pieces anyway.
             return (
@@ -300,12 +304,14 @@ class PartitionBackup:
             self._removal_ms = None
             return False
         if self._removal_ms is None:
-            self._removal_ms, self._checked_end = self._grace_end_ms(), 0
+            self._removal_ms = self._grace_end_ms()
+            self._checked_end = 0
         return self._removal_ms <= self._archive.clock.monotonic_ms() and progress.is_sure
 
     def _is_replaced(self, end_offset: Offset) -> bool:
         """Return True if a copy that ends at this offset may be deleted."""
-        progress, tiered_state = self.progress, self.progress.tiered_state
+        progress = self.progress
+        tiered_state = self.progress.tiered_state
         if progress.mode is not Mode.TIERED:
             return progress.mode is Mode.EXCLUDED
         return (
@@ -361,7 +367,9 @@ class PartitionBackup:
 
     async def _load(self, link: Link) -> None:
         """Find out what the store has, and whether this log can continue it."""
-        archive, progress, generation = self._archive, self.progress, link.generation
+        archive = self._archive
+        progress = self.progress
+        generation = link.generation
         self._forget()
         listing = await list_backup(archive.store, progress.name)
         stamps = head_stamps(listing)
@@ -398,7 +406,8 @@ class PartitionBackup:
 
         Its epochs may mean other records, or a restore may have found it damaged.
         """
-        progress, log = self.progress, self.progress.partition.log
+        progress = self.progress
+        log = self.progress.partition.log
         self.strays = head.strays
         if progress.name.topic in INTERNAL_TOPICS and head.stamp.generation != self._generation:
             return  # A restore creates these logs itself.
@@ -433,7 +442,9 @@ class PartitionBackup:
             self._needed_end = head.end_offset  # A new leader's high watermark may be lower.
 
     def _accept(self, head: Head) -> None:
-        self.progress.head, self.strays, self._size_bytes = head, head.strays, head.size_bytes
+        self.progress.head = head
+        self.strays = head.strays
+        self._size_bytes = head.size_bytes
         self._newest, self._has_objects, self._written_ms = (
             head.stamp,
             True,
@@ -463,7 +474,8 @@ class PartitionBackup:
 
         A later one gets its head when it is no worse than the former.
         """
-        head, partition = self.progress.head, self.progress.partition
+        head = self.progress.head
+        partition = self.progress.partition
         needed_end = (
             head.end_offset
             if head is not None
@@ -489,7 +501,8 @@ class PartitionBackup:
 
     async def _continue(self, draft: _Draft, *, may_be_large: bool) -> bool:
         """Add a piece to the draft, and write its head if it is complete."""
-        progress, log = self.progress, self.progress.partition.log
+        progress = self.progress
+        log = self.progress.partition.log
 
         def is_valid() -> bool:
             return (
@@ -561,9 +574,12 @@ class PartitionBackup:
                 log.log_start_offset,
                 log.purge_count,
             )
-            draft.renewed_ms, self._changes = archive.clock.wall_ms(), log.segments.changes
+            draft.renewed_ms = archive.clock.wall_ms()
+            self._changes = log.segments.changes
         progress.note_time()
-        start_offset, changes, purge_count = draft.end_offset, log.segments.changes, log.purge_count
+        start_offset = draft.end_offset
+        changes = log.segments.changes
+        purge_count = log.purge_count
         target = max(start_offset, partition.high_watermark)
         if log.flusher.synced_offset < target:
             # Otherwise the archive could have records that a power loss takes from all replicas.
@@ -632,7 +648,8 @@ class PartitionBackup:
             strays=self._kept_strays(),
         )
         await archive.put_checked(backup_key(progress.name, head.stamp) + HEAD, head.encode())
-        self._draft, self._purge_count = None, draft.purge_count
+        self._draft = None
+        self._purge_count = draft.purge_count
         self._accept(head)
 
     async def _check_segments(self) -> None:
@@ -640,7 +657,9 @@ class PartitionBackup:
 
         If the catalog has a gap, the grace time begins again.
         """
-        archive, progress, log = self._archive, self.progress, self.progress.partition.log
+        archive = self._archive
+        progress = self.progress
+        log = self.progress.partition.log
         remote = (await archive.topic.sync()).of(progress.name)
         self._checked_end = max(
             self._checked_end,
@@ -667,14 +686,18 @@ class PartitionBackup:
         """Check that the copy is whole, and delete old objects, or all if the copy is no longer
         needed.
         """
-        archive, progress, head = self._archive, self.progress, self.progress.head
+        archive = self._archive
+        progress = self.progress
+        head = self.progress.head
         listing = await list_backup(archive.store, progress.name)
         if next(iter(head_stamps(listing)), None) != self._newest or (
             head is not None and head.missing(listing) is not None
         ):
             self._forget()
         elif self._is_removal_due() and not self._needs_check():
-            generation, end, end_offset = self._generation, self._stamp(), self._removal_end
+            generation = self._generation
+            end = self._stamp()
+            end_offset = self._removal_end
             self._forget()
             await self._delete(
                 [each for each in listing if each[0] < end],
@@ -688,7 +711,8 @@ class PartitionBackup:
                 await self._delete(
                     [each for each in older if each[0] not in named], self._generation
                 )
-            self._sweep, self._swept = None, first
+            self._sweep = None
+            self._swept = first
 
     async def _named_by(self, first: Stamp, newest: Head) -> set[Stamp] | None:
         """Return the objects that two heads need.

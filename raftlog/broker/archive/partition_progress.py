@@ -118,7 +118,8 @@ class PartitionProgress:
     @property
     def mode(self) -> Mode:
         """Schemas are copied even if they are tiered, because the other uploads wait for that copy."""
-        config, settings = self.partition.log.config, self._archive.settings
+        config = self.partition.log.config
+        settings = self._archive.settings
         if settings is not self._settings:
             self._settings, self._is_excluded = settings, is_excluded(self.name.topic, settings)
         if (
@@ -194,7 +195,8 @@ class PartitionProgress:
 
         Return None if this broker can't know.
         """
-        end_offset, tiered_state = self.archived_end(), self.tiered_state
+        end_offset = self.archived_end()
+        tiered_state = self.tiered_state
         if self.is_outdated:
             return None
         if self.is_sure and end_offset >= max(
@@ -222,7 +224,9 @@ class PartitionProgress:
 
         After their end, the upload has one interval.
         """
-        archive, tiered_state, end_offset = self._archive, self.tiered_state, self.archived_end()
+        archive = self._archive
+        tiered_state = self.tiered_state
+        end_offset = self.archived_end()
         if end_offset >= self.partition.last_stable_offset:
             return True
         stable_ms = None if tiered_state is None else tiered_state.stable.since_ms(end_offset)
@@ -234,13 +238,15 @@ class PartitionProgress:
 
     def note_recorded(self, recorded: Recorded, *, at_ms: int) -> None:
         """Note that the archive has a moment from this monotonic time."""
-        self.recorded, self._unchanged_ms = recorded, at_ms
+        self.recorded = recorded
+        self._unchanged_ms = at_ms
 
     def unrecorded_ms(self) -> int:
         """Return for how long a change of the start or the end has been waiting for a moment, at
         most.
         """
-        now_ms, recorded = self._archive.clock.monotonic_ms(), self.recorded
+        now_ms = self._archive.clock.monotonic_ms()
+        recorded = self.recorded
         offsets = (self.partition.log.earliest_offset, self.partition.high_watermark)
         is_recorded = (
             recorded is not None and (recorded.start_offset, recorded.end_offset) == offsets

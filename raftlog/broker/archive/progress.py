@@ -48,7 +48,8 @@ class ProgressWriter:
         self._written_ms: int | None = None
 
     async def run(self) -> None:
-        archive, failure_count = self._archive, 0
+        archive = self._archive
+        failure_count = 0
         while True:
             await archive.clock.sleep_ms(archive.look_ms)
             is_new = (
@@ -69,7 +70,8 @@ class ProgressWriter:
                 failure_count = 0
                 archive.succeeded(REPORTING)
             except StoreError as error:
-                failure_count, self._backups.has_news = failure_count + 1, True
+                failure_count = failure_count + 1
+                self._backups.has_news = True
                 if failure_count > QUIET_FAILURES:
                     archive.failed(REPORTING, error)
 
@@ -81,7 +83,8 @@ class ProgressWriter:
     async def write(self) -> None:
         """Raises StoreError."""
         async with self._writing:
-            archive, node_id = self._archive, self._archive.settings.node_id
+            archive = self._archive
+            node_id = self._archive.settings.node_id
             self._written_ms = archive.clock.monotonic_ms()
             generation = (await archive.claim.confirm()).generation
             if generation != self._generation:
@@ -123,7 +126,8 @@ class ProgressWriter:
 
     async def _entries(self) -> tuple[list[Entry], dict[PartitionProgress, Offset]]:
         """Return the entries, and the starts of the partitions that this broker leads."""
-        entries, starts = [], {}
+        entries = []
+        starts = {}
         for number, partition in enumerate(list(self._replicas.hosted()), 1):
             if (entry := self._entry(partition)) is not None:
                 entries.append(entry)

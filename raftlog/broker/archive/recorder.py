@@ -150,7 +150,8 @@ class Recorder:
         )
 
     async def run(self) -> None:
-        archive, failure_count = self._archive, 0
+        archive = self._archive
+        failure_count = 0
         self._unchanged_ms = archive.clock.monotonic_ms()
         while True:
             self._begun_number += 1
@@ -163,7 +164,8 @@ class Recorder:
                     # Otherwise the pause below would end at once, for ever.
                     self._requested.clear()
                     self._unchanged_ms = archive.clock.monotonic_ms()
-                archive.history.holder, failure_count = "", 0
+                archive.history.holder = ""
+                failure_count = 0
             except (Obstacle, StoreError) as error:
                 failure_count += 1
                 # The moment may have been written, or the owner of a full store may give up old
@@ -218,7 +220,8 @@ class Recorder:
 
     async def _give_up_old(self) -> None:
         """Delete the expired moments. Only then may the brokers delete what those have needed."""
-        archive, clock = self._archive, self._archive.clock
+        archive = self._archive
+        clock = self._archive.clock
         if (
             self._listed_ms is None
             or clock.monotonic_ms() - self._listed_ms >= archive.settings.archive_interval_ms
@@ -367,7 +370,8 @@ class Recorder:
         """Raise Obstacle unless `is_fine` accepts the topic id, the index and the leader of each
         partition that is archived.
         """
-        settings, count = self._archive.settings, 0
+        settings = self._archive.settings
+        count = 0
         for name, topic in image.topics.items():
             for index, partition in topic.partitions.items():
                 if name != REMOTE_METADATA_TOPIC and not is_fine(

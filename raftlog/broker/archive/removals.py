@@ -72,7 +72,8 @@ def _is_replaced(
     """
     if remote.state_of(segment.id) is SegmentState.COPY_FINISHED and not remote.is_marked(segment):
         return segment.end_offset <= progress.needed_start
-    partition, start_offset = progress.partition, max(segment.start_offset, progress.needed_start)
+    partition = progress.partition
+    start_offset = max(segment.start_offset, progress.needed_start)
     return remote.has_range(
         partition.log.epochs,
         start_offset=start_offset,
@@ -101,7 +102,8 @@ class Removals:
         """Move the start past the segments that a former leader has deleted, and past those that
         are too old or too much.
         """
-        partition, log = tiered_state.partition, tiered_state.partition.log
+        partition = tiered_state.partition
+        log = tiered_state.partition.log
         leading, config, now_ms = (
             partition.leading,
             log.config,
@@ -153,14 +155,16 @@ class Removals:
         """Return the segments that the leader may delete now: those of `among`, or else some for
         one step.
         """
-        log, backup = tiered_state.partition.log, self._backups.of(tiered_state.partition)
+        log = tiered_state.partition.log
+        backup = self._backups.of(tiered_state.partition)
         if (
             backup is None
             or not backup.progress.is_sure
             or self._archive.settings.archive_read_only
         ):
             return []
-        progress, is_on = backup.progress, log.config.remote_storage_enable
+        progress = backup.progress
+        is_on = log.config.remote_storage_enable
         # A restore uses the segments, even unfinished ones, until the copy has caught up.
         if not is_on and progress.mode is Mode.COPIED:
             end_offset = max(
@@ -209,7 +213,9 @@ class Removals:
 
     async def _remove_some(self, tiered_state: TieredReplicaState) -> bool:
         """Take one step. Return False if nothing is left to do."""
-        archive, name, config = self._archive, tiered_state.name, tiered_state.partition.log.config
+        archive = self._archive
+        name = tiered_state.name
+        config = tiered_state.partition.log.config
         if (backup := self._backups.of(tiered_state.partition)) is None:
             return False
         if not config.remote_storage_enable:
@@ -291,7 +297,8 @@ class Removals:
 
         Raises StoreError.
         """
-        remote, node_id = self._archive.topic.catalog.of(name), self._archive.settings.node_id
+        remote = self._archive.topic.catalog.of(name)
+        node_id = self._archive.settings.node_id
         if marks := [segment.mark() for segment in segments if not remote.is_marked(segment)]:
             await self._archive.topic.append(
                 name,
@@ -334,7 +341,8 @@ class Removals:
     async def _note(
         self, name: ArchiveName, segments: Sequence[RemoteSegment], state: SegmentState
     ) -> None:
-        node_id, now_ms = self._archive.settings.node_id, self._archive.clock.wall_ms()
+        node_id = self._archive.settings.node_id
+        now_ms = self._archive.clock.wall_ms()
         await self._archive.topic.append(
             name,
             [

@@ -92,9 +92,11 @@ class Renewals:
         self._awaited: tuple[Token, int] | None = None
 
     async def run(self) -> None:
-        archive, failure_count = self._archive, 0
+        archive = self._archive
+        failure_count = 0
         while True:
-            occasion, due_ms = self._occasion(), archive.clock.monotonic_ms()
+            occasion = self._occasion()
+            due_ms = archive.clock.monotonic_ms()
             try:
                 if archive.claim.is_coordinator:
                     due_ms += await self._step()
@@ -140,7 +142,8 @@ class Renewals:
 
         Return the time from the start of this step to the next. Raises StoreError.
         """
-        archive, claim = self._archive, self._archive.claim
+        archive = self._archive
+        claim = self._archive.claim
         if request := request_of(self._metadata.image):
             await self._configure({CLAIM_SETTING: None}, until=lambda image: not request_of(image))
             try:
@@ -183,7 +186,8 @@ class Renewals:
 
     async def _obey(self, request: str) -> None:
         """Carry out a request that was just removed, if it counts. Raises StoreError."""
-        found, cluster_id = await read_owner(self._archive.store), self._archive.claim.cluster_id
+        found = await read_owner(self._archive.store)
+        cluster_id = self._archive.claim.cluster_id
         tokens = tokens_of(self._metadata.image)
         if not self._requests.note(found):
             self._requests.ignore(
@@ -248,7 +252,8 @@ class Renewals:
         """Tell later restores which segments are this cluster's, and try to add the link after
         `owner`.
         """
-        archive, store = self._archive, self._archive.store
+        archive = self._archive
+        store = self._archive.store
         await self._forget_missing()
         token = await self._commit(generation, owner.number + 1, ())
         ids: dict[TopicId, list[bytes]] = {
@@ -419,7 +424,8 @@ class Renewals:
 
         Raises StoreError.
         """
-        archive, has_segments = self._archive, False
+        archive = self._archive
+        has_segments = False
         known = {name.topic_id for name in (await archive.topic.sync()).partitions}
         async for stored in archive.store.list(""):
             topic_id = None if (topic := topic_of(stored.key)) is None else topic[1]

@@ -73,7 +73,8 @@ class TieredReplicaState:
 
         A deletion below the local start changes nothing.
         """
-        partition, log = self.partition, self.partition.log
+        partition = self.partition
+        log = self.partition.log
         removal_count = (
             remote.removal_count
             if max(remote.deleted_ends.values(), default=0) > log.log_start_offset
@@ -93,9 +94,11 @@ class TieredReplicaState:
         """
         await self._recall_epochs(catalog.of(self.name))
         while True:
-            remote, log = catalog.of(self.name), self.partition.log
+            remote = catalog.of(self.name)
+            log = self.partition.log
             if self._basis != self._state(remote) or self.copied_end < log.log_start_offset:
-                self._basis, self.copied_end = self._state(remote), log.log_start_offset
+                self._basis = self._state(remote)
+                self.copied_end = log.log_start_offset
             for _ in range(PARTS_PER_SLICE):
                 part = remote.part_at(
                     self.copied_end,

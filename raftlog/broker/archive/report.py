@@ -34,7 +34,8 @@ def unarchived_ms(archive_manager: ArchiveManager) -> Generator[None, None, floa
 
 def report(archive_manager: ArchiveManager) -> Generator[None, None, ArchiveReport]:
     """Works in slices."""
-    archive, settings = archive_manager.archive, archive_manager.archive.settings
+    archive = archive_manager.archive
+    settings = archive_manager.archive.settings
     status = yield from archive_manager.status()
     waiting = sorted(
         (each for each in status.partitions if each.unarchived_ms),

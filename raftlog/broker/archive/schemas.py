@@ -73,7 +73,8 @@ class SchemasFirst:
 
         An earlier one may have other schemas at the same offsets.
         """
-        archive, name = self._archive, ArchiveName(topic.name, topic.topic_id, index)
+        archive = self._archive
+        name = ArchiveName(topic.name, topic.topic_id, index)
         basis = (archive.claim.generation, topic.partitions[index].leader_epoch)
         if not end_offset or (
             name in self._seen
@@ -81,7 +82,8 @@ class SchemasFirst:
             and self._seen[name][2] >= end_offset
         ):
             return
-        deadline_ms, pause_ms = archive.clock.monotonic_ms() + WAIT_MS_MAX, PAUSE_MS_MIN
+        deadline_ms = archive.clock.monotonic_ms() + WAIT_MS_MAX
+        pause_ms = PAUSE_MS_MIN
         while True:
             head = await read_head(
                 archive.store, name, await list_backup(archive.store, name), notice=logger.debug

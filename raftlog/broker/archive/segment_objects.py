@@ -277,7 +277,8 @@ class SegmentObjects:
                 self._searched == source and now_ms < self._search_ms
             ):
                 return
-            self._searched, self._search_ms = source, now_ms + SEARCH_PAUSE_MS
+            self._searched = source
+            self._search_ms = now_ms + SEARCH_PAUSE_MS
             await replace_by_merged(self._archive, source.name, source.segment)
 
     def _is_needed(self, source: Source) -> bool:

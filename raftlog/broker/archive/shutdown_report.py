@@ -92,7 +92,8 @@ class ShutdownReport:
         return min(progress.archived_end(), recorded_end)
 
     def _is_lacking(self, partition: Partition) -> bool:
-        log, topic = partition.log, partition.name.topic
+        log = partition.log
+        topic = partition.name.topic
         if (progress := self._progress_by_partition.get(partition)) is not None:
             return progress.mode is not Mode.EXCLUDED and (
                 progress.is_outdated or self._restored_end(progress) < log.log_end_offset

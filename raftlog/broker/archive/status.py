@@ -37,8 +37,10 @@ def status_of(backup: PartitionBackup, catalog: Catalog) -> Generator[None, None
             sum(piece.size_bytes for piece in stray.pieces),
             backup_key(progress.name, stray.pieces[0].stamp) + LOG,
         )
-        remote, strays = _sum(remote, pieces._replace(first_key="")), _sum(strays, pieces)
-    end_offset, is_tiered = progress.archived_end(), progress.mode is Mode.TIERED
+        remote = _sum(remote, pieces._replace(first_key=""))
+        strays = _sum(strays, pieces)
+    end_offset = progress.archived_end()
+    is_tiered = progress.mode is Mode.TIERED
     is_waiting = end_offset < partition.high_watermark
     return PartitionStatus(
         name=partition.name,
@@ -76,7 +78,9 @@ def _segments(
         log.earliest_offset,
     )
     if tiered_state.counted is None or tiered_state.counted[0] != basis:
-        segments, size_bytes, strays = list(remote.finished), 0, Stored()
+        segments = list(remote.finished)
+        size_bytes = 0
+        strays = Stored()
         for number, segment in enumerate(segments, 1):
             size_bytes += segment.size_bytes
             last_offset = segment.end_offset - 1

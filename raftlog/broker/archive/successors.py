@@ -29,7 +29,8 @@ async def replace_by_merged(archive: Archive, name: ArchiveName, missing: Remote
     if manifest is None:
         return
     _, merged = manifest.described()
-    node_id, now_ms = archive.settings.node_id, archive.clock.wall_ms()
+    node_id = archive.settings.node_id
+    now_ms = archive.clock.wall_ms()
 
     def updated(segment: RemoteSegment, state: SegmentState) -> records.RemoteRecord:
         return records.updated(name, segment, state, broker_id=node_id, now_ms=now_ms)

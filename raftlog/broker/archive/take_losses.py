@@ -35,7 +35,8 @@ async def take_losses(archive: Archive, image: MetadataImage) -> list[str]:
     owner = await read_owner(archive.store)
     if owner is None:
         raise archive.claim.refused(NOT_FOUND)
-    tokens, cluster_id = tokens_of(image), archive.claim.cluster_id
+    tokens = tokens_of(image)
+    cluster_id = archive.claim.cluster_id
     lines = []
     if may_take_back(owner, tokens, cluster_id):
         lines.append(f"the backup of the restored cluster {owner.cluster_id}, which has not run")

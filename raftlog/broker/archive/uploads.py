@@ -108,8 +108,10 @@ class Uploads:
 
     async def _upload(self, tiered_state: TieredReplicaState) -> bool:
         """Upload the next range. Return False if there is nothing to upload."""
-        archive, partition = self._archive, tiered_state.partition
-        log, leading = partition.log, partition.leading
+        archive = self._archive
+        partition = tiered_state.partition
+        log = partition.log
+        leading = partition.leading
 
         def is_valid() -> bool:
             return (
@@ -128,9 +130,11 @@ class Uploads:
             found = await self._upload_range(tiered_state, log, end_offset, is_valid)
         if found is None:
             return False
-        tiered_state.pending, tiered_state.pending_for = found, leading
+        tiered_state.pending = found
+        tiered_state.pending_for = leading
         await self.before_upload()
-        segment, node_id = found.segment, archive.settings.node_id
+        segment = found.segment
+        node_id = archive.settings.node_id
         if archive.topic.catalog.of(tiered_state.name).state_of(segment.id) is None:
             await archive.topic.append(
                 tiered_state.name,
@@ -198,7 +202,8 @@ class Uploads:
 
         It reaches into the next segments if compaction has left it without a batch.
         """
-        start_offset, archive = max(tiered_state.copied_end, log.log_start_offset), self._archive
+        start_offset = max(tiered_state.copied_end, log.log_start_offset)
+        archive = self._archive
         if log.flusher.synced_offset < end_offset:
             # Otherwise the archive could have records that a power loss takes from all replicas.
             await log.sync_later()
@@ -214,7 +219,8 @@ class Uploads:
                 is_valid=is_valid,
                 pause=archive.pace.pause,
             )
-            bases, stable_offset = log.segments.bases, tiered_state.partition.last_stable_offset
+            bases = log.segments.bases
+            stable_offset = tiered_state.partition.last_stable_offset
             if found is not None or end_offset >= stable_offset:
                 return found
             end_offset = min(

@@ -138,7 +138,8 @@ class ControllerChannel:
             self._changed.clear()
             try:
                 peer = await self._connected()
-                was_sent, is_sent = is_sent, True
+                was_sent = is_sent
+                is_sent = True
                 answer = await peer.request(
                     api_key, fields, version=version, timeout_ms=min(left_ms, TRY_TIMEOUT_MS)
                 )
@@ -258,7 +259,8 @@ class ControllerChannel:
 
     def _drop(self, peer: PeerConnection) -> None:
         if self._peer is peer:
-            self._peer, self._peer_node = None, NO_NODE
+            self._peer = None
+            self._peer_node = NO_NODE
         peer.close()
 
     async def _pause(self, pause_ms: int) -> None:

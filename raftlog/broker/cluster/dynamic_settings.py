@@ -69,11 +69,13 @@ class DynamicSettings:
             return
         configs = self.configs(image)
         self._log_ignored({*configs.common, *configs.own} - THROTTLE_MARKS)
-        before, self.current = self.current, configs.in_force()
+        before = self.current
+        self.current = configs.in_force()
         if self.current == before:
             return
         for name, key in KEYS.items():
-            old, new = getattr(before, key.field), getattr(self.current, key.field)
+            old = getattr(before, key.field)
+            new = getattr(self.current, key.field)
             if old != new:
                 logger.info(
                     "%s changed from %s to %s",

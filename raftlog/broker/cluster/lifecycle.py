@@ -468,7 +468,8 @@ class BrokerLifecycle:
 
         Return the time to wait, in ms.
         """
-        image, now_ms = self._metadata.image, self._environment.clock.monotonic_ms()
+        image = self._metadata.image
+        now_ms = self._environment.clock.monotonic_ms()
         self._refused_ms = now_ms if self._refused_ms is None else self._refused_ms
         # After a hang, the image may be too old to show a successor. If that one was unregistered,
         # too, it must be the first to register again.

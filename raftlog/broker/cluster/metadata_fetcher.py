@@ -211,7 +211,8 @@ class MetadataFetcher:
         Return True if this controller is the leader itself.
         """
         # -1 if they are not known.
-        leader_id, epoch = answer.current_leader.leader_id, answer.current_leader.leader_epoch
+        leader_id = answer.current_leader.leader_id
+        epoch = answer.current_leader.leader_epoch
         if (
             leader_id == node_id or node_id <= FIRST_UNKNOWN_ID
         ) and answer.error_code == ErrorCode.fenced_leader_epoch:

@@ -51,7 +51,8 @@ def group_coordinators(
 ) -> GroupCoordinators:
     async def resolve(work: ResolveRegexes) -> Decide[GroupShard, None]:
         """Find the topics that match a group's regular expressions."""
-        image, now_ms = metadata.image, environment.clock.wall_ms()
+        image = metadata.image
+        now_ms = environment.clock.wall_ms()
         names = list(image.topics)
         resolved = {}
         for regex in work.regexes:

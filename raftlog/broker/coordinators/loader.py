@@ -147,7 +147,8 @@ class LogLoader(Generic[AnyShard]):
             await self.order.wait_for_turn(state)
             # All partitions may be elected at once: each turn of the event loop has one first read.
             await self._beginning.wait()
-            left_bytes, purge_count = state.log.size_bytes, state.log.purge_count
+            left_bytes = state.log.size_bytes
+            purge_count = state.log.purge_count
             while True:
                 committed_offset = state.log.end_offset
                 batches = await state.log.read(state.end_offset)

@@ -143,7 +143,8 @@ class CoordinatorLog(Generic[Turn]):
         self._batches.clear()
 
     def _flush(self) -> None:
-        gathered, self._gathered = self._gathered, []
+        gathered = self._gathered
+        self._gathered = []
         writes: list[_Write] = []
         size_bytes = 0
         for write in gathered:
@@ -152,7 +153,8 @@ class CoordinatorLog(Generic[Turn]):
                 or write.transaction != writes[0].transaction
             ):
                 self._append(writes)
-                writes, size_bytes = [], 0
+                writes = []
+                size_bytes = 0
             writes.append(write)
             size_bytes += write.size_bytes
         if writes:

@@ -102,7 +102,8 @@ class CoordinatorRuntime(Generic[AnyShard]):
         self._end_elections()
         for standby in self._standbys.values():
             standby.stop()
-        partitions, self._partitions = self._partitions, {}
+        partitions = self._partitions
+        self._partitions = {}
         refusing = [partition.resign() for partition in partitions.values()]
         await asyncio.gather(*refusing, *(standby.close() for standby in self._standbys.values()))
 
@@ -167,7 +168,8 @@ class CoordinatorRuntime(Generic[AnyShard]):
 
     def _standby(self, number: int) -> Standby[AnyShard]:
         if number not in self._standbys:
-            name, node_id = TopicPartition(self.tenant.topic, number), self._settings.node_id
+            name = TopicPartition(self.tenant.topic, number)
+            node_id = self._settings.node_id
             self._standbys[number] = Standby(
                 name,
                 tenant=self.tenant,

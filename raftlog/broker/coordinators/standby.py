@@ -100,7 +100,8 @@ class Standby(Generic[AnyShard]):
         if self._is_lent and self._state is not None:
             self._state.is_exact &= is_exact
             self._has_served = True
-        self._election, self._is_lent = None, False
+        self._election = None
+        self._is_lent = False
         self._set_urgency()
         self._work.wake()
 
@@ -203,7 +204,8 @@ class Standby(Generic[AnyShard]):
                 return
             else:
                 if self._election is not None and self._is_elected and state.log.is_complete:
-                    self._is_lent, self._has_failed = True, False
+                    self._is_lent = True
+                    self._has_failed = False
                     self._election.set_result(state)
                 return
 
@@ -220,7 +222,8 @@ class Standby(Generic[AnyShard]):
             await asyncio.sleep(REPAIR_WAIT_MS / 1000)
 
     async def _replay(self) -> Replayed[AnyShard]:
-        state, was_loaded = self._state, self._state is not None
+        state = self._state
+        was_loaded = self._state is not None
         if state is None:
             log = self._replicas.committed_log(self._partition, on_change=self._log_changed)
             state = self._state = Replayed(
@@ -230,7 +233,8 @@ class Standby(Generic[AnyShard]):
         elif not state.is_exact:
             raise LogChanged("the coordinator has not applied each record of the log")
         elif self._has_served:
-            served, state.shard = state.shard, self._tenant.new_shard()
+            served = state.shard
+            state.shard = self._tenant.new_shard()
             # Otherwise `close` would free it in one step.
             await asyncio.shield(self._slices.run(_steps(served.hand_over(state.shard))))
             self._has_served = False
@@ -258,7 +262,9 @@ class Standby(Generic[AnyShard]):
 
     def _drop(self) -> asyncio.Future[None]:
         """Forget the shard. The future is done when its memory is free."""
-        state, self._state, self._has_served = self._state, None, False
+        state = self._state
+        self._state = None
+        self._has_served = False
         return self._slices.run(_steps(() if state is None else state.shard.unload()))
 
 

@@ -60,7 +60,9 @@ class KeyTimers:
         # thousands of deadlines.
         if self._queue:
             self._slices.run(_free(self._deadlines_ms, self._later_ms, self._queue))
-        self._deadlines_ms, self._later_ms, self._queue = {}, {}, []
+        self._deadlines_ms = {}
+        self._later_ms = {}
+        self._queue = []
 
     def _set_timer(self) -> None:
         if self._timer is not None:

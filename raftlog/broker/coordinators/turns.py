@@ -90,7 +90,8 @@ class KeyTurns:
 
     def close(self, error: ApiError) -> None:
         """Raise `error` in all calls of `enter` that wait."""
-        lines, self._lines = self._lines, {}
+        lines = self._lines
+        self._lines = {}
         for turn, _ in (waiting for line in lines.values() for waiting in line.waiting):
             if not turn.done():
                 turn.set_exception(error)

@@ -78,7 +78,8 @@ class LostMarkers:
         if self._next_offset < end_offset:
             producers, snapshot_offset = await self._log.snapshot_before(end_offset)
             if snapshot_offset > self._next_offset:
-                self._producers, self._next_offset = producers, snapshot_offset
+                self._producers = producers
+                self._next_offset = snapshot_offset
             await self._replay_batches(end_offset)
         return self._next_offset >= end_offset
 

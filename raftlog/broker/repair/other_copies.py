@@ -94,7 +94,8 @@ class RepairSources:
         return None, next_offset
 
     async def _from_archive(self, offsets: range) -> list[Salvaged]:
-        archive, partition = self._hosted.archive, self._partition
+        archive = self._hosted.archive
+        partition = self._partition
         if archive is None or None in self.obstacles:
             return []
         try:

@@ -43,7 +43,8 @@ async def answer(
         return _refusal(log, ErrorCode.offset_out_of_range, offsets.stop)
     try:
         if is_check_only:
-            next_offset, records = await _check(log, offsets.start), b""
+            next_offset = await _check(log, offsets.start)
+            records = b""
         else:
             next_offset, records = await _read(
                 partition, offsets, max(high_watermark, partition.high_watermark)

@@ -223,7 +223,8 @@ class Scrubber:
     async def _scrub_log(
         self, directory: LogDirectory, partition: Partition, offset: Offset
     ) -> None:
-        log, name = partition.log, partition.name
+        log = partition.log
+        name = partition.name
         await self._pace(LOG_COST_BYTES, is_read=False)
         # Segments come and go meanwhile, so this follows the offsets. It ends where the log ended
         # at its start.

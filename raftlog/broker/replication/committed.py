@@ -124,7 +124,8 @@ class CommittedLog:
     async def _read(self, start_offset: Offset) -> bytes:
         while True:
             self._check(start_offset)
-            log, end_offset = self._partition.log, self.end_offset
+            log = self._partition.log
+            end_offset = self.end_offset
             try:
                 batches = log.read(
                     start_offset,

@@ -81,7 +81,9 @@ class JointAppends:
         the topic's config nor an error concerns it. Any other is handled in full by
         `ReplicaManager.append`, which finds the error.
         """
-        leading, intake, size_bytes = partition.leading, partition.intake, end - start
+        leading = partition.leading
+        intake = partition.intake
+        size_bytes = end - start
         if (
             leading is None
             or partition.offline
@@ -104,7 +106,8 @@ class JointAppends:
                 self.now_ms, self.now_wall_ms = self._clock.monotonic_ms(), self._clock.wall_ms()
             gathered = partition.gathered = self._gathered[partition] = Gathered(self, partition)
         header = batch[0]
-        attributes, producer_id = header[5], header[9]
+        attributes = header[5]
+        producer_id = header[9]
         gathered_bytes = gathered.size_bytes + size_bytes  # One write goes to one segment.
         if gathered_bytes > intake.segment_bytes or not intake.is_closed(
             attributes, header[7], header[8], self.now_wall_ms
@@ -151,7 +154,9 @@ class JointAppends:
 
     def append(self) -> None:
         """Append all batches, and tell their senders."""
-        gathered, self._gathered, self.size_bytes = self._gathered, {}, 0
+        gathered = self._gathered
+        self._gathered = {}
+        self.size_bytes = 0
         for partition, each in gathered.items():
             each.append()
             partition.gathered = None
@@ -185,7 +190,9 @@ class Gathered:
             self.next_batches = {}
         if not batches:
             return
-        self.batches, self.senders, self.size_bytes = [], [], 0
+        self.batches = []
+        self.senders = []
+        self.size_bytes = 0
         try:
             appended = joint.replicas.append_gathered(
                 partition, batches, joint.now_ms, joint.now_wall_ms

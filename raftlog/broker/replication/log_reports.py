@@ -97,12 +97,16 @@ class LogReports(OccasionalWork):
 
         Return the partitions without a leader, and False if a durable log is not on disk yet.
         """
-        hosted, logs, leaderless, is_settled = self._hosted, self._logs, [], True
+        hosted = self._hosted
+        logs = self._logs
+        leaderless = []
+        is_settled = True
         durable: set[TopicPartition] = set()
         for number, partition in enumerate(list(hosted), 1):
             if number % PARTITIONS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-            name, state = partition.name, hosted.image.partition(partition.name)
+            name = partition.name
+            state = hosted.image.partition(partition.name)
             if state is None or hosted.by_name.get(name) is not partition:
                 continue
             is_in_sync = state.leader != NO_NODE and hosted.node_id in state.isr
@@ -142,7 +146,8 @@ class LogReports(OccasionalWork):
             self._logs.log_failed(log, error)
 
     async def _report(self, partitions: Sequence[Partition]) -> None:
-        image, broker_epoch = self._hosted.image, self._hosted.own_broker_epoch
+        image = self._hosted.image
+        broker_epoch = self._hosted.own_broker_epoch
         due = {
             partition: stamp
             for partition in partitions
@@ -167,7 +172,8 @@ class LogReports(OccasionalWork):
         self._reported.update(due)
 
     def _fields(self, partition: Partition) -> dict[str, Any]:
-        log, state = partition.log, self._hosted.image.partition(partition.name)
+        log = partition.log
+        state = self._hosted.image.partition(partition.name)
         is_doubtful = partition.name in self._logs.log_trust.untrusted
         was_in_sync = state is not None and self._hosted.node_id in state.last_known_elr
         return {
@@ -189,6 +195,7 @@ def _last_epochs(partition: Partition) -> list[dict[str, int]]:
 
     They show whether the log contains another one.
     """
-    epochs, end_offset = partition.log.epochs, partition.log.log_end_offset
+    epochs = partition.log.epochs
+    end_offset = partition.log.log_end_offset
     starts = epochs.starts_between(-1, end_offset)[-EPOCHS_MAX:]
     return [{"epoch": epochs.epoch_at(start), "start_offset": start} for start in starts]

@@ -143,7 +143,8 @@ class ReplicaRoles:
         afterwards, a few at a time. Until then they answer as if this broker had not heard of the
         change yet. `wait_until_created` waits for them.
         """
-        first, self._applied_first = not self._applied_first, True
+        first = not self._applied_first
+        self._applied_first = True
         self._hosted.image = image
         if self._is_frozen:
             return
@@ -488,7 +489,8 @@ class ReplicaRoles:
 
         Thousands of topics take several turns of the event loop.
         """
-        before, self._settings = self._settings, settings
+        before = self._settings
+        self._settings = settings
         self._config_of.cache_clear()
         if TopicConfig.resolve(before, {}) != TopicConfig.resolve(settings, {}):
             self._reconfigure_all(list({partition.name.topic: None for partition in self._hosted}))

@@ -126,7 +126,8 @@ class DeadLetterWriter:
 
         Return how many these are: none while the archive is waited for.
         """
-        topic, count = partition.config().dead_letter_topic, len(letters)
+        topic = partition.config().dead_letter_topic
+        count = len(letters)
         try:
             await self._prepare(topic)
             batch, count = await self._batch(partition, topic, letters)
@@ -154,7 +155,8 @@ class DeadLetterWriter:
 
         Raises InvalidTopic and what the controller answers.
         """
-        settings, image = self._settings, self._metadata.image
+        settings = self._settings
+        image = self._metadata.image
         prefix = settings.errors_deadletterqueue_topic_name_prefix
         if topic.startswith("__") or not topic.startswith(prefix):
             raise InvalidTopic(
@@ -203,7 +205,8 @@ class DeadLetterWriter:
             self._settings, self._metadata.image.topic_configs(topic)
         ).max_message_bytes
         records: list[Record] = []
-        size_bytes, now_ms = 0, self._clock.wall_ms()
+        size_bytes = 0
+        now_ms = self._clock.wall_ms()
         async with self._building:
             try:
                 for offset, given_up in letters:
@@ -217,7 +220,9 @@ class DeadLetterWriter:
                     record_bytes = bare_bytes + len(key or b"") + len(value or b"")
                     if record_bytes > size_bytes_max:
                         # The headers say where it is.
-                        key, value, record_bytes = None, None, bare_bytes
+                        key = None
+                        value = None
+                        record_bytes = bare_bytes
                     size_bytes += record_bytes
                     if records and size_bytes > size_bytes_max:
                         break

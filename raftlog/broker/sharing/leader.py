@@ -337,7 +337,8 @@ class SharePartitionLeader:
 
     def next_offset(self) -> Offset | None:
         """Return the offset of the first record that can be delivered now, or None."""
-        records, config = self.records, self.config()
+        records = self.records
+        config = self.config()
         if records is None:
             return None
         if self.partition.log.earliest_offset > records.start:
@@ -362,7 +363,8 @@ class SharePartitionLeader:
         `fetched` was read from `offset` on. Raises CorruptMessage.
         """
         assert self.records is not None
-        rules, now_ms = self.config().rules, self._clock.expiry_ms()
+        rules = self.config().rules
+        now_ms = self._clock.expiry_ms()
         acquired = self.records.acquire(
             in_memory(fetched.records),
             member,
@@ -388,7 +390,8 @@ class SharePartitionLeader:
         """Return the age of the first record that is not finished, or 0 if there is none, or if it
         is not in memory.
         """
-        log, start = self.partition.log, -1 if self.records is None else self.records.start
+        log = self.partition.log
+        start = -1 if self.records is None else self.records.start
         if not log.log_start_offset <= start < self.partition.high_watermark:
             return 0
         try:

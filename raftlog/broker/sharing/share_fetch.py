@@ -127,7 +127,8 @@ async def _take(
     fetch: ShareFetch, partitions: Sequence[SharePartitionLeader], replicas: ReplicaManager
 ) -> dict[SharePartitionLeader, Delivered]:
     results: dict[SharePartitionLeader, Delivered] = {}
-    count_left, bytes_left = fetch.count_max, fetch.size_bytes_max
+    count_left = fetch.count_max
+    bytes_left = fetch.size_bytes_max
     for partition in partitions:
         if count_left <= 0 or (bytes_left <= 0 and results):
             break

@@ -145,7 +145,8 @@ def _lost_writes(view: View) -> Iterator[Anomaly]:
     }
     reported: set[tuple[str, Any]] = set()
     for send in view.sends:
-        partition, value = send.fields["partition"], send.fields["value"]
+        partition = send.fields["partition"]
+        value = send.fields["value"]
         if send.outcome != "ok" or send.fields.get("acks", "all") != "all":
             continue
         offset = send.fields.get("offset", -1)
@@ -291,7 +292,8 @@ def _inconsistent_offsets(view: View) -> Iterator[Anomaly]:
 
 def _elsewhere(view: View, send: Operation, offset: int) -> Iterator[Anomaly]:
     """Find a record that has another offset than was acknowledged."""
-    partition, value = send.fields["partition"], send.fields["value"]
+    partition = send.fields["partition"]
+    value = send.fields["value"]
     for final in view.finals.get(partition, ()):
         if (
             send.end_ns < final.operation.start_ns

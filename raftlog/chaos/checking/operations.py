@@ -72,7 +72,9 @@ def parse(lines: Iterable[str]) -> list[Operation]:
 
 
 def _take_event(operations: dict[int, Operation], event: dict[str, Any]) -> None:
-    identity, kind, time_ns = int(event.pop("id")), event.pop("type"), int(event.pop("time_ns"))
+    identity = int(event.pop("id"))
+    kind = event.pop("type")
+    time_ns = int(event.pop("time_ns"))
     if kind == "invoke":
         if identity in operations:
             raise ValueError(f"operation {identity} is invoked twice")

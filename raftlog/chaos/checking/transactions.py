@@ -36,7 +36,8 @@ def settle(view: View) -> tuple[View, list[Anomaly]]:
         sends = [
             part for part in parts[transaction.id] if part.f == "send" and part.outcome != "fail"
         ]
-        outcome, end_ns = transaction.outcome, transaction.end_ns
+        outcome = transaction.outcome
+        end_ns = transaction.end_ns
         lost: set[int] = set()
         if outcome == "info":
             readers = [
@@ -46,7 +47,8 @@ def settle(view: View) -> tuple[View, list[Anomaly]]:
             ]
             missing = [send for send in sends if _is_missing(view, send)]
             if readers:
-                outcome, end_ns = "ok", min(reader.end_ns for reader, _ in readers)
+                outcome = "ok"
+                end_ns = min(reader.end_ns for reader, _ in readers)
                 lost = {send.id for send in missing}
                 torn += (_torn(transaction, *readers[0], send) for send in missing[:1])
             elif sends and len(missing) == len(sends):
@@ -62,7 +64,8 @@ def settle(view: View) -> tuple[View, list[Anomaly]]:
 
 def _is_missing(view: View, send: Operation) -> bool:
     """True if a final read does not have the record, and its place in the log was not deleted."""
-    value, offset = send.fields["value"], send.fields.get("offset", -1)
+    value = send.fields["value"]
+    offset = send.fields.get("offset", -1)
     return any(
         value not in final.values.values() and final.lacks(offset, value)
         for final in view.finals.get(send.fields["partition"], ())

@@ -44,7 +44,8 @@ COLUMNS: Final = {
 
 
 async def broker(request: Request) -> Response:
-    cluster, wanted = cluster_of(request), request.path_params["broker"]
+    cluster = cluster_of(request)
+    wanted = request.path_params["broker"]
     node = next(
         (
             node
@@ -55,7 +56,9 @@ async def broker(request: Request) -> Response:
     )
     if node is None:
         raise ClientError(f"no such broker: {wanted}")
-    directories, configs, scrubs = None, None, None
+    directories = None
+    configs = None
+    scrubs = None
     if node.is_up:
         directories, configs, scrubs = await asyncio.gather(
             if_possible(

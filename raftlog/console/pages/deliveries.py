@@ -46,7 +46,8 @@ class Letter(NamedTuple):
 
 
 async def deliveries(request: Request) -> Response:
-    name, cluster = name_of(request, "group"), cluster_of(request)
+    name = name_of(request, "group")
+    cluster = cluster_of(request)
     # This also checks that the user may see the group.
     group = (await progress_of(request, name)).group
     if group.type != SHARE:
@@ -54,7 +55,9 @@ async def deliveries(request: Request) -> Response:
     configs = await if_possible(
         cluster.known(("group settings", name), configs_of, name, fresh_s=FRESH_S)
     )
-    topic, found, problem = (configs or {}).get("errors.deadletterqueue.topic.name"), None, ""
+    topic = (configs or {}).get("errors.deadletterqueue.topic.name")
+    found = None
+    problem = ""
     try:
         found = (
             await cluster.known(

@@ -39,7 +39,11 @@ from ..page import (
 )
 
 SAMPLE_S: Final = 2.0
-START, END, OFFSET, TIME, FORGET = "start", "end", "offset", "time", "forget"
+START = "start"
+END = "end"
+OFFSET = "offset"
+TIME = "time"
+FORGET = "forget"
 
 
 class Move(NamedTuple):
@@ -95,9 +99,11 @@ async def lag(request: Request) -> Response:
 
 async def reset(request: Request) -> Response:
     """The form for new offsets and, once it is filled in, what would change."""
-    name, given = name_of(request, "group"), request.query_params
+    name = name_of(request, "group")
+    given = request.query_params
     members, topics = await cluster_of(request).ask(members_and_topics, name)
-    plan, problem = None, ""
+    plan = None
+    problem = ""
     if "to" in given:
         try:
             plan = await cluster_of(request).ask(plan_of, name, given)
@@ -134,7 +140,8 @@ def members_and_topics(brokers: Brokers, name: str) -> tuple[tuple[Member, ...],
 
 def plan_of(brokers: Brokers, name: str, given: Mapping[str, str]) -> list[Move]:
     """Return the changes that the form asks for. Raises ClientError."""
-    admin, topic = connect(GroupAdmin, brokers), given.get("topic", "").strip()
+    admin = connect(GroupAdmin, brokers)
+    topic = given.get("topic", "").strip()
     failed: dict[TopicPartition, ClientError] = {}
     if given["to"] == FORGET:
         try:
@@ -196,7 +203,8 @@ def decode_plan(text: str) -> dict[TopicPartition, int | None]:
 
 async def change(request: Request) -> Response:
     """Do what the preview has shown, or delete the group."""
-    name, fields = name_of(request, "group"), await form_of(request)
+    name = name_of(request, "group")
+    fields = await form_of(request)
     path = f"/groups/{path_part(name)}"
     try:
         if fields.get("action") == "delete":

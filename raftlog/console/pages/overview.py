@@ -67,7 +67,8 @@ def survey(brokers: Brokers) -> Survey:
     leads = Counter(partition.leader_id for partition in partitions)
     in_sync = Counter(node for partition in partitions for node in partition.isr_nodes)
     hosted = Counter(node for partition in partitions for node in partition.replica_nodes)
-    active, voters = -1, frozenset[int]()
+    active = -1
+    voters = frozenset[int]()
     with contextlib.suppress(ClientError):  # Not everybody may ask.
         quorum = describe_quorum(brokers.client())
         active, voters = (

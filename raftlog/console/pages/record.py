@@ -51,7 +51,8 @@ async def find(request: Request, partition: int, offset: int) -> Consumed:
 
     Raises ClientError if it does not exist, or if the user may not read it.
     """
-    topic, cluster = request.path_params["topic"], cluster_of(request)
+    topic = request.path_params["topic"]
+    cluster = cluster_of(request)
     await cluster.ask(check_partition, topic, partition)
     bounds = {TopicPartition(topic, partition): (offset, offset + 1)} if offset < OFFSET_MAX else {}
     found = await cluster.run(read_page, bounds, count=1, is_newest_first=True, seconds=READ_S)

@@ -75,7 +75,9 @@ class Query(NamedTuple):
 def parse_query(request: Request) -> Query:
     """Raises InvalidArgument."""
     given = {name: value.strip() for name, value in request.query_params.items() if value.strip()}
-    key, text, where = given.get("key"), given.get("text"), given.get("where")
+    key = given.get("key")
+    text = given.get("text")
+    where = given.get("where")
     try:
         offset = int(given["offset"].replace(",", "")) if "offset" in given else None
         before, after = (
@@ -161,7 +163,8 @@ def bounds_for(brokers: Brokers, query: Query) -> tuple[int, dict[TopicPartition
 
 
 async def records(request: Request) -> Response:
-    query, cluster = parse_query(request), cluster_of(request)
+    query = parse_query(request)
+    cluster = cluster_of(request)
     partitions, bounds = await cluster.ask(bounds_for, query)
     rows = Rows(await decoder_of(request, query.topic), query.columns)
     skipped: list[Skipped] = []
@@ -311,7 +314,9 @@ async def download(
     _, bounds = await cluster_of(request).ask(bounds_for, query)
 
     async def chunks() -> AsyncIterator[bytes]:
-        rest, left, size = bounds, count, RECORDS_PER_PAGE
+        rest = bounds
+        left = count
+        size = RECORDS_PER_PAGE
         while left is None or left > 0:
             found = await read(
                 request,
@@ -324,7 +329,8 @@ async def download(
             yield lines
             if found.is_complete:
                 return
-            rest, left = found.rest, None if left is None else left - len(found.records)
+            rest = found.rest
+            left = None if left is None else left - len(found.records)
             if found.records:  # Large records come in small portions, because each is in memory.
                 size = min(
                     max(

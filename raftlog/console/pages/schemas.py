@@ -61,7 +61,8 @@ async def schemas(request: Request) -> Response:
 
 async def schema(request: Request) -> Response:
     """One version of a subject and, with `compare`, how it differs from another one."""
-    url, subject = registry_of(request), name_of(request, "subject")
+    url = registry_of(request)
+    subject = name_of(request, "subject")
     numbers = (request.query_params.get(name, "") for name in ("version", "compare"))
     wanted, compared = (
         int(number) if number.isdecimal() and len(number) < 10 else None for number in numbers

@@ -59,7 +59,8 @@ async def sql(request: Request) -> Response:
 async def run(request: Request, text: str) -> Result:
     """Raises ClientError."""
     queries: Queries = request.app.state.queries
-    cluster, registry = cluster_of(request), request.app.state.registry
+    cluster = cluster_of(request)
+    registry = request.app.state.registry
     url = await cluster.run(start_registry) if registry == LOCAL else ""
     job = job_of(cluster.session, text, queries.limits, registry=registry, local_registry_url=url)
     return await queries.run(job, is_gone=request.is_disconnected)

@@ -55,7 +55,8 @@ def number_of(fields: Mapping[str, str], name: str) -> int | None:
 
 
 async def add_partitions(request: Request) -> Response:
-    topic, fields = request.path_params["topic"], await form_of(request)
+    topic = request.path_params["topic"]
+    fields = await form_of(request)
     path = f"/topics/{path_part(topic)}/partitions"
     try:
         count = number_of(fields, "count") or 0
@@ -69,7 +70,8 @@ async def add_partitions(request: Request) -> Response:
 
 async def delete(request: Request) -> Response:
     """Delete a topic or its records. The user confirms by typing the name of the topic."""
-    topic, fields = request.path_params["topic"], await form_of(request)
+    topic = request.path_params["topic"]
+    fields = await form_of(request)
     path = f"/topics/{path_part(topic)}/settings"
     if fields.get("name", "").strip() != topic:
         return done(path, problem=f"nothing was deleted: type {topic} to confirm")

@@ -45,7 +45,8 @@ async def settings(request: Request) -> Response:
 async def change(request: Request) -> Response:
     """Set a config, or return it to its default. Raises ClientError."""
     fields = await form_of(request)
-    topic, name = request.path_params["topic"], fields.get("name", "")
+    topic = request.path_params["topic"]
+    name = fields.get("name", "")
     value = (
         None if fields.get("action") == "reset" else value_of(name, fields.get("value", "").strip())
     )

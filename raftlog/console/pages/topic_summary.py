@@ -81,7 +81,8 @@ def tiers_of(places: Mapping[int, Placement | None], bounds: Bounds) -> Tiers | 
 
 
 async def summary(request: Request) -> Response:
-    name, cluster = request.path_params["topic"], cluster_of(request)
+    name = request.path_params["topic"]
+    cluster = cluster_of(request)
     topic = await cluster.known(("outline", name), outline_of, name)
     content, configs, sizes, readers, places = await asyncio.gather(
         if_possible(content_of(request, name, topic.bounds)),
@@ -126,7 +127,8 @@ def outline_of(brokers: Brokers, name: str) -> Outline:
 
 async def content_of(request: Request, name: str, bounds: Bounds) -> Content:
     """Raises ClientError."""
-    cluster, rows = cluster_of(request), Rows(await decoder_of(request, name), ())
+    cluster = cluster_of(request)
+    rows = Rows(await decoder_of(request, name), ())
     first = await cluster.run(
         read_page,
         bounds,

@@ -52,7 +52,8 @@ async def users(request: Request) -> Response:
 async def create(request: Request) -> Response:
     """Create a user. Raises ClientError."""
     fields = await form_of(request)
-    name, mechanism = fields.get("user", "").strip(), fields.get("mechanism", "")
+    name = fields.get("user", "").strip()
+    mechanism = fields.get("mechanism", "")
     if mechanism not in MECHANISMS:
         return done(TAB[1], problem=f"choose {' or '.join(MECHANISMS)}")
 
@@ -102,7 +103,8 @@ async def user(request: Request) -> Response:
 
 async def change(request: Request) -> Response:
     """Change the password of a user, or delete it."""
-    name, fields = name_of(request, "user"), await form_of(request)
+    name = name_of(request, "user")
+    fields = await form_of(request)
 
     def do(brokers: Brokers) -> None:
         admin = connect(UserAdmin, brokers)

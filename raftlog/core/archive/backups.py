@@ -172,7 +172,8 @@ def unmerged_count(pieces: Sequence[Piece], *, size_bytes_max: int) -> int:
 
     That one replaces the others, so that small pieces do not pile up.
     """
-    count, size_bytes = len(pieces), 0
+    count = len(pieces)
+    size_bytes = 0
     for place in range(len(pieces) - 1, -1, -1):
         size_bytes += pieces[place].size_bytes
         if size_bytes > size_bytes_max:

@@ -120,7 +120,8 @@ class Catalog:
 
         Works in slices, between which nothing may be replayed.
         """
-        parts, crc = [], 0
+        parts = []
+        crc = 0
         for part in chain([bytes((SNAPSHOT_VERSION,))], map(_encode, self._items())):
             parts.append(part)
             crc = crc32(part, crc)

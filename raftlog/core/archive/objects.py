@@ -206,7 +206,8 @@ class Indexes(NamedTuple):
     @classmethod
     def parse(cls, manifest: Manifest, content: Buffer) -> Indexes:
         """Raises ValueError if the content does not fit the manifest."""
-        view, where = memoryview(content), manifest.segment_indexes
+        view = memoryview(content)
+        where = manifest.segment_indexes
         if manifest.checksums is not None and manifest.checksums.indexes != crc32c(view):
             raise ValueError("its checksum does not match the manifest")
         ranges = [each or _Range(0, 0) for each in msgspec.structs.astuple(where)]
@@ -272,7 +273,9 @@ def encode_objects(
 
     `blocks` are the checksums of the log.
     """
-    content, ranges, position = b"".join(indexes), [], 0
+    content = b"".join(indexes)
+    ranges = []
+    position = 0
     for index in indexes:
         ranges.append(_Range(position, len(index)))
         position += len(index)

@@ -56,7 +56,8 @@ def start_after_retention(
     them. A segment that overlaps the one before it counts as empty, so that no record counts twice.
     """
     left_bytes = local_bytes + sum(map(_own_bytes, parts))
-    start_offset, is_old = None, config.retention_ms >= 0
+    start_offset = None
+    is_old = config.retention_ms >= 0
     for number, part in enumerate(parts, 1):
         left_bytes -= _own_bytes(part)
         is_old = is_old and is_expired(part, config, now_ms=now_ms)

@@ -203,7 +203,8 @@ def _topic_records(topic: Topic, configs: Mapping[str, str]) -> Iterator[r.Metad
 
 
 def _encode(head: Head, records: Iterable[r.MetadataRecord]) -> Generator[None, None, bytes]:
-    deflater, first = zlib.compressobj(1), msgspec.msgpack.encode(head)
+    deflater = zlib.compressobj(1)
+    first = msgspec.msgpack.encode(head)
     content = bytearray(deflater.compress(_LENGTH.pack(len(first)) + first))
     for count, record in enumerate(records, 1):
         item = r.encode(record)
@@ -233,7 +234,8 @@ def decode_state(
     With `only`, the image has nothing but the topics that it accepts. Raises ObjectDamaged,
     NewerFormat.
     """
-    items, replay = _items(unseal(key, sealed, version=VERSION)), Replay(MetadataImage())
+    items = _items(unseal(key, sealed, version=VERSION))
+    replay = Replay(MetadataImage())
     kept: set[TopicId | TopicName] = set()
 
     def is_kept(record: r.MetadataRecord) -> bool:
@@ -269,7 +271,9 @@ def decode_note(key: str, sealed: Buffer) -> Generator[None, None, DeletedTopic]
 
 
 def _items(content: bytes) -> Iterator[bytes]:
-    inflater, rest, size_bytes = zlib.decompressobj(), bytearray(), 0
+    inflater = zlib.decompressobj()
+    rest = bytearray()
+    size_bytes = 0
     for start in range(0, len(content), INFLATED_BYTES):
         part = content[start : start + INFLATED_BYTES]
         while inflated := inflater.decompress(part, INFLATED_BYTES):

@@ -73,7 +73,8 @@ def _decide(
     for resource, problem in zip(
         request.resources, problems_of(request.resources, incremental=incremental), strict=True
     ):
-        kind, name = resource.resource_type, resource.resource_name
+        kind = resource.resource_type
+        name = resource.resource_name
         try:
             if problem is not None:
                 raise problem
@@ -89,7 +90,8 @@ def _decide(
                 for config, value in changes.items()
                 if present.get(config) != value
             )
-            code, message = ErrorCode.none, None
+            code = ErrorCode.none
+            message = None
         except ApiError as error:
             code, message = error.code, str(error)
         responses.append(

@@ -83,7 +83,8 @@ def _assign(
         partition_id=partition_id, topic_id=topic_id, directories=assigned
     )
     moved = changed_partition(partition, change)
-    broker, former = image.brokers[node_id], partition.directories[place]
+    broker = image.brokers[node_id]
+    former = partition.directories[place]
     is_online = directory in broker.directories
     is_replaced = is_online and not broker.has_online(former)  # The log may be a new, empty one.
     if (

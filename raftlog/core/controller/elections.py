@@ -108,12 +108,14 @@ def change_partition(
     )
     leader, unclean = _elect(partition, target.replicas, target_isr or elr, acceptable, election)
     if leader in elr:
-        target_isr, elr = (leader,), without(elr, (leader,))
+        target_isr = (leader,)
+        elr = without(elr, (leader,))
     leader_change = r.NO_LEADER_CHANGE if leader == partition.leader else leader
     new_isr: tuple[NodeId, ...] | None = None
     new_state = -1
     if unclean and leader != partition.leader:
-        new_isr, elr = (leader,), ()
+        new_isr = (leader,)
+        elr = ()
         if partition.recovery_state != r.RECOVERING:
             new_state = r.RECOVERING
     elif (target_isr or isr_min is not None) and target_isr != partition.isr:

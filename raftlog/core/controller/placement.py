@@ -144,7 +144,8 @@ def _place_on_machines(
     rack_count = len(set(racks.values()))
     earlier = {broker.node_id: image.load(broker.node_id) for broker in usable}
     fenced = {broker.node_id for broker in usable if broker.fenced}
-    led, hosted = dict.fromkeys(machines, 0), dict.fromkeys(machines, 0)
+    led = dict.fromkeys(machines, 0)
+    hosted = dict.fromkeys(machines, 0)
     leaders = _Ranking(
         [node_id for node_id in machines if node_id not in fenced],
         lambda node_id: (

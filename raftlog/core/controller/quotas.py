@@ -27,7 +27,8 @@ def decide_alter_client_quotas(
     seen: set[QuotaEntity] = set()
     for entry in request.entries:
         entity = quota_entity(entry.entity)
-        code, message = ErrorCode.none, None
+        code = ErrorCode.none
+        message = None
         try:
             if entity in seen:
                 raise InvalidRequest("The request has this entity twice")
@@ -79,7 +80,8 @@ def _changes(image: MetadataImage, entity: QuotaEntity, operations: Any) -> list
     allowed = (QuotaKey.CONNECTION,) if entity[0][0] == IP else OF_CLIENTS
     changes: dict[str, r.MetadataRecord | None] = {}
     for operation in operations:
-        key, value = operation.key, operation.value
+        key = operation.key
+        value = operation.value
         if key in changes:
             raise InvalidRequest(f"Duplicate quota key {key}")
         if operation.remove:

@@ -92,7 +92,8 @@ def decide_create_topics(
     seen: set[TopicName] = set()
     working = image
     configs = BrokerConfigs.of(settings, image, settings.node_id)
-    defaults, in_force = _default_configs(configs), configs.in_force()
+    defaults = _default_configs(configs)
+    in_force = configs.in_force()
     for topic in request.topics:
         yield
         if topic.name in seen:
@@ -285,7 +286,8 @@ def _effective_configs(
 def _automatic_assignments(
     image: MetadataImage, topic: Any, *, settings: Settings, rng: Rng
 ) -> Generator[None, None, list[tuple[NodeId, ...]]]:
-    factor, partitions = topic.replication_factor, topic.num_partitions
+    factor = topic.replication_factor
+    partitions = topic.num_partitions
     if factor < -1 or factor == 0:
         raise InvalidReplicationFactor(
             "Replication factor must be larger than 0, or -1 to use the default value."

@@ -28,7 +28,8 @@ def decide_alter_user_scram_credentials(
     records: list[r.MetadataRecord] = []
     results = {}
     for change in changes:
-        code, message = ErrorCode.none, None
+        code = ErrorCode.none
+        message = None
         try:
             if times[change.name] > 1:
                 raise DuplicateResource(

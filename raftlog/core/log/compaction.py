@@ -282,7 +282,8 @@ class CompactionFilter:
         self, header: BatchHeader, content: bytes
     ) -> Generator[None, None, list[PlacedRecord]]:
         tombstones_stay = self._has_unknown_keys or not self._purges(header.delete_horizon_ms)
-        end_offset, last_of = self._keys.end_offset, self._keys.last_of
+        end_offset = self._keys.end_offset
+        last_of = self._keys.last_of
         kept = []
         for count, record in enumerate(place_records(header, content), 1):
             if record.offset >= end_offset or (

@@ -106,7 +106,8 @@ class ProducerState:
         """Return the batch that `header` repeats, or None."""
         if header.producer_epoch != self.epoch:
             return None
-        first, last = header.base_sequence, header.last_sequence
+        first = header.base_sequence
+        last = header.last_sequence
         return next(
             (
                 batch
@@ -174,7 +175,8 @@ class ProducerStates:
 
     def _unfreeze(self) -> None:
         """Make all states changeable again. A snapshot that is being made is given up."""
-        self._states, self._frozen = self._merged(), {}
+        self._states = self._merged()
+        self._frozen = {}
 
     def next_batch(self, producer_id: ProducerId) -> NextBatch | None:
         """Return what the next batch of a known producer is like.
@@ -238,7 +240,8 @@ class ProducerStates:
         if epoch > state.epoch:
             if first == 0 or state.epoch == NO_PRODUCER_EPOCH:
                 return None
-            expected, problem = 0, f"begins epoch {epoch} with sequence {first}, not 0"
+            expected = 0
+            problem = f"begins epoch {epoch} with sequence {first}, not 0"
         else:
             batches = state.batches
             expected = (batches[-1].last_sequence + 1) % SEQUENCE_END if batches else 0
@@ -327,7 +330,8 @@ class ProducerStates:
         """
         if header.is_control:
             return
-        producer_id, first = header.producer_id, header.base_sequence
+        producer_id = header.producer_id
+        first = header.base_sequence
         if verification is None or self._verifications.get(producer_id) is not verification:
             raise InvalidTxnState(f"producer {producer_id} has no open transaction here")
         if not sequences:
@@ -448,7 +452,8 @@ class ProducerStates:
         self, producer_id: ProducerId, state: ProducerState, marker: EndMarker, offset: Offset
     ) -> AbortedTransaction | None:
         state.coordinator_epoch = marker.coordinator_epoch
-        start_offset, state.transaction_start = state.transaction_start, None
+        start_offset = state.transaction_start
+        state.transaction_start = None
         if start_offset is None:
             return None
         stable_offset = self.transactions.end(producer_id, offset)
@@ -558,7 +563,8 @@ class ProducerStates:
                 yield
 
     def clear(self) -> None:
-        self._states, self._frozen = {}, {}
+        self._states = {}
+        self._frozen = {}
         self.changes.clear()
         self._changes_start = 0
         self._verifications.clear()
@@ -591,7 +597,8 @@ class ProducerStates:
             content, 0, _SNAPSHOT_VERSION, crc32c(memoryview(content)[_SNAPSHOT_CRC_END:]), count
         )
         frozen.update(self._states)
-        self._states, self._frozen = frozen, {}
+        self._states = frozen
+        self._frozen = {}
         return content
 
     @classmethod

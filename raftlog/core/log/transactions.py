@@ -41,7 +41,8 @@ class Verification:
     def note(self, epoch: ProducerEpoch, sequence: int) -> None:
         """Another request of the producer waits for the coordinator."""
         if epoch > self.epoch or (epoch == self.epoch and _follows(self.lowest_sequence, sequence)):
-            self.epoch, self.lowest_sequence = epoch, sequence
+            self.epoch = epoch
+            self.lowest_sequence = sequence
 
     def outlives(self, marker_epoch: ProducerEpoch) -> bool:
         """True if a marker ends an earlier transaction than the one that is to be confirmed.

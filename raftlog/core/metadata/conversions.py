@@ -70,7 +70,8 @@ def _elections_of(past: r.RecordElections) -> Elections:
 
 def elections_after(before: Partition, after: Partition) -> Elections:
     """Return the elections of a partition after a change."""
-    past, leader = before.elections, after.leader
+    past = before.elections
+    leader = after.leader
     is_doubtful = False
     if leader != NO_NODE and after.leader_epoch != before.leader_epoch:
         # The change with which a leader completes a reassignment can bring its successor into the

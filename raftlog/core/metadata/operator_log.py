@@ -29,7 +29,8 @@ def log_lines(before: MetadataImage, after: MetadataImage, delta: MetadataDelta)
         yield f"created {_listed('topic', shown, len(created))}"
     if delta.deleted_topics:
         yield f"deleted {_listed('topic', sorted(deleted)[:NAMED_MAX], len(delta.deleted_topics))}"
-    lines, count = [], 0
+    lines = []
+    count = 0
     for topic, numbers in delta.changed_partitions.items():
         if topic in created:
             continue

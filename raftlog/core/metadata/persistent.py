@@ -40,7 +40,8 @@ class PersistentMap(Mapping[Key, Value]):
         self._count = 0
         if items:
             changed = self.changed(items)
-            self._shards, self._count = changed._shards, changed._count
+            self._shards = changed._shards
+            self._count = changed._count
 
     def changed(
         self, updates: Mapping[Key, Value], removals: Iterable[Key] = ()

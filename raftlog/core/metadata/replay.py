@@ -205,7 +205,8 @@ class Replay:
         if isinstance(record, r.EndTransactionRecord | r.AbortTransactionRecord):
             if self._transaction is None:
                 raise MetadataRecordError("a metadata transaction ends without having begun")
-            held, self._transaction = self._transaction, None
+            held = self._transaction
+            self._transaction = None
             return held[1:] if isinstance(record, r.EndTransactionRecord) else ()
         if self._transaction is not None:
             self._transaction.append(record)
@@ -243,7 +244,8 @@ class Replay:
 
         This is no change for `delta`.
         """
-        node_id, former = record.broker_id, self._map("brokers").get(record.broker_id)
+        node_id = record.broker_id
+        former = self._map("brokers").get(record.broker_id)
         self._image = replace(self._image, **self._settled())
         if (former is not None and former.epoch == record.broker_epoch) or not self._image.load(
             node_id
@@ -268,7 +270,8 @@ class Replay:
                     self._writable(name)[partition_id] = replace(partition, elections=elections)
                 looks += LOOKS_PER_REPLICA
                 if looks >= LOOKS_PER_SLICE:
-                    looks, self._image = 0, replace(self._image, **self._settled())
+                    looks = 0
+                    self._image = replace(self._image, **self._settled())
                     yield
             if looks >= LOOKS_PER_SLICE:
                 looks = 0

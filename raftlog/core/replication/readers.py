@@ -25,7 +25,8 @@ def nearest_replica(
     leader = brokers.get(leading.node_id)
     if not client_rack or (leader is not None and leader.rack == client_rack):
         return NO_NODE
-    nearest, best = NO_NODE, (-1, 0, NO_NODE)
+    nearest = NO_NODE
+    best = (-1, 0, NO_NODE)
     for node_id, progress in leading.followers.items():
         broker = brokers.get(node_id)
         if (
@@ -42,5 +43,6 @@ def nearest_replica(
         ):
             rank = (progress.log_end_offset, progress.caught_up_ms - now_ms, node_id)
             if rank > best:
-                nearest, best = node_id, rank
+                nearest = node_id
+                best = rank
     return nearest

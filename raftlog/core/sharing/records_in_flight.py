@@ -224,7 +224,9 @@ class RecordsInFlight:
         producers: set[ProducerId] = set()  # Those whose transaction was aborted.
         ranges: list[tuple[Offset, Offset, int]] = []
         begin = stop = 0
-        left, next_offset, goes_on = count_max, offset, True
+        left = count_max
+        next_offset = offset
+        goes_on = True
         for position, header in iterate_headers(batches):
             if left <= 0 or not goes_on:
                 break
@@ -251,7 +253,8 @@ class RecordsInFlight:
                 has_others=bool(ranges),
             )
             if taken:
-                begin, stop = begin if ranges else position, position + header.size_bytes
+                begin = begin if ranges else position
+                stop = position + header.size_bytes
             for one in taken:
                 left -= one[1] - one[0] + 1
                 if ranges and ranges[-1][1] + 1 == one[0] and ranges[-1][2] == one[2]:
@@ -278,7 +281,8 @@ class RecordsInFlight:
         If few deliveries of a record are left, it comes with ever fewer others, and at last alone:
         one bad record must not take them along.
         """
-        spans, throttled_from = self._spans, max(2, (rules.deliveries_max + 1) // 2)
+        spans = self._spans
+        throttled_from = max(2, (rules.deliveries_max + 1) // 2)
         if end > spans.end and len(self) < rules.locks_max:
             spans.extend(min(end, max(spans.end, first) + count_max), UNDELIVERED)
         taken: list[tuple[Offset, Offset, int]] = []
@@ -329,7 +333,8 @@ class RecordsInFlight:
         does not have all of the others, and InvalidRequest if some were never delivered. Then
         nothing is changed.
         """
-        spans, checked = self._spans, -1
+        spans = self._spans
+        checked = -1
         for first, end, kind in acknowledged:
             if end <= spans.start:
                 continue
@@ -482,7 +487,8 @@ class RecordsInFlight:
                     delivery.deliveries,
                 )
                 if state is State.ACQUIRED:  # It was delivered again since.
-                    state, count = State.AVAILABLE, count - 1
+                    state = State.AVAILABLE
+                    count = count - 1
                 if batches and batches[-1].last + 1 == begin and batches[-1][2:] == (state, count):
                     batches[-1] = batches[-1]._replace(last=stop - 1)
                 else:

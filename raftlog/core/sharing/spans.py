@@ -34,10 +34,12 @@ class Spans(Generic[Value]):
 
         Do not change anything meanwhile.
         """
-        first, end = max(first, self.start), min(end, self.end)
+        first = max(first, self.start)
+        end = min(end, self.end)
         if first >= end:
             return
-        firsts, values = self._firsts, self._values
+        firsts = self._firsts
+        values = self._values
         index = bisect_right(firsts, first) - 1
         count = len(firsts)
         while first < end:
@@ -63,11 +65,14 @@ class Spans(Generic[Value]):
 
     def change(self, first: Offset, end: Offset, change: Callable[[Value], Value]) -> None:
         """Replace the values from `first` up to `end` by what `change` returns for each."""
-        first, end = max(first, self.start), min(end, self.end)
+        first = max(first, self.start)
+        end = min(end, self.end)
         if first >= end:
             return
-        low, high = self._cut(first), self._cut(end)
-        firsts, values = self._firsts, self._values
+        low = self._cut(first)
+        high = self._cut(end)
+        firsts = self._firsts
+        values = self._values
         new_firsts: list[Offset] = []
         new_values: list[Value] = []
         before: tuple[Value, ...] = (values[low - 1],) if low else ()

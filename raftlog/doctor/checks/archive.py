@@ -385,7 +385,8 @@ def _filling(facts: Facts, reports: Reports) -> Iterator[Finding]:
 
 def _strays(reports: Reports) -> Iterator[Finding]:
     if strays := [each for report in reports.values() for each in report.strays]:
-        names, count = [each.partition for each in strays], sum(each.count for each in strays)
+        names = [each.partition for each in strays]
+        count = sum(each.count for each in strays)
         yield Finding(
             Level.WARNING,
             f"{counted(count, 'remote segment')} of {listed(names, 'partition')} "

@@ -75,7 +75,8 @@ def _finding(facts: Facts, partition: Partition, by_broker: ByBroker) -> Finding
     give_up: Fix | None = None
 
     if all(found.has_no_copy for found in damage):
-        level, state = Level.PROBLEM, "has no intact copy"
+        level = Level.PROBLEM
+        state = "has no intact copy"
         if needs_whole_copy:
             state = "has no replica that is whole"
             sentences.append(
@@ -98,7 +99,8 @@ def _finding(facts: Facts, partition: Partition, by_broker: ByBroker) -> Finding
                 "only if no copy will come back: gives up the damaged records",
             )
     else:
-        level, state = Level.WARNING, "is being repaired"
+        level = Level.WARNING
+        state = "is being repaired"
         sentences.append("The broker looks for an intact copy. You need not do anything.")
 
     rescue = rescue_fix(facts, partition.name.topic)

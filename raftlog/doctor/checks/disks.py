@@ -46,7 +46,8 @@ def check_directories(facts: Facts) -> Iterator[Finding]:
 def check_space(facts: Facts) -> Iterator[Finding]:
     """Disks that are full or will be."""
     for disk in disks_of(facts.directories or ()):
-        total, free = disk[0].total_bytes or 0, min(directory.free_bytes or 0 for directory in disk)
+        total = disk[0].total_bytes or 0
+        free = min(directory.free_bytes or 0 for directory in disk)
         nodes = list(dict.fromkeys(directory.broker for directory in disk))
         what = f"the disk of {listed(nodes, 'broker')}"
         left_s = min((seconds for window_s, seconds in forecasts(disk, free)), default=None)

@@ -77,7 +77,8 @@ def _unnamed_disks(facts: Facts) -> Iterator[Finding]:
             if directory.broker not in facts.machines
         ]
     ):
-        nodes, host = sorted({directory.broker for directory in disk}), disk[0].host
+        nodes = sorted({directory.broker for directory in disk})
+        host = disk[0].host
         if len(nodes) < 2 or not host or is_loopback(host):
             continue
         if (

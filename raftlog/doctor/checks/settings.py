@@ -174,7 +174,8 @@ def check_retention(facts: Facts) -> Iterator[Finding]:
     ):
         late: dict[tuple[int, int], list[str]] = defaultdict(list)
         for topic, settings in sorted((facts.topic_settings or {}).items()):
-            kept, rolled = settings.get(retention), settings.get(segment)
+            kept = settings.get(retention)
+            rolled = settings.get(segment)
             deletes = "delete" in (facts.topic_setting(topic, "cleanup.policy") or "")
             if (
                 kept
@@ -281,7 +282,8 @@ def check_defaults(facts: Facts) -> Iterator[Finding]:
     brokers = [settings for settings in (facts.broker_settings or {}).values() if settings]
     if not brokers or facts.brokers is None:
         return
-    settings, count = brokers[0], facts.machine_count(facts.brokers)
+    settings = brokers[0]
+    count = facts.machine_count(facts.brokers)
     factor, minimum = (
         _number(settings, "default.replication.factor"),
         _number(settings, "min.insync.replicas"),

@@ -168,7 +168,8 @@ def begin_archive(pairs: Mapping[str, str], *, home: Path, cluster_id: str | Non
     `cluster_id` is None for a new cluster.
     """
     if not pairs[URL].startswith(S3):
-        place, real_home = Path(os.path.realpath(pairs[URL])), Path(os.path.realpath(home))
+        place = Path(os.path.realpath(pairs[URL]))
+        real_home = Path(os.path.realpath(home))
         if place.is_relative_to(real_home) or real_home.is_relative_to(place):
             raise InvalidArgument(
                 f"the archive {pairs[URL]} and {home} would be lost together, "
@@ -210,7 +211,8 @@ async def _why_unusable(settings: Settings, cluster_id: str | None) -> str | Non
     from raftlog.storage.archive.archived_cluster import read_owner
     from raftlog.storage.stores.opening import open_store
 
-    store, url = open_store(settings), settings.archive_url
+    store = open_store(settings)
+    url = settings.archive_url
     try:
         if (owner := await read_owner(store)) is not None:
             instead = (

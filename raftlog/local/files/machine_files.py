@@ -150,7 +150,8 @@ def unusable_brokers(directory: Path) -> dict[int, str]:
 
     Raises ClientError.
     """
-    first, found = read_properties(directory / CONFIG_FILE).get("node.id", "").strip(), {}
+    first = read_properties(directory / CONFIG_FILE).get("node.id", "").strip()
+    found = {}
     for number in node_numbers(directory):
         config = config_of(directory, number)
         if str(number) != first and ((problem := why_unreadable(config)) or not config.exists()):
@@ -203,7 +204,8 @@ def checked_configs(directory: Path) -> list[Path]:
     Raises InvalidArgument if the nodes would not be treated as one machine, or have several
     controllers.
     """
-    configs, name = configs_in(directory), machine_in(directory)
+    configs = configs_in(directory)
+    name = machine_in(directory)
     controllers = []
     for config, settings in {
         configs[0]: read_properties(configs[0]),
@@ -347,7 +349,8 @@ def own_disks(
 
     If the directories were given for this one broker, they may be its folders already.
     """
-    folder, found = f"node-{node_id}", {}
+    folder = f"node-{node_id}"
+    found = {}
 
     def own(place: Path) -> Path:
         return place if is_for_one and place.name == folder else place / folder
@@ -366,7 +369,8 @@ def disks_in(directory: Path) -> dict[str, str]:
     Raises ClientError.
     """
     node = read_properties(directory / CONFIG_FILE)
-    folder, found = f"node-{node.get('node.id')}", {}
+    folder = f"node-{node.get('node.id')}"
+    found = {}
     if places := [place.parent for place in log_directories(node) if place.name == folder]:
         found["log.dirs"] = join_list(places)
     if (place := Path(node.get("metadata.log.dir", "").strip())).name == folder:

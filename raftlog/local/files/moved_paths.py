@@ -83,7 +83,8 @@ def corrected_settings(config: Path) -> dict[str, str]:
 
     Raises ClientError.
     """
-    settings, directory = read_properties(config), prepared_directory(config)
+    settings = read_properties(config)
+    directory = prepared_directory(config)
     if directory is None or config.absolute() not in _configs_in(directory):
         return settings
     if (before := _other_place_before(directory)) is not None:

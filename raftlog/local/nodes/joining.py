@@ -325,7 +325,8 @@ def _copied_settings(
 
     Raises ClientError if one of them is a secret.
     """
-    copied, secret = {}, []
+    copied = {}
+    secret = []
     for name, value in settings.items():
         is_of_protection = name in OF_PROTECTION or (value is None and not name.startswith(OF_S3))
         if name in NOT_COPIED or name in overrides or (is_protected and is_of_protection):

@@ -36,7 +36,8 @@ def prepare_for_kafka(directory: Path, *, config: Path | None = None) -> KafkaMi
 
     Raises ClientError, RaftlogError.
     """
-    examined, target = to_kafka(config or directory / CONFIG_FILE), directory / "kafka.properties"
+    examined = to_kafka(config or directory / CONFIG_FILE)
+    target = directory / "kafka.properties"
     if others := _other_brokers(directory, config or directory / CONFIG_FILE):
         note = (
             f"this machine has more brokers, and each needs this command: {others}. "

@@ -136,7 +136,8 @@ def prepare_node(
     from raftlog.server.run import exposed_addresses
 
     directory = directory.absolute()
-    path, data = directory / CONFIG_FILE, directory / DATA_DIRECTORY
+    path = directory / CONFIG_FILE
+    data = directory / DATA_DIRECTORY
     check_path(directory)
     check_is_new(path, node_id)
     check_options(
@@ -505,7 +506,8 @@ def _client_addresses(
     """
     if not (text := (listener or "").rpartition(":")[2]).isdecimal():
         return addresses_of_voters(voters, CLIENT_PORT, brokers)
-    found, port = addresses_of_voters(voters, int(text), brokers), int(text)
+    found = addresses_of_voters(voters, int(text), brokers)
+    port = int(text)
     first_ports = (
         range(port, max(port - len(found) * (brokers + 1), 0), -1) if node_id in found else ()
     )
@@ -529,7 +531,8 @@ def addresses_of_voters(voters: str, first_port: int, brokers: int) -> dict[int,
     taken = set(hosts.values())
     found = {}
     for number, address in hosts.items():
-        host, port = address.rpartition(":")[0], first_port
+        host = address.rpartition(":")[0]
+        port = first_port
         while f"{host}:{port}" in taken:
             port += 1
         found[number] = f"{host}:{port}"

@@ -138,7 +138,8 @@ def _find_certificate(
             f"{config} lacks ssl.keystore.location or ssl.truststore.location; "
             "this command is for clusters created with --secure"
         )
-    path, trusted = Path(settings.ssl_keystore_location), Path(settings.ssl_truststore_location)
+    path = Path(settings.ssl_keystore_location)
+    trusted = Path(settings.ssl_truststore_location)
     key = key or trusted.with_name(AUTHORITY_KEY_FILE)
     if not key.exists():
         raise ClientError(

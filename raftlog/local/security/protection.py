@@ -63,7 +63,8 @@ class Protection:
         """
         self.folder = folder
         self._authority_key = authority_key or folder / AUTHORITY_KEY_FILE
-        self._authority, passwords = folder / AUTHORITY_FILE, folder / PASSWORDS_FILE
+        self._authority = folder / AUTHORITY_FILE
+        passwords = folder / PASSWORDS_FILE
         if not folder.exists():
             from raftlog.server.own_certificate import AUTHORITY_NAME
 
@@ -177,7 +178,8 @@ class Protection:
                 self._update(path, servers, former)
 
     def _update(self, path: Path, servers: Sequence[str], former: Collection[str]) -> None:
-        found, changes = read_properties(path), {}
+        found = read_properties(path)
+        changes = {}
         if set(found.get("bootstrap.servers", "").split(",")) <= {*former, *servers}:
             changes["bootstrap.servers"] = ",".join(servers)
         for name in ("ssl.truststore.location", "ssl.ca.location"):
@@ -209,7 +211,8 @@ class Protection:
 
     def how_to_connect(self) -> str:
         """Return what to paste to connect. The secrets stay in the files."""
-        native, java = self.folder / f"{PROGRAM}.conf", self.folder / f"{PROGRAM}.properties"
+        native = self.folder / f"{PROGRAM}.conf"
+        java = self.folder / f"{PROGRAM}.properties"
         return f"""\
 This cluster accepts only TLS with a login. Programs log in as {PROGRAM!r}:
 

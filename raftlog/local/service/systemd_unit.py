@@ -171,7 +171,8 @@ def _own_directories(config: Path, settings: Settings, logs: list[Path]) -> list
 
     That of the settings may be /etc, so it counts only if it was prepared for the node.
     """
-    home, prepared = config.parent, prepared_directory(config)
+    home = config.parent
+    prepared = prepared_directory(config)
     if (
         config.name != CONFIG_FILE
         or prepared is None

@@ -70,7 +70,8 @@ def write_nodes(
     all of them.
     """
     found = [read_properties(config_of(directory, number)) for number in others]
-    first, like = config_of(directory, others[0]), found[0]
+    first = config_of(directory, others[0])
+    like = found[0]
     cluster_id = next(
         filter(
             None,

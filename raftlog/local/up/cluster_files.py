@@ -74,7 +74,9 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
 
     The caller holds the lock of the directory. Raises ClientError.
     """
-    directory, nodes, base_port = options.directory, options.nodes, options.base_port
+    directory = options.directory
+    nodes = options.nodes
+    base_port = options.base_port
     for place in (
         directory,
         *(config_of(directory, number).parent for number in prepared_nodes(directory)),
@@ -203,7 +205,8 @@ def write_files_of_clients(
 
     Returns the configuration of Prometheus. Raises ClientError.
     """
-    scraped, before = list(filter(None, present.metrics)), list(filter(None, former.metrics))
+    scraped = list(filter(None, present.metrics))
+    before = list(filter(None, former.metrics))
     if protection is None:
         return write_prometheus_files(directory, scraped, former=before)
     protection.write_client_files(present.clients, former=former.clients)
@@ -264,7 +267,8 @@ def prepare(
     name = "PLAINTEXT" if protection is None else LISTENER
     for port, number in enumerate(numbers, first):
         path = config_of(directory, number)
-        data, certificate = path.with_name(DATA_DIRECTORY), path.with_name(CERTIFICATE_FILE)
+        data = path.with_name(DATA_DIRECTORY)
+        certificate = path.with_name(CERTIFICATE_FILE)
         pairs = cluster_settings(len(numbers))
         pairs |= node_settings(
             node_id=number,

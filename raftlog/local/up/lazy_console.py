@@ -73,7 +73,8 @@ class LazyConsole:
     def __init__(
         self, listener: socket.socket, servers: str, config: Path | None, *, registry: str | None
     ) -> None:
-        self._listener, self._servers = listener, servers
+        self._listener = listener
+        self._servers = servers
         self._options = (["--config", str(config)] if config is not None else []) + (
             ["--registry", registry] if registry is not None else []
         )

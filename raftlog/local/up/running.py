@@ -75,7 +75,8 @@ def stop_cluster(directory: Path, *, status: Status | None = None) -> int | None
 
     If that process was killed, its nodes stop by themselves, and this waits for them.
     """
-    process, status = process_of(directory), status or Status()
+    process = process_of(directory)
+    status = status or Status()
     if process is not None:
         _stop(directory, process, status)
     if process_of(directory) is None and _wait_for_nodes(directory, status):
@@ -106,7 +107,8 @@ def _wait_for_nodes(directory: Path, status: Status) -> bool:
     """
     if not (directory / RUNNING_FILE).exists():
         return False
-    deadline_s, has_waited = time.monotonic() + WAIT_S_MAX, False
+    deadline_s = time.monotonic() + WAIT_S_MAX
+    has_waited = False
     while held := next(filter(_is_locked, directory.glob(LOCKS_OF_NODES)), None):
         if time.monotonic() > deadline_s:
             raise ClientError(

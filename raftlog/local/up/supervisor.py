@@ -118,7 +118,8 @@ class Supervisor:
 
     def _died(self, node: NodeProcess, code: int, *, now_s: float) -> Event:
         if code in STOPPED:
-            node.state, node.restart_s = NodeState.WAITING, now_s + RESTART_PAUSE_S_FIRST
+            node.state = NodeState.WAITING
+            node.restart_s = now_s + RESTART_PAUSE_S_FIRST
             return Event(
                 "died",
                 node.node_id,

@@ -131,7 +131,9 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
     Raises ClientError if a node fails before the cluster is ready, because a restart would not
     help. No node is left running.
     """
-    options, files, supervisor = cluster.options, cluster.files, cluster.supervisor
+    options = cluster.options
+    files = cluster.files
+    supervisor = cluster.supervisor
     watch = Watch(
         files.addresses, config=None if files.protection is None else files.protection.admin_config
     )
@@ -172,7 +174,8 @@ def _supervise(
             observer.event(event.kind, event.text, node=event.node_id)
             if event.kind in ("died", "given-up") and not is_ready and not event.is_from_outside:
                 raise ClientError(event.text)
-        seconds, view = time.monotonic() - cluster.opened_s, watch.view
+        seconds = time.monotonic() - cluster.opened_s
+        view = watch.view
         is_complete = view is not None and view.brokers >= set(watch.addresses)
         # Before anybody learns that the cluster can be used.
         if not is_kept and (is_complete or seconds > READY_S_MAX):

@@ -113,11 +113,13 @@ class Watch:
         partitions = choose_partitions(metadata, [])
         if len(partitions) > COUNTED_PARTITIONS_MAX:
             return view
-        ends, now_s = known_offsets(brokers, partitions, LATEST), time.monotonic()
+        ends = known_offsets(brokers, partitions, LATEST)
+        now_s = time.monotonic()
         if len(ends) < len(partitions):
             return view
         total = sum(ends.values())
-        before, self._ends = self._ends, (now_s, total)
+        before = self._ends
+        self._ends = (now_s, total)
         if before is None or total < before[1]:
             return view
         return replace(view, messages_per_s=(total - before[1]) / (now_s - before[0]))
@@ -132,7 +134,8 @@ def look(brokers: Brokers) -> tuple[ClusterView, Any]:
     from raftlog.admin.queries.reassignments import count_added
 
     metadata = brokers.metadata()
-    controller, voters = None, frozenset[int]()
+    controller = None
+    voters = frozenset[int]()
     with contextlib.suppress(ClientError):
         quorum = describe_quorum(brokers.client())
         controller, voters = (

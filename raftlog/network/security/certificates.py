@@ -155,7 +155,8 @@ def check_listeners(before: Settings, after: Settings) -> None:
     This takes time: call it in a thread.
     """
     for listener in (endpoint.listener for endpoint in after.endpoints):
-        own, protocol = after.for_listener(listener), after.protocol_of(listener)
+        own = after.for_listener(listener)
+        protocol = after.protocol_of(listener)
         if protocol.has_sasl:
             check_mechanisms(listener, own.sasl_enabled_mechanisms)
         if protocol.has_tls and own.of_tls() != before.for_listener(listener).of_tls():
@@ -251,7 +252,8 @@ class OwnCertificate:
 
     def _shake_hands(self, host: str | None) -> dict[str, Any]:
         self._client.check_hostname = host is not None
-        to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+        to_server = ssl.MemoryBIO()
+        to_client = ssl.MemoryBIO()
         client = self._client.wrap_bio(to_client, to_server, server_hostname=host)
         server = self._server.wrap_bio(to_server, to_client, server_side=True)
         for end in (client, server) * 3:

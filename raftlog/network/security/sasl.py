@@ -196,7 +196,8 @@ class Scram:
         )
 
     def _token_keys(self, token_id: str) -> _Keys:
-        token, salt = self._metadata().tokens.get(token_id), secrets.token_bytes()
+        token = self._metadata().tokens.get(token_id)
+        salt = secrets.token_bytes()
         if token is None or not self._token_secret or is_expired(token, now_ms=self._wall_ms()):
             return salt, secrets.token_bytes(), secrets.token_bytes(), scram.ITERATIONS_MIN
         self._token = token

@@ -47,7 +47,8 @@ class SaslClient:
         await choose(ask, self.mechanism)
         if self.mechanism not in scram.MECHANISMS:
             return int((await self._send(ask, f"\0{self.user}\0{self.password}")).session_lifetime)
-        kind, nonce = scram.MECHANISMS[self.mechanism], secrets.token_urlsafe()
+        kind = scram.MECHANISMS[self.mechanism]
+        nonce = secrets.token_urlsafe()
         first = scram.client_first(self.user, nonce, is_token=self.is_token)
         message = bytes((await self._send(ask, f"n,,{first}")).auth_bytes).decode(errors="replace")
         try:

@@ -139,7 +139,8 @@ class Issuer:
         else:
             self._problem = ""
         finally:
-            self._loaded_s, self._loading = time.monotonic(), None
+            self._loaded_s = time.monotonic()
+            self._loading = None
 
 
 def _read_keys(url: str) -> KeySet:
@@ -150,7 +151,8 @@ def _read_keys(url: str) -> KeySet:
     listed = document.get("keys") if isinstance(document, dict) else None
     if not isinstance(listed, list):
         raise ValueError("this is not a JWKS document, because it has no list of keys")
-    keys, problem = [], "it is empty"
+    keys = []
+    problem = "it is empty"
     for key in listed:
         try:
             keys += KeySet.import_key_set({"keys": [key]}).keys

@@ -129,7 +129,8 @@ def _write(
     """Write the new log beside the old one: the records from `start_offset` on, each in a batch of
     its own.
     """
-    part, position = f"{path}{PART_SUFFIX}", 0
+    part = f"{path}{PART_SUFFIX}"
+    position = 0
     file = files.open(part, create=True)
     for count, batch in enumerate(batches, 1):
         if batch.header.end_offset > start_offset:

@@ -643,7 +643,9 @@ class Journal:
     def _number(self, stored: list[_Stored], anchor: Snapshot, below: int) -> None:
         """Set the Raft indices of the batches, counted from the snapshot."""
         if below:
-            self._entries, self._base_offsets, self._positions = [], [], []
+            self._entries = []
+            self._base_offsets = []
+            self._positions = []
         else:
             self._entries = [(b"", anchor.index, anchor.id.epoch)]
             self._base_offsets = [anchor.id.end_offset]

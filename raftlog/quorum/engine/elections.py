@@ -31,7 +31,8 @@ class Elections:
         The messages of the leader may still be unread, here and, if the whole machine was
         suspended, at the other voters. The same holds for a voter that had no connections.
         """
-        state, deadline_s = self._state, self._state.election_deadline_s
+        state = self._state
+        deadline_s = self._state.election_deadline_s
         is_late = (
             state.now_s() - deadline_s > state.timing.heartbeat_s
             and deadline_s != self._put_off_until_s

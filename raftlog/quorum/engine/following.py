@@ -78,7 +78,8 @@ class Following:
 
     def _limit_snapshot(self, message: Message) -> Message:
         """Do not install a snapshot whose entries are in the log, and commit nothing after it."""
-        guards, journal = self._state.guards, self._state.journal
+        guards = self._state.guards
+        journal = self._state.journal
         snapshot: Snapshot | None = message.get("serialized")
         if snapshot is not None and guards.snapshot_newer_only and self._holds(snapshot):
             # The log already has these entries. The message only confirms that they are committed.
@@ -112,7 +113,8 @@ class Following:
         previous_term: int = message["prevLogTerm"]
         entries: list[Entry] = message["entries"]
         verified = previous + len(entries)
-        first, last = journal.first_index, journal.last_index
+        first = journal.first_index
+        last = journal.last_index
         if previous < first:
             # Entries before the log start are committed, so the leader has the same.
             entries = entries[max(first - previous, 0) :]
@@ -126,9 +128,11 @@ class Following:
             matching += 1
         if matching == len(entries):
             # Nothing new. Keep the end of the log, which may be newer than this message.
-            previous, entries = last, []
+            previous = last
+            entries = []
         else:
-            previous, entries = previous + matching, entries[matching:]
+            previous = previous + matching
+            entries = entries[matching:]
         self._verified_index = verified
         place = {
             "prevLogIdx": previous,

@@ -117,7 +117,8 @@ class RaftEngine:
 
         Raises MalformedMessage; LogContradiction and JournalDiverged, which are fatal.
         """
-        state, kind = self._state, message["type"]
+        state = self._state
+        kind = message["type"]
         if state.guards.commands_checked and (
             kind not in self._handlers or "transmission" in message
         ):
@@ -148,7 +149,9 @@ class RaftEngine:
 
     def _apply_command(self, command: bytes, stock: Callable[[bytes], object]) -> object:
         """Pass a committed entry to the voter. The result goes to the proposer."""
-        kind, journal, index = command[:1], self._state.journal, self._state.last_applied + 1
+        kind = command[:1]
+        journal = self._state.journal
+        index = self._state.last_applied + 1
         if kind not in (KIND_RECORDS, KIND_NO_OP, KIND_VOTERS):
             if not self._state.guards.commands_checked:
                 return stock(command)

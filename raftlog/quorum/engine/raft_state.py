@@ -265,5 +265,6 @@ class RaftState:
 
     def take_outgoing(self) -> list[tuple[NodeId, Message]]:
         """Return the messages to send, in order. Sync the journal before sending them."""
-        outgoing, self._outbox = self._outbox, []
+        outgoing = self._outbox
+        self._outbox = []
         return outgoing

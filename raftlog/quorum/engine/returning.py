@@ -63,7 +63,8 @@ class Returning:
 
         Sync the journal before `end`.
         """
-        state, journal = self._state, self._state.journal
+        state = self._state
+        journal = self._state.journal
         if not self.is_under_way or not state.guards.return_confirmed:
             return self.is_under_way
         if state.term != self._term or not 0 < self._needed_index <= self._matched_index:
@@ -87,7 +88,8 @@ class Returning:
 
         Without its log, this node takes the word of the other one, whose set must be committed.
         """
-        node_id, voters = self._state.node_id, self._state.journal.voters.in_force
+        node_id = self._state.node_id
+        voters = self._state.journal.voters.in_force
         if voters.kraft_version or any(version for version, _ in self._told.values()):
             return any(
                 is_pair and (not voters.kraft_version or voters.ids <= {node_id, peer})
@@ -115,7 +117,8 @@ class Returning:
             return
         answer["success"] = self.is_counted
         if state.term != self._term:
-            self._term, self._needed_index = state.term, 0
+            self._term = state.term
+            self._needed_index = 0
             self._confirmed.clear()
         self._matched_index = answer["next_node_idx"] - 1
         leader = {state.leader_id} - {NO_NODE, state.node_id}
@@ -124,7 +127,8 @@ class Returning:
 
     def confirm(self, peer: NodeId, message: Message) -> None:
         """Tell a voter that has lost its log that this voter is in its term, too."""
-        state, term = self._state, message["term"]
+        state = self._state
+        term = message["term"]
         if term > state.term:
             state.enter_term(term)
         elif term == state.term and state.has_heard_of_leader:

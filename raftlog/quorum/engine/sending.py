@@ -123,7 +123,8 @@ class Sending:
 
         A probed one gets one message at a time.
         """
-        journal, pace = self._journal, self._paces[peer]
+        journal = self._journal
+        pace = self._paces[peer]
         position = next_index - journal.first_index
         if (
             position >= len(journal.entries)
@@ -151,7 +152,9 @@ class Sending:
 
     def answered(self, peer: NodeId, message: Message) -> None:
         """A node has said which entry it needs next, after new ones or after a conflict."""
-        state, guards, last_index = self._state, self._state.guards, self._journal.last_index
+        state = self._state
+        guards = self._state.guards
+        last_index = self._journal.last_index
         if not state.is_leader or (guards.answers_carry_term and message["term"] != state.term):
             return
         next_index, before, was_probed = (
@@ -240,7 +243,8 @@ class Sending:
             self._send_next_part(peer)
 
     def _send_next_part(self, peer: NodeId) -> None:
-        sent, journal = self._parts[peer], self._journal
+        sent = self._parts[peer]
+        journal = self._journal
         previous_term = journal.term_at(sent.index - 1)
         if journal.term_at(sent.index) != sent.term or previous_term is None:
             del self._parts[peer]  # The entry is no longer in the log.

@@ -78,7 +78,8 @@ class Members:
         """Say who this node is, and who the voters are. An older release does not understand it."""
         if self._raft.connected[peer] < VERSION_VOTERS:
             return
-        own, history = self.own, self._raft.journal.voters
+        own = self.own
+        history = self._raft.journal.voters
         voters = history.in_force
         # If a third one is being removed, it may still have entries that are committed.
         is_pair = voters.ids == {own.node_id, peer} and (

@@ -64,14 +64,16 @@ class VoterChanges:
 
     def responded(self, peer: NodeId) -> None:
         """A follower has confirmed entries to this leader."""
-        raft, now_s = self._raft, self._raft.now_s()
+        raft = self._raft
+        now_s = self._raft.now_s()
         last = self._rounds.get(peer)
         if last is None or last.term != raft.term:
             self._rounds[peer] = _Round(raft.term, self._journal.last_index, now_s)
         elif raft.match_index(peer) >= last.last_index:
             if now_s - last.began_s <= self._raft.timing.election_s_min:
                 last.caught_up_s = now_s
-            last.last_index, last.began_s = self._journal.last_index, now_s
+            last.last_index = self._journal.last_index
+            last.began_s = now_s
 
     def has_caught_up(self, peer: NodeId) -> bool:
         """True if the node has copied the log and follows the leader within an election timeout."""

@@ -156,7 +156,8 @@ class Handshake:
         Raises VoterRefused; StorageError if the ids could not be stored.
         """
         peer, _, _, log_id, has_lost_log, known, _ = _HELLO.unpack_from(body)
-        own_id, peer_id = uuid.UUID(bytes=known), uuid.UUID(bytes=log_id)
+        own_id = uuid.UUID(bytes=known)
+        peer_id = uuid.UUID(bytes=log_id)
         if peer_id in self._identity.replaced:
             raise PeerReplaced(peer)
         if own_id not in (NO_UUID, self._identity.own):
@@ -247,7 +248,8 @@ async def ask_log_status(
         connection.close()
     if len(answer) < WELCOME.size:
         raise VoterRefused(f"{connection.peer} is not a controller of this cluster")
-    status, rest = WELCOME.unpack_from(answer)[0], answer[WELCOME.size :]
+    status = WELCOME.unpack_from(answer)[0]
+    rest = answer[WELCOME.size :]
     if status == _ANSWERED and len(rest) >= _LOG_STATUS.size:
         return MetadataLogStatus(*_LOG_STATUS.unpack_from(rest))
     reason = rest.decode(errors="replace")

@@ -229,7 +229,8 @@ class Links:
 
     def _addresses(self, peer: NodeId) -> list[Address]:
         """Where a voter may be, at least one address. Raises PeerUnreachable."""
-        voter, listed = self._owner.contacts.get(peer), self._listed.get(peer)
+        voter = self._owner.contacts.get(peer)
+        listed = self._listed.get(peer)
         if voter is None:
             raise PeerUnreachable(f"node {peer} is no voter any more")
         return [
@@ -268,7 +269,8 @@ class Links:
 
         Raises PeerUnreachable, PeerRefused.
         """
-        host, port = address.host, address.port
+        host = address.host
+        port = address.port
         client_id = f"{CLIENT_ID_PREFIX}{self._node_id}"
         return await PeerConnection.open(
             self._network,

@@ -150,7 +150,8 @@ class Healing:
 
     def _set_aside(self, state: Survey) -> None:
         """Move all files away, and leave those of a voter that knows that it has lost its log."""
-        files, directory = self._files, self._directory
+        files = self._files
+        directory = self._directory
         folder = f"{directory}/{UNFINISHED_LOG}"
         files.make_directory(folder)
         if not files.exists(f"{folder}/{identity.FILE}"):

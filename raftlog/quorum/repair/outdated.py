@@ -47,7 +47,8 @@ class Outdated:
         """Tell all connected nodes if this one has received a recovered log."""
         lineage = lineage_of(self._raft.journal.end_offset)
         if lineage != self._told_lineage:
-            self._told_lineage, self._is_outdated = lineage, False
+            self._told_lineage = lineage
+            self._is_outdated = False
             for peer in sorted(self._raft.connected):
                 self._tell(peer)
 
@@ -58,7 +59,9 @@ class Outdated:
 
     def receive(self, peer: NodeId, message: Message) -> None:
         """Another node has a recovered log."""
-        raft, own, other = self._raft, self._raft.journal.end_offset, message["end_offset"]
+        raft = self._raft
+        own = self._raft.journal.end_offset
+        other = message["end_offset"]
         if generation_of(other) == generation_of(own) and lineage_of(other) != lineage_of(own):
             self.rivals.add(peer)
             _log.error(

@@ -121,7 +121,8 @@ class RecoveredNode:
             self.content = self._files.read(f"{self._directory}/{FILE}")
         if recovery is None or lineage_of(recovery.start_offset) != lineage_of(end_offset):
             return False
-        self._recovery, self._members.awaited = recovery, recovery.awaited
+        self._recovery = recovery
+        self._members.awaited = recovery.awaited
         if end_offset > recovery.start_offset:
             return False
         answers = await ask_all(
@@ -168,5 +169,6 @@ class RecoveredNode:
         )
         if awaited != recovery.awaited:
             replace(recovery, awaited=awaited).write(self._files, self._directory)
-            self._recovery, self._members.awaited = replace(recovery, awaited=awaited), awaited
+            self._recovery = replace(recovery, awaited=awaited)
+            self._members.awaited = awaited
             self.content = self._recovery.encode()

@@ -114,7 +114,9 @@ def _log_of(files: Files, found: Survey, *, log_directory: str) -> StoredLog:
 
 
 def _replay_whole_part(found: Survey, log: StoredLog) -> StoredLog:
-    image, newest_ms, anchor = log.image, 0, found.anchor
+    image = log.image
+    newest_ms = 0
+    anchor = found.anchor
     try:
         if anchor in found.snapshots:
             records = _records_in(found.snapshots[anchor].batches)
@@ -178,12 +180,14 @@ def _salvage(found: Survey, log: StoredLog, *, bootstrap: list[r.MetadataRecord]
 
 
 def _gaps(whole: StoredLog, later: Iterable[ScannedBatch], *, end_offset: Offset) -> Iterator[Gap]:
-    offset, after_ms = whole.image.offset, whole.newest_ms
+    offset = whole.image.offset
+    after_ms = whole.newest_ms
     for batch in later:
         header = batch.header
         if header.base_offset > offset:
             yield Gap(offset, header.base_offset, after_ms, header.max_timestamp_ms)
-        offset, after_ms = header.end_offset, header.max_timestamp_ms
+        offset = header.end_offset
+        after_ms = header.max_timestamp_ms
     if offset < end_offset:
         yield Gap(offset, end_offset, after_ms, 0)
 

@@ -246,7 +246,8 @@ class Survey:
     def _judge_vote(self) -> None:
         """Note a lost vote if `quorum-state` is missing, or is older than the mark or the log."""
         path = f"{self.directory}/{STATE_FILE}"
-        state, mark = self.state, self.mark
+        state = self.state
+        mark = self.mark
         if state is None:
             has_taken_part = self.log.end_offset > 0 or (mark is not None and mark.term > 0)
             if has_taken_part and all(damage.path != path for damage in self.lost_votes):

@@ -60,7 +60,8 @@ def check_order(data: bytes, offset: int, *, epoch_before: int | None = None) ->
 
     If a batch is known to end at `offset`, `epoch_before` is its leader epoch.
     """
-    position, next_offset = 0, offset
+    position = 0
+    next_offset = offset
     epoch = last_epoch = NO_LEADER_EPOCH if epoch_before is None else epoch_before
     before_gap: Order | None = None  # Set while the last batch follows a gap.
     first_gap: range | None = None
@@ -70,7 +71,8 @@ def check_order(data: bytes, offset: int, *, epoch_before: int | None = None) ->
                 # An old message tells only its last offset, and may begin anywhere.
                 next_offset = int.from_bytes(data[position : position + 8]) + 1
                 position += size_bytes
-                epoch, before_gap = NO_LEADER_EPOCH, None
+                epoch = NO_LEADER_EPOCH
+                before_gap = None
                 continue
             base_offset, batch_epoch, last_delta = _FIELDS.unpack_from(data, position)
             # After an unclean election, a batch of a later epoch may reach across the offset.

@@ -50,7 +50,8 @@ class FetchSession:
     """If the broker grants no session, each request names all partitions."""
 
     def __init__(self) -> None:
-        self._id, self._epoch = NO_SESSION, 0
+        self._id = NO_SESSION
+        self._epoch = 0
         self._sent: Wanted = {}
         self._must_restart = False
 
@@ -59,7 +60,8 @@ class FetchSession:
 
         Pass the same object again if nothing has changed: that takes no time.
         """
-        sent, self._sent = self._sent, wanted
+        sent = self._sent
+        self._sent = wanted
         changed = (
             [] if wanted is sent else [key for key, now in wanted.items() if sent.get(key) != now]
         )
@@ -69,9 +71,11 @@ class FetchSession:
             key in sent and (wanted[key][1].is_new or wanted[key][0] != sent[key][0])
             for key in changed
         ):
-            self._epoch, self._must_restart = 0, False
+            self._epoch = 0
+            self._must_restart = False
         if not self._epoch:
-            changed, sent = list(wanted), wanted
+            changed = list(wanted)
+            sent = wanted
         forgotten = [] if wanted is sent else [key for key in sent if key not in wanted]
         return {
             "session_id": self._id,

@@ -438,14 +438,16 @@ class Fetcher:
         checked = check_order(
             data, position.offset, epoch_before=position.epoch if position.is_batch_end else None
         )
-        order, after_gap = checked.trusted, checked.after_gap
+        order = checked.trusted
+        after_gap = checked.after_gap
         has_batch = checked.complete.size_bytes > 0 or order.problem is not None
         if position.unconfirmed is not None and (has_batch or position.fetch_offset >= end_offset):
             if not begins_with(data, position.unconfirmed):
                 self._refute(key, leader, position)
                 return
             if after_gap == position.unconfirmed:
-                order, after_gap = checked.complete, None
+                order = checked.complete
+                after_gap = None
         if checked.first_gap is not None and checked.first_gap.stop < order.end_offset:
             self._ready.append(Gap(key, checked.first_gap, str(leader)))
         if order.size_bytes or order.problem is not None:

@@ -75,7 +75,9 @@ class Leaders:
         self.missing: set[str] = set()  # The topics that the last metadata did not have.
         self._servers: list[Address] = [(server.host, server.port) for server in session.servers]
         self._known = deque(dict.fromkeys([session.reach(), *self._servers]))
-        self._broker_threads, self._topics, self._on_outage = broker_threads, topics, on_outage
+        self._broker_threads = broker_threads
+        self._topics = topics
+        self._on_outage = on_outage
         self._ids: dict[str, TopicId] = {}
         self._former_ids: deque[TopicId] = deque(maxlen=FORMER_IDS_MAX)
         # The highest that was seen, by topic and partition.
@@ -182,7 +184,8 @@ class Leaders:
                 self._learn_topic(topic, addresses)
 
     def _learn_topic(self, topic: Any, addresses: dict[int, Address]) -> None:
-        name, topic_id = topic.name, topic.topic_id
+        name = topic.name
+        topic_id = topic.topic_id
         if topic_id != NO_UUID and (former := self._ids.get(name)) != topic_id:
             if former is not None:  # The topic was deleted and created again.
                 self._former_ids.append(former)

@@ -80,7 +80,8 @@ def _with_lz4_checksum(frame: bytes | memoryview) -> bytes:
 
     In format 0, Kafka also hashed the magic number (KIP-57).
     """
-    descriptor, mask = frame[4:LZ4_CHECKSUM_POSITION], 0xFFFFFFFF
+    descriptor = frame[4:LZ4_CHECKSUM_POSITION]
+    mask = 0xFFFFFFFF
     state = 0x165667B1 + len(descriptor)
     for byte in descriptor:
         state = (state + byte * 0x165667B1) & mask
@@ -114,7 +115,8 @@ def _parse(data: memoryview) -> Message:
         )
         parts = []
         for _ in ("key", "value"):
-            size, at = _SIZE.unpack_from(data, at)[0], at + _SIZE.size
+            size = _SIZE.unpack_from(data, at)[0]
+            at = at + _SIZE.size
             parts.append(None if size < 0 else data[at : (at := at + size)])
         if at == len(data):
             return Message(offset, magic, attributes, timestamp_ms, *parts)

@@ -102,7 +102,8 @@ class Batches:
         self.offset = start  # Where the current batch begins, or `start` if that is later.
         self.end_offset = start  # Where it ends.
         self.leader_epoch = -1  # The leader epoch of the current batch.
-        self._data, self._aborted = data, aborted
+        self._data = data
+        self._aborted = aborted
 
     def checked(self, end: int | None = None) -> Iterator[Consumed]:
         """As `until`, with the limit of `consume`. Raises ClientError."""
@@ -144,8 +145,11 @@ class Batches:
             yield from _records(each) if isinstance(each, Packed) else (each,)
 
     def _opened(self, end: int | None, size_bytes_max: int) -> Iterator[Packed | Consumed]:
-        data, position, size_bytes = self._data, 0, self._order.size_bytes
-        waiting, aborting = sorted(self._aborted, reverse=True), set()
+        data = self._data
+        position = 0
+        size_bytes = self._order.size_bytes
+        waiting = sorted(self._aborted, reverse=True)
+        aborting = set()
         while position < size_bytes:
             if data[position + MAGIC_POSITION] < MAGIC:
                 message = memoryview(data)[
@@ -184,7 +188,8 @@ class Batches:
                 _,
             ) = header
             self.end_offset = base_offset + last_delta + 1
-            first, position = position + HEADER_BYTES, position + header.size_bytes
+            first = position + HEADER_BYTES
+            position = position + header.size_bytes
             while waiting and waiting[-1][0] < self.end_offset:
                 aborting.add(waiting.pop()[1])
             if attributes & CONTROL:
@@ -218,38 +223,49 @@ def _records(packed: Packed) -> Iterator[Consumed]:
     Short varints are read in place: `iterate_records` takes twice as long.
     """
     content, header, (topic, number), start, end, _ = packed
-    base_offset, base_ms = header.base_offset, header.base_timestamp_ms
+    base_offset = header.base_offset
+    base_ms = header.base_timestamp_ms
     fixed_ms = header.max_timestamp_ms if header.attributes & LOG_APPEND_TIME else None
-    new, small, at = tuple.__new__, SMALL, 0
+    new = tuple.__new__
+    small = SMALL
+    at = 0
     try:
         for _ in range(header.record_count):
             if (byte := content[at]) < 0x80:
-                size, at = small[byte], at + 1
+                size = small[byte]
+                at = at + 1
             elif not byte & 1 and (second := content[at + 1]) < 0x80:
-                size, at = (byte - 0x80 >> 1) + (second << 6), at + 2
+                size = (byte - 0x80 >> 1) + (second << 6)
+                at = at + 2
             else:
                 size, at = read_varint(content, at)
             record_end = at + size
             if (byte := content[at + 1]) < 0x80:  # After the attributes, which are unused.
-                delta_ms, at = small[byte], at + 2
+                delta_ms = small[byte]
+                at = at + 2
             else:
                 delta_ms, at = read_varint(content, at + 1)
             if (byte := content[at]) < 0x80:
-                offset, at = base_offset + small[byte], at + 1
+                offset = base_offset + small[byte]
+                at = at + 1
             elif not byte & 1 and (second := content[at + 1]) < 0x80:
-                offset, at = base_offset + (byte - 0x80 >> 1) + (second << 6), at + 2
+                offset = base_offset + (byte - 0x80 >> 1) + (second << 6)
+                at = at + 2
             else:
                 offset, at = read_varint(content, at)
                 offset += base_offset
             if (byte := content[at]) < 0x80:
-                size, at = small[byte], at + 1
+                size = small[byte]
+                at = at + 1
             else:
                 size, at = read_varint(content, at)
             key = None if size < 0 else content[at : (at := at + size)]
             if (byte := content[at]) < 0x80:
-                size, at = small[byte], at + 1
+                size = small[byte]
+                at = at + 1
             elif not byte & 1 and (second := content[at + 1]) < 0x80:
-                size, at = (byte - 0x80 >> 1) + (second << 6), at + 2
+                size = (byte - 0x80 >> 1) + (second << 6)
+                at = at + 2
             else:
                 size, at = read_varint(content, at)
             value = None if size < 0 else content[at : (at := at + size)]

@@ -38,7 +38,8 @@ class EarlierReader(Reader):
 
 def may_differ(root: AvroType, types: Types) -> bool:
     """True if `EarlierReader` and `Reader` may return different values for this schema."""
-    seen, waiting = {root}, [root]
+    seen = {root}
+    waiting = [root]
     while waiting:
         avro = waiting.pop()
         if _is_uuid(avro) or _may_be_small(avro, types) or _may_name_branch(avro, types):

@@ -71,7 +71,8 @@ def logical_of(avro: AvroType) -> Logical | None:
         case "fixed", "duration" if avro.size == 12:
             return Duration()
         case "bytes" | "fixed", "decimal":
-            precision, scale = avro.properties.get("precision"), avro.properties.get("scale", 0)
+            precision = avro.properties.get("precision")
+            scale = avro.properties.get("scale", 0)
             if (
                 type(precision) is int
                 and type(scale) is int
@@ -205,7 +206,8 @@ class TimeOfDay:
     """A value outside the day stays a number: PostgreSQL has 24:00, and MySQL has negative times."""
 
     def __init__(self, name: str, kind: str) -> None:
-        self._name, self._kind = name, kind
+        self._name = name
+        self._kind = kind
         self._unit_us = 1000 if kind == "int" else 1
 
     def shown(self, stored: int) -> str | int:
@@ -262,7 +264,9 @@ class ExactNumber:
     """Avro's decimal. Nothing is rounded."""
 
     def __init__(self, precision: int, scale: int, size: int | None) -> None:
-        self._precision, self._scale, self._size = precision, scale, size
+        self._precision = precision
+        self._scale = scale
+        self._size = size
         self._name = f"decimal({precision}, {scale})"
 
     def shown(self, stored: bytes) -> str:

@@ -121,7 +121,8 @@ class Reader:
         if depth > DEPTH_MAX:
             raise too_deep()
         self._budget.spend(OBJECT_COST - 1)
-        items, is_map = avro.items, avro.kind == "map"
+        items = avro.items
+        is_map = avro.kind == "map"
         found: Any = {} if is_map else []
         while count := self._number():
             if count < 0:  # The size of the block follows.

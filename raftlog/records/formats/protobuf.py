@@ -141,7 +141,8 @@ class Protobuf:
 
         confluent-kafka's comes first, unless Java takes it for another.
         """
-        in_text, compiled = self._places[name], self._compiled_places[name]
+        in_text = self._places[name]
+        compiled = self._compiled_places[name]
         if self._names.get(compiled, name) == name:
             return compiled
         with suppress(Mismatch):

@@ -53,7 +53,8 @@ class Reader:
             )
         found: dict[str, Any] = {}
         for number in sorted(contents):
-            field, given = message.by_number[number], contents[number]
+            field = message.by_number[number]
+            given = contents[number]
             self._budget.spend(len(field.name) // CHARS_PER_VALUE)
             try:
                 if field.is_map:
@@ -123,7 +124,8 @@ class Reader:
             self._budget.spend(len(data) // size * (3 if field.kind == "float" else 1))
             raw = bytes(data)  # Its slices are smaller than those of a memoryview.
             return [raw[place : place + size] for place in range(0, len(raw), size)]
-        found, place = [], 0
+        found = []
+        place = 0
         try:
             while place < len(data):
                 self._budget.spend(1)
@@ -134,7 +136,8 @@ class Reader:
         return found
 
     def _map(self, entry: Message, given: Sequence[memoryview], depth: int) -> dict[str, Any]:
-        key_field, value_field = entry.by_number[1], entry.by_number[2]
+        key_field = entry.by_number[1]
+        value_field = entry.by_number[2]
         found = {}
         for data in given:
             contents, _ = self._sorted(entry, data)

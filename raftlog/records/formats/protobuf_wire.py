@@ -185,7 +185,8 @@ def entries(data: memoryview, budget: Budget) -> Iterator[tuple[int, int, Any, m
 
     The content is a number for VARINT, or else bytes. Raises Mismatch.
     """
-    place, end = 0, len(data)
+    place = 0
+    end = len(data)
     groups: list[int] = []  # The numbers of those that are open.
     start = inner = 0
     try:
@@ -193,7 +194,8 @@ def entries(data: memoryview, budget: Budget) -> Iterator[tuple[int, int, Any, m
             budget.spend(ENTRY_COST)
             before = place
             tag, place = varint_at(data, place)
-            number, wire_type = tag >> 3, tag & 7
+            number = tag >> 3
+            wire_type = tag & 7
             if not groups:
                 start = before
             content: Any

@@ -117,7 +117,8 @@ class Writer:
         place: Any = None
         if field.is_map:
             entry = self._types.of(field.message)
-            keys, values = entry.by_number[1], entry.by_number[2]
+            keys = entry.by_number[1]
+            values = entry.by_number[2]
             pairs = structure_of(value, dict, "map").items()
         else:
             pairs = enumerate(structure_of(value, list, f"repeated {field.type_name}"))

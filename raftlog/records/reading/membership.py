@@ -42,7 +42,8 @@ class Membership:
             "isolation.level": isolation.replace("-", "_"),
         }
         self._consumer = session.consumer(**settings)
-        self._group, self._on_change = group, on_change
+        self._group = group
+        self._on_change = on_change
         self._new: list[Partition] | None = None  # An assignment whose offsets are not known yet.
         self._wait_s = COMMITTED_WAIT_S_MIN
         self._rewound: set[TopicPartition] = set()
@@ -94,7 +95,8 @@ class Membership:
             if each.error is not None:
                 self._check(each.error, each.topic)
                 return
-        self._new, self._wait_s = None, COMMITTED_WAIT_S_MIN
+        self._new = None
+        self._wait_s = COMMITTED_WAIT_S_MIN
         epochs = (
             NO_LEADER_EPOCH if each.leader_epoch is None else each.leader_epoch for each in found
         )

@@ -130,7 +130,9 @@ class Reader:
 
         self.read = self.selected = 0  # Numbers of records.
         self._decode = decode
-        self._session, self._topics, self._events = session, topics, events
+        self._session = session
+        self._topics = topics
+        self._events = events
         # Where a group starts without a valid offset.
         self._reset = EARLIEST if earliest else LATEST
         self._fetcher = Fetcher(
@@ -300,7 +302,8 @@ class Reader:
                 )
                 yield from self._take(*self._current, min(selection.batch_max, left), selection)
             if has_advanced or selection.follow or self.has_partitions != had_partitions:
-                answered_s, had_partitions = time.monotonic(), self.has_partitions
+                answered_s = time.monotonic()
+                had_partitions = self.has_partitions
             self._check_silence(
                 time.monotonic() - answered_s, SILENCE_S_MAX if had_partitions else JOIN_S_MAX
             )
@@ -444,7 +447,8 @@ class Reader:
         self._finish(batches)
 
     def _finish(self, batches: Batches) -> None:
-        key, self._current = batches.key, None
+        key = batches.key
+        self._current = None
         if key in self._ends and batches.offset >= self._ends[key]:
             self._ended.add(key)
 
@@ -456,7 +460,8 @@ class Reader:
         In a group, the offset after all records that were read is stored for the next commit,
         wanted or not.
         """
-        decode, is_wanted = self._decode, selection.is_wanted
+        decode = self._decode
+        is_wanted = selection.is_wanted
         offset = epoch = None
         try:
             for record in islice(records, count):
@@ -466,7 +471,8 @@ class Reader:
                 if is_wanted(record):
                     yield record
                     self.selected += 1
-                offset, epoch = record.offset, batches.leader_epoch
+                offset = record.offset
+                epoch = batches.leader_epoch
         finally:
             # Commit only what was written: the reader of a pipe may have ended, or the disk may be
             # full.

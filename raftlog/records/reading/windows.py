@@ -16,7 +16,8 @@ class Unread:
     """The offsets of one partition that no window had yet."""
 
     def __init__(self, start: int, end: int, *, is_newest_first: bool) -> None:
-        self.start, self.end = start, end
+        self.start = start
+        self.end = end
         self.is_newest_first = is_newest_first
 
     def next_window(self, size: int) -> tuple[int, int]:

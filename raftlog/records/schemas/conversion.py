@@ -37,7 +37,9 @@ class Decoder:
 
         `warn` gets one problem for each schema.
         """
-        self._codec, self._subjects, self._warn = codec, subjects, warn
+        self._codec = codec
+        self._subjects = subjects
+        self._warn = warn
         self._reported: set[object] = set()
 
     def __call__(self, record: Consumed) -> Consumed:
@@ -75,7 +77,8 @@ class Decoder:
         self, record: Consumed, part: Part, earlier: dict[str, Callable[[], bytes]]
     ) -> Consumed:
         """Convert one part, and note in `earlier` how to get its earlier form, if it may have one."""
-        data, subject = getattr(record, part), subject_of(record.topic, part)
+        data = getattr(record, part)
+        subject = subject_of(record.topic, part)
         if data is None:
             return record
         frame = frame_of(data, part, record.headers, subject)

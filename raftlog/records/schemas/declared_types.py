@@ -172,7 +172,8 @@ def parse_type(text: str) -> ColumnType:
     if timestamp := _TIMESTAMP.fullmatch(spelling):
         return ColumnType("timestamp", unit=timestamp[1] or "us")
     if decimal := _DECIMAL.fullmatch(spelling):
-        precision, scale = int(decimal[1]), int(decimal[2] or 0)
+        precision = int(decimal[1])
+        scale = int(decimal[2] or 0)
         if not 0 < precision <= DECIMAL_DIGITS_MAX or scale > precision:
             raise InvalidArgument(
                 f"{spelling}: a decimal has 1 to {DECIMAL_DIGITS_MAX} digits, "

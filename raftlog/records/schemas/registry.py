@@ -116,7 +116,8 @@ class SchemaRegistry:
             level = self._ask(self._client.get_compatibility)
         schema = found.schema
         references = tuple(str(reference.subject) for reference in schema.references or ())
-        kind, text = schema.schema_type or "AVRO", schema.schema_str or ""
+        kind = schema.schema_type or "AVRO"
+        text = schema.schema_str or ""
         return Version(
             int(found.version or 0),
             numbers,
@@ -208,7 +209,8 @@ class SchemaRegistry:
             # The user may have no right to the original.
             with suppress(ClientError) if schema_file is not None else nullcontext():
                 self._copy_schema(original, topic, part, note)
-        values, keys = values or self.newest(topic, "value"), self.newest(topic, "key")
+        values = values or self.newest(topic, "value")
+        keys = self.newest(topic, "key")
         if not values and not (original and keys):
             raise ClientError(
                 f"the schema registry has no schema for the values of {topic} (subject "

@@ -67,8 +67,13 @@ class Sender:
         self.interrupts = Interrupts()
         # The latest one that a user who types records has not seen.
         self._unseen_error: KafkaError | None = None
-        self._session, self._warn, self._advise = session, warn, advise
-        self._producer, self._topic, self._acks, self._rejects = producer, topic, acks, rejects
+        self._session = session
+        self._warn = warn
+        self._advise = advise
+        self._producer = producer
+        self._topic = topic
+        self._acks = acks
+        self._rejects = rejects
         self._started_s = self._answered_s = time.monotonic()
         self._is_silence_explained = False
         # The records of refused batches, if there are `rejects`.
@@ -329,7 +334,8 @@ class TransactionalSender(Sender):
         """`options` are those of Sender. Raises ClientError if the cluster refuses the producer."""
         super().__init__(session, producer, topic, **options)
         self.committed = 0
-        self._size, self._timeout_s = size, timeout_s
+        self._size = size
+        self._timeout_s = timeout_s
         self._is_open = False
         self._is_in_doubt = False  # A commit has no answer.
         self._do(producer.init_transactions, timeout_s)
@@ -348,7 +354,8 @@ class TransactionalSender(Sender):
         except _TimedOut:
             self._is_in_doubt = self.acknowledged == self.sent
             raise
-        self.committed, self._is_open = self.sent, False
+        self.committed = self.sent
+        self._is_open = False
 
     def _end(self, problem: ClientError | None) -> ClientError | None:
         try:

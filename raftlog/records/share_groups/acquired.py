@@ -40,7 +40,9 @@ class Acquired:
     def __init__(self, key: TopicPartition, data: bytes, ranges: Sequence[tuple[int, int]]) -> None:
         # The error of the first batch that could not be read.
         self.problem: ClientError | None = None
-        self._key, self._data, self._ranges = key, data, ranges
+        self._key = key
+        self._data = data
+        self._ranges = ranges
         self._runs: list[list[Run]] = [[] for _ in ranges]
         self._index = 0  # The range of the current record.
         self._unread = ranges[0][0]  # Offsets before this one are in a run, or have no record.
@@ -75,7 +77,8 @@ class Acquired:
         self._unread = ranges[-1][1]
 
     def handled(self, record: Consumed) -> None:
-        runs, self._unread = self._runs[self._index], record.offset + 1
+        runs = self._runs[self._index]
+        self._unread = record.offset + 1
         if runs and runs[-1].end == record.offset and runs[-1].is_handled:
             runs[-1].end += 1
         else:
@@ -126,7 +129,8 @@ def _split(data: bytes, end_offset: int) -> Iterator[tuple[bytes, int]]:
     """
     position = 0
     while position < len(data):
-        start, position = position, position + _size_at(data, position)
+        start = position
+        position = position + _size_at(data, position)
         is_last = position + LENGTH_END > len(data)
         following = (
             end_offset if is_last else int.from_bytes(data[position : position + OFFSET_BYTES])

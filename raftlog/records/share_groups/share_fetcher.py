@@ -62,7 +62,8 @@ class ShareFetcher:
         self, session: Session, group: str, topics: Sequence[str], *, on_outage: Callable[[], None]
     ) -> None:
         """Raises Unreachable if no bootstrap server accepts a connection."""
-        self._group, self._timeout_s = group, session.timeout_s
+        self._group = group
+        self._timeout_s = session.timeout_s
         self._broker_threads = BrokerThreads(session)
         self._leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
         self._member = ShareMembership(session, group, topics)
@@ -164,7 +165,8 @@ class ShareFetcher:
         return TopicPartition(self._leaders.names.get(place[0], ""), place[1])
 
     def _send(self, count_max: int | None) -> None:
-        now_s, assigned = time.monotonic(), self._member.assignment()
+        now_s = time.monotonic()
+        assigned = self._member.assignment()
         if self._plan is None or assigned is not self._assigned:
             self._assigned = assigned
             self._plan = self._make_plan()
@@ -186,7 +188,8 @@ class ShareFetcher:
         if address is None or any(now_s - sent_s <= SLOW_S for sent_s in self._asking.values()):
             return
         session = self._sessions[address] = self._sessions.pop(address)
-        sent, session.places = session.places if session.epoch else frozenset(), self._plan[address]
+        sent = session.places if session.epoch else frozenset()
+        session.places = self._plan[address]
         if (
             count_max is not None
             and (place := next((place for place in self._holes if place in session.places), None))

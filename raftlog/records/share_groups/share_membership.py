@@ -37,7 +37,9 @@ class ShareMembership:
             "group_id": group,
             "member_id": base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("="),
         }
-        self._session, self._group, self._topics = session, group, topics
+        self._session = session
+        self._group = group
+        self._topics = topics
         self.failure: ClientError | None = None  # The error of the last heartbeat.
         self._epoch = JOINING
         self._assigned: frozenset[SharePlace] = frozenset()
@@ -73,13 +75,16 @@ class ShareMembership:
 
     def _stay(self, brokers: Brokers) -> None:
         """Send heartbeats until `close`. Raises ClientError."""
-        pause_s, retry_s = 0.0, RETRY_PAUSE_S
+        pause_s = 0.0
+        retry_s = RETRY_PAUSE_S
         doubted_s: float | None = None  # Since when a login has failed, or the like.
         while not self._closing.wait(pause_s):
             if time.monotonic() - self._used_s > IDLE_S_MAX:
                 continue
             try:
-                pause_s, retry_s, doubted_s = self._beat(brokers), RETRY_PAUSE_S, None
+                pause_s = self._beat(brokers)
+                retry_s = RETRY_PAUSE_S
+                doubted_s = None
                 self.failure = None
             except ClientError as error:
                 self.failure = error

@@ -41,7 +41,10 @@ class ShareReader:
         # It imports the whole protocol, which --help does not need.
         from .share_fetcher import ShareFetcher
 
-        self._session, self._group, self._events, self._decode = session, group, events, decode
+        self._session = session
+        self._group = group
+        self._events = events
+        self._decode = decode
         self._fetcher = ShareFetcher(session, group, topics, on_outage=events.outage)
 
     def close(self) -> None:
@@ -72,7 +75,9 @@ class ShareReader:
             yielded != count
             and (delivery := self._next(quiet_s_max, count and count - yielded)) is not None
         ):
-            before, polled_s, is_finished = yielded, time.monotonic(), False
+            before = yielded
+            polled_s = time.monotonic()
+            is_finished = False
             try:
                 for part in delivery.parts.values():
                     for record in part.records():

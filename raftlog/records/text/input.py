@@ -76,7 +76,9 @@ class Layout:
         `note` gets warnings. The iterator raises ClientError, unless `rejects` takes the line.
         """
         refuse = None if rejects is None else rejects.add
-        key, field, headers = self.key, self.key_field, self.headers
+        key = self.key
+        field = self.key_field
+        headers = self.headers
         partition = ANY_PARTITION if self.partition is None else self.partition
         if self.is_json_lines:
             records = records_of_json(
@@ -153,7 +155,8 @@ def table_kind(source: BinaryIO) -> str | None:
     """
     if not source.seekable():
         return None
-    place, start = source.tell(), source.read(SIGNATURE_BYTES)
+    place = source.tell()
+    start = source.read(SIGNATURE_BYTES)
     source.seek(place)
     kind = ARROW if ARROW_STREAM.match(start) else kind_of(start)
     return kind if kind in (PARQUET, AVRO, ARROW) else None

@@ -322,7 +322,8 @@ def record_of_json(line: bytes) -> Record:
             'it has no "value"; a tombstone, which deletes its key from a compacted topic, '
             'says "value": null'
         )
-    partition, timestamp_ms = _integer(fields, "partition"), _timestamp(fields)
+    partition = _integer(fields, "partition")
+    timestamp_ms = _timestamp(fields)
     if partition is not None and partition < 0:
         raise ValueError("'partition' is negative")
     if timestamp_ms == NOW:

@@ -46,12 +46,14 @@ class Avro:
     def __init__(self, text: str, references: Mapping[str, str], *, is_new: bool = True) -> None:
         """Raises ValueError. Names and defaults are checked only if the schema `is_new`."""
         self._size_bytes = checked_size(text, references)
-        source, reader = JsonReader(is_new=is_new), TypeReader()
+        source = JsonReader(is_new=is_new)
+        reader = TypeReader()
         for needed in references.values():
             reader.read(_json_of(needed, source), is_strict=False)
         self._referred = frozenset(reader.types)
         self.root = reader.read(_json_of(text, source), is_strict=is_new)
-        self.types, self.extra_bytes = reader.types, reader.names_bytes
+        self.types = reader.types
+        self.extra_bytes = reader.names_bytes
         for again in reader.repeated:
             if _outline(again) != _outline(self.types[again.name]):
                 raise ValueError(f"the type {again.name} is defined twice, in different ways")
@@ -76,7 +78,8 @@ class Avro:
         if not self._fingerprint:
             writer = _Writer(self.types, normalize=True)
             digest = hashlib.sha256(msgspec.json.encode(writer.type(self.root, "")))
-            seen, waiting = {self.root}, [self.root]
+            seen = {self.root}
+            waiting = [self.root]
             while waiting:
                 kind = waiting.pop()
                 if kind.name:
@@ -108,7 +111,8 @@ class _Writer:
     """
 
     def __init__(self, known: Container[str], *, normalize: bool = False) -> None:
-        self._known, self._normalize = known, normalize
+        self._known = known
+        self._normalize = normalize
         self._written: set[str] = set()
 
     def type(self, kind: AvroType, space: str) -> Any:
@@ -130,7 +134,8 @@ class _Writer:
 
     def definition(self, kind: AvroType, space: str) -> dict[str, Any]:
         self._written.add(kind.name)
-        source, inner = kind.source, kind.space
+        source = kind.source
+        inner = kind.space
         found: dict[str, Any] = {"type": source["type"], "name": kind.short_name}
         if inner != space:
             found["namespace"] = inner

@@ -196,7 +196,8 @@ class TypeReader:
         return AvroType("union", NO_SOURCE, branches=branches)
 
     def _named(self, schema: Mapping[str, Any], space: str) -> AvroType:
-        given, own_space = schema.get("name"), schema.get("namespace")
+        given = schema.get("name")
+        own_space = schema.get("namespace")
         if not isinstance(given, str) or not given.rpartition(".")[2]:
             raise ValueError(f"the type {schema['type']} needs a `name`")
         name = full_name(given, own_space if isinstance(own_space, str) else space)
@@ -207,14 +208,16 @@ class TypeReader:
         self._check_aliases(schema, name)
         self._count(len(name) * (1 + len(_aliases(schema))))
         found = self._promised.pop(name, None) or AvroType("", NO_SOURCE, name)
-        found.kind, found.source = NAMED[schema["type"]], schema
+        found.kind = NAMED[schema["type"]]
+        found.source = schema
         first = self.types.setdefault(name, found)
         if first is not found:
             self.repeated.append(found)
         if found.kind == "record":
             if not isinstance(schema.get("fields"), list):
                 raise ValueError(f"the record {name} needs a list of `fields`")
-            fields, space = [], found.space
+            fields = []
+            space = found.space
             # A comprehension would take one more level of Python's stack.
             for one in schema["fields"]:
                 fields.append(self._field(one, name, space))  # noqa: PERF401
@@ -249,7 +252,8 @@ class TypeReader:
         return AvroField(schema["name"], self._type(schema["type"], space), schema)
 
     def _check_enum(self, schema: Mapping[str, Any], name: str) -> None:
-        symbols, default = schema.get("symbols"), schema.get("default")
+        symbols = schema.get("symbols")
+        default = schema.get("default")
         if not isinstance(symbols, list) or not all(isinstance(symbol, str) for symbol in symbols):
             raise ValueError(f"the enum {name} needs a list of strings in `symbols`")
         for symbol in symbols:
@@ -293,7 +297,8 @@ def check_defaults(record: AvroType, work: Work) -> None:
         return Need(candidates=((id(value), kind) for kind in kinds))
 
     def needs_of(question: tuple[int, AvroType]) -> Iterator[Need]:
-        value, kind = values[question[0]], question[1]
+        value = values[question[0]]
+        kind = question[1]
         if kind.kind == "union":
             yield fitting(value, kind.branches)
         elif not _has_form(value, kind):

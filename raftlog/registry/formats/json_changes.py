@@ -111,12 +111,14 @@ class _Comparison:
         self._by_text: dict[int, dict[int, Schema]] = {}
 
     def pair(self, old: Schema, new: Schema) -> tuple[int, int]:
-        old, new = self._followed(old), self._followed(new)
+        old = self._followed(old)
+        new = self._followed(new)
         self._schemas[id(old)], self._schemas[id(new)] = old, new
         return id(old), id(new)
 
     def needs_of(self, pair: tuple[int, int]) -> Iterable[Need]:
-        old, new = self._schemas[pair[0]], self._schemas[pair[1]]
+        old = self._schemas[pair[0]]
+        new = self._schemas[pair[1]]
         if old is False or _allows_all(new):
             return ()
         if isinstance(new, bool):
@@ -263,7 +265,8 @@ class _Comparison:
         if _values(new) is not None:
             yield Need(problem="only some values are allowed now")
             return
-        kind, needed = _type(old), _type(new)
+        kind = _type(old)
+        needed = _type(new)
         if needed is not None and kind != needed and (kind, needed) != ("integer", "number"):
             yield Need(problem=f"the type was {kind or 'any'} and is {needed}")
             return
@@ -283,7 +286,8 @@ class _Comparison:
             yield from self._of_array(old, new)
 
     def _of_object(self, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[Need]:
-        before, after = old.get("properties", {}), new.get("properties", {})
+        before = old.get("properties", {})
+        after = new.get("properties", {})
         required = set(old.get("required", ()))
         self._work.spend(
             (len(before) + len(after) + len(required) + len(new.get("required", ()))) * ITEM_STEPS
@@ -341,7 +345,8 @@ class _Comparison:
             * ITEM_STEPS
         )
         for name, needed in after.items():
-            known, place = before.get(name), f"/dependencies/{name}"
+            known = before.get(name)
+            place = f"/dependencies/{name}"
             if isinstance(needed, list):
                 if not (isinstance(known, list) and set(needed) <= set(known)):
                     yield Need(place, problem="more properties are needed than before")
@@ -410,7 +415,8 @@ def _limits(before: Mapping[str, Any], after: Mapping[str, Any], work: Work) -> 
         yield Need("/pattern", problem="it has changed")
     if after.get("uniqueItems") and not before.get("uniqueItems"):
         yield Need("/uniqueItems", problem="equal items were allowed before")
-    step, known = after.get("multipleOf"), before.get("multipleOf")
+    step = after.get("multipleOf")
+    known = before.get("multipleOf")
     if step is not None and (known is None or not is_multiple(known, step, work)):
         yield Need(
             "/multipleOf",

@@ -205,13 +205,15 @@ class _Linker:
         """As in Confluent's registry, definitions that nothing uses are checked only from draft
         2019-09 on.
         """
-        seen, waiting = set(), [("$", root)]
+        seen = set()
+        waiting = [("$", root)]
         while waiting:
             path, schema = waiting.pop()
             if not isinstance(schema, dict) or id(schema) in seen:
                 continue
             seen.add(id(schema))
-            place, path = self._places[id(schema)], path[-NAME_LENGTH_MAX // 5 :]
+            place = self._places[id(schema)]
+            path = path[-NAME_LENGTH_MAX // 5 :]
             for keyword in [keyword for keyword in schema if keyword in FORMS]:
                 try:
                     self._check(schema, keyword, place)
@@ -250,7 +252,8 @@ class _Linker:
                     f"{quoted(value)} leads nowhere; other schemas must be in `references`"
                 )
             reference = schema[keyword] = Ref(value)
-            reference.target, reference.stands_alone = target, place.draft < MODERN
+            reference.target = target
+            reference.stands_alone = place.draft < MODERN
         elif keyword in ("pattern", "patternProperties") and place.is_strict:
             for source in (
                 {value} - self._patterns if keyword == "pattern" else value.keys() - self._patterns
@@ -299,7 +302,8 @@ class _Linker:
         found = self._resource(address, place) if address else self._resources.get(place.base)
         if not isinstance(found, dict):
             return None if fragment else found
-        place, fragment = self._places[id(found)], unquote(fragment)
+        place = self._places[id(found)]
+        fragment = unquote(fragment)
         if fragment.startswith("/"):
             return self._pointed(found, fragment, place)
         found = self._resources.get(f"{place.base}#{fragment}") if fragment else found

@@ -119,7 +119,8 @@ class _Node(NamedTuple):
 class Pattern:
     def __init__(self, source: str) -> None:
         """Raises ValueError."""
-        self._source, self._at = source, 0
+        self._source = source
+        self._at = 0
         self._ignores_case = self._dot_is_all = False
         self.is_known = True
         if len(source) > PATTERN_LENGTH_MAX:
@@ -237,7 +238,8 @@ class Pattern:
         return inner
 
     def _class(self) -> str:
-        is_negated, parts = self._skip("^"), []
+        is_negated = self._skip("^")
+        parts = []
         # As in Java and Python.
         if self._source.startswith("]", self._at) and _closes_later(self._source, self._at + 1):
             parts.append(_written(self._member()))
@@ -368,7 +370,8 @@ class Matcher:
                 found |= starts
             if count == node.most:
                 break
-            starts, count = self._ends(node.parts[0], text, starts), count + 1
+            starts = self._ends(node.parts[0], text, starts)
+            count = count + 1
         return found
 
 
@@ -390,7 +393,8 @@ _long_pattern: Final = lru_cache(10)(_pattern)
 @lru_cache(COMPILED_MAX)
 def _compiled(text: str) -> Any:
     options = re2.Options()
-    options.log_errors, options.max_mem = False, MEMORY_BYTES_MAX
+    options.log_errors = False
+    options.max_mem = MEMORY_BYTES_MAX
     try:
         return re2.compile(text.encode(), options)
     except re2.error:

@@ -88,7 +88,8 @@ class JsonSchema:
         return found
 
     def _problems(self, value: Any) -> Iterator[Problem]:
-        steps, level = 0, [value]
+        steps = 0
+        level = [value]
         while level:
             steps += len(level) * STEPS_PER_VALUE + sum(
                 len(one) for one in level if isinstance(one, str)

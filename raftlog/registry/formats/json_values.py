@@ -93,7 +93,9 @@ class Validator:
     """
 
     def __init__(self, draft: int, work: Work, indexes: Indexes) -> None:
-        self._work, self._enums, self._alternatives = work, indexes.enums, indexes.alternatives
+        self._work = work
+        self._enums = indexes.enums
+        self._alternatives = indexes.alternatives
         # By the `id` of a schema and of a value. Many paths may lead to one schema.
         self._answers: dict[tuple[int, int], bool] = {}
         self._ignored = frozenset(keyword for keyword, first in SINCE.items() if first > draft)

@@ -106,7 +106,8 @@ class JsonReader:
     def read(self, text: str) -> Any:
         """NaN and Infinity become strings. Raises ValueError, RecursionError."""
         value = json.loads(text, parse_constant=str)
-        level, depth = [value], 0
+        level = [value]
+        depth = 0
         while level := [one for one in level if isinstance(one, (dict, list))]:
             depth += 1
             self._parts += sum(map(len, level))

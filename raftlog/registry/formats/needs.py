@@ -62,7 +62,8 @@ class _Attempt:
 
 class _Search(Generic[Question]):
     def __init__(self, needs_of: Callable[[Question], Iterable[Need]], work: Work) -> None:
-        self._needs_of, self._work = needs_of, work
+        self._needs_of = needs_of
+        self._work = work
         self._answers: dict[Question, _Answer] = {}
         self._new: deque[tuple[Question, _Answer]] = deque()
         self._again: list[_Attempt] = []
@@ -122,7 +123,8 @@ def unmet(
 
 
 def _reasons(root: _Answer) -> Iterator[tuple[str, str]]:
-    seen, waiting = {root}, deque([("", root)])
+    seen = {root}
+    waiting = deque([("", root)])
     while waiting:
         path, answer = waiting.popleft()
         for attempt in answer.failed:

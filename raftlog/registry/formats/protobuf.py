@@ -148,7 +148,8 @@ class _Linked:
         loader = _Loader(references, is_strict=is_strict)
         main = loader.load(text)
         self.is_compiled = not any(file is main for file in loader.parsed)
-        self._names, self._maps = loader.names(), loader.maps
+        self._names = loader.names()
+        self._maps = loader.maps
         forgotten = dict.fromkeys(loader.files_defining(list(self._names.unknown(main))))
         if not forgotten.keys() <= loader.files.keys():
             main.dependency.extend(name for name in forgotten if name not in loader.files)
@@ -191,7 +192,8 @@ class _Loader:
     """Reads a schema, and the files that it imports."""
 
     def __init__(self, references: Mapping[str, str], *, is_strict: bool) -> None:
-        self._references, self._is_strict = references, is_strict
+        self._references = references
+        self._is_strict = is_strict
         self.files: dict[str, FileDescriptorProto] = {}
         self.parsed: list[FileDescriptorProto] = []  # Those that were text.
         self.maps: set[str] = set()  # The messages that stand for a `map<…>` in a text.

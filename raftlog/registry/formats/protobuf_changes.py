@@ -87,7 +87,8 @@ class _Comparison:
         )
 
     def _of_files(self) -> Iterator[Need]:
-        old, new = self._old_file, self._new_file
+        old = self._old_file
+        new = self._new_file
         if old.package != new.package:
             yield Need(
                 problem=f"the package was {old.package or 'empty'} and is {new.package or 'empty'}"
@@ -118,7 +119,8 @@ class _Comparison:
 
     def _of_field(self, old: FieldDescriptorProto, new: FieldDescriptorProto) -> Iterator[Need]:
         place = f"field {new.name} = {new.number}"
-        before, after = self._old.get(old.type_name), self._new.get(new.type_name)
+        before = self._old.get(old.type_name)
+        after = self._new.get(new.type_name)
         was_map, is_map = (
             message is not None and message.descriptor.options.map_entry
             for message in (before, after)
@@ -159,7 +161,8 @@ class _Comparison:
 
 def _choices(old: DescriptorProto, new: DescriptorProto) -> Iterator[str]:
     """Compare the members of `oneof`, of which data has only one."""
-    before, after = _groups(old), _groups(new)
+    before = _groups(old)
+    after = _groups(new)
     kept = {field.number for field in new.field}
     former: dict[int, str] = {
         number: name for name, numbers in before.items() for number in numbers

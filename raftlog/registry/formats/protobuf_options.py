@@ -46,7 +46,8 @@ class Options:
     """The options of linked files, each of which comes after its imports."""
 
     def __init__(self, files: Sequence[FileDescriptorProto], names: Names) -> None:
-        self._files, self._names = files, names
+        self._files = files
+        self._names = names
 
     def interpret(self, file: FileDescriptorProto, *, custom: bool) -> None:
         """Give values to Protobuf's own options, or to the `custom` ones.

@@ -81,7 +81,8 @@ class _Parser:
         self.maps: list[tuple[str, ...]] = []
 
     def file(self, name: str) -> FileDescriptorProto:
-        tokens, file = self._tokens, FileDescriptorProto(name=name)
+        tokens = self._tokens
+        file = FileDescriptorProto(name=name)
         self._heading(file)
         imports: dict[str, bool] = {}  # True if it is public.
         while tokens.next:
@@ -135,7 +136,8 @@ class _Parser:
 
     def _definition(self, owner: Any, messages: Any) -> bool:
         """Take what both files and messages can define. Return False if something else is next."""
-        tokens, more = self._tokens, {}
+        tokens = self._tokens
+        more = {}
         if (
             self._syntax == EDITIONS
             and tokens.next in VISIBILITIES
@@ -197,7 +199,8 @@ class _Parser:
 
     def _field(self, field: FieldDescriptorProto, messages: Any) -> None:
         """A map or a group adds its type to `messages`."""
-        tokens, is_member = self._tokens, field.HasField("oneof_index")
+        tokens = self._tokens
+        is_member = field.HasField("oneof_index")
         label = tokens.take() if tokens.next in LABELS else ""
         field.label = LABELS.get(label, Field.LABEL_OPTIONAL)
         if label == "optional" and self._syntax == PROTO3 and not is_member:
@@ -249,7 +252,8 @@ class _Parser:
                 )
             )
         tokens.expect(">")
-        field.name, field.label = tokens.word(), Field.LABEL_REPEATED
+        field.name = tokens.word()
+        field.label = Field.LABEL_REPEATED
         entry.name = field.type_name = json_name_of(f"_{field.name}") + "Entry"
         entry.options.map_entry = True
         self.maps.append((*self._path, entry.name))
@@ -368,7 +372,8 @@ class _Parser:
 
         All else goes to `identifier_value`, as written.
         """
-        tokens, option = self._tokens, owner.options.uninterpreted_option.add()
+        tokens = self._tokens
+        option = owner.options.uninterpreted_option.add()
         while not option.name or tokens.next != "=":
             if option.name and not tokens.next.startswith("."):
                 raise tokens.expected("'='")
@@ -400,7 +405,9 @@ class _Parser:
 
     def _in_brackets(self) -> list[str]:
         """Take all tokens up to the bracket that closes the next one."""
-        tokens, found, closing = self._tokens, list[str](), list[str]()
+        tokens = self._tokens
+        found = list[str]()
+        closing = list[str]()
         while closing or not found:
             if tokens.next in BRACKETS:
                 closing.append(BRACKETS[tokens.next])

@@ -79,8 +79,12 @@ class Writer:
         normalize: bool = False,
         folds_maps: bool = False,
     ) -> None:
-        self._file, self._names, self._options = file, names, options
-        self._normalize, self.maps, self.folds_maps = normalize, maps, folds_maps
+        self._file = file
+        self._names = names
+        self._options = options
+        self._normalize = normalize
+        self.maps = maps
+        self.folds_maps = folds_maps
         self._syntax = file.syntax or PROTO2
 
     def text(self) -> str:
@@ -236,7 +240,9 @@ class Writer:
         """Return a name as short as it can be in a scope, without meaning something else there,
         even to protoc.
         """
-        name, outer, hiding = full.removeprefix("."), scope, []
+        name = full.removeprefix(".")
+        outer = scope
+        hiding = []
         while outer and not name.startswith(f"{outer}."):
             hiding.append(outer)
             outer = outer.rpartition(".")[0]
@@ -283,7 +289,8 @@ class _Nested:
         messages: Sequence[DescriptorProto],
         fields: Iterable[FieldDescriptorProto],
     ) -> None:
-        self._writer, self._scope = writer, scope
+        self._writer = writer
+        self._scope = scope
         last = max(
             (index for index, message in enumerate(messages) if not message.options.map_entry),
             default=0,

@@ -52,7 +52,8 @@ class Tokens:
     """
 
     def __init__(self, text: str, file_name: str) -> None:
-        self._text, self._file_name = text, file_name
+        self._text = text
+        self._file_name = file_name
         self._all = [found[1] for found in islice(TOKEN.finditer(text), PARTS_MAX + 1)]
         self._parts = 0
         self.count(len(self._all))

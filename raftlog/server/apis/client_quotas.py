@@ -16,7 +16,10 @@ from raftlog.protocol.messages import Fields
 from raftlog.protocol.quotas import CLIENT_ID, IP, USER, QuotaKey
 from raftlog.server.dispatch.api import Api, HasImage, Shown, answers
 
-EXACT, DEFAULT, SPECIFIED = 0, 1, 2  # How a component of the filter matches.
+# How a component of the filter matches.
+EXACT = 0
+DEFAULT = 1
+SPECIFIED = 2
 KEYS_OF_FOUR: Final = (QuotaKey.PRODUCE, QuotaKey.FETCH, QuotaKey.MUTATION, QuotaKey.REQUEST)
 KEYS_OF_FEWER: Final = (QuotaKey.FETCH, QuotaKey.MUTATION, QuotaKey.REQUEST, QuotaKey.PRODUCE)
 ANY: Final = object()  # The name that a filter for all specified names has.

@@ -156,7 +156,9 @@ class ConfigHandlers:
     async def describe_configs(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer DescribeConfigs. All resources are described by the same metadata image."""
         description = _Description(self._dynamic, self._metadata.image, request)
-        results, archive, answered = [], "", dict[str, str]()
+        results = []
+        archive = ""
+        answered = dict[str, str]()
         for count, resource in enumerate(request.resources, 1):
             result: dict[str, Any] = {
                 "resource_type": resource.resource_type,
@@ -573,7 +575,8 @@ class AlterConfigHandlers:
             }
         responses = []
         for resource, outcome in zip(request.resources, outcomes, strict=True):
-            kind, name = resource.resource_type, resource.resource_name
+            kind = resource.resource_type
+            name = resource.resource_name
             code, message = outcome or answers[kind, name]
             responses.append(
                 {
@@ -620,7 +623,8 @@ class AlterConfigHandlers:
     def _try(
         self, context: RequestContext, resource: Fields, *, incremental: bool, validate_only: bool
     ) -> Outcome | None:
-        kind, name = resource.resource_type, resource.resource_name
+        kind = resource.resource_type
+        name = resource.resource_name
         if kind == BROKER_LOGGER and incremental:
             if self._access is not None:
                 self._access.require(context, Operation.ALTER_CONFIGS, ResourceType.CLUSTER)

@@ -73,7 +73,8 @@ class FetchHandlers:
         FETCH_SESSION_TOPIC_ID_ERROR are errors of the whole request. Within a session, the response
         only has partitions that changed (KIP-227).
         """
-        connection, acls = context.connection, None if self._access is None else self._access.acls
+        connection = context.connection
+        acls = None if self._access is None else self._access.acls
         # They may change the size of a response.
         has_quotas = self._quotas is not None and self._quotas.is_active
         last: LastFetch | None = connection.last_fetched

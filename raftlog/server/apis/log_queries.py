@@ -84,7 +84,8 @@ class LogQueryHandlers:
                 )
                 code = ErrorCode.none
             except ApiError as error:
-                found, code = _NOWHERE, error.code
+                found = _NOWHERE
+                code = error.code
                 if (
                     code is ErrorCode.offset_not_available
                     and context.api_version < OFFSET_NOT_AVAILABLE_FROM
@@ -98,7 +99,8 @@ class LogQueryHandlers:
             return {"partition_index": item.partition_index, "error_code": code, **result}
 
         asked = [(topic.name, item) for topic in request.topics for item in topic.partitions]
-        unanswered, results = enumerate(asked), list[Mapping[str, Any]]([{}] * len(asked))
+        unanswered = enumerate(asked)
+        results = list[Mapping[str, Any]]([{}] * len(asked))
         may_wait = self._replicas.archive is not None and any(
             item.timestamp not in _ENDS for _, item in asked
         )

@@ -349,7 +349,9 @@ class EncodedTopics:
 
     def get(self, image: MetadataImage, topic: Topic, listener: str, version: int) -> Encoded:
         if image.brokers is not self._brokers or self._size_bytes > ENCODED_BYTES_MAX:
-            self._brokers, self._kept, self._size_bytes = image.brokers, {}, 0
+            self._brokers = image.brokers
+            self._kept = {}
+            self._size_bytes = 0
         key = (topic.name, listener, version)
         kept = self._kept.get(key)
         if kept is not None and kept[0] is topic:

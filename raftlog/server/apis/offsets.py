@@ -74,7 +74,8 @@ class OffsetHandlers:
     )
     async def offset_commit(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer OffsetCommit, when the offsets are committed. Topics by id from v10 (KIP-848)."""
-        version, group_id = context.api_version, request.group_id
+        version = context.api_version
+        group_id = request.group_id
 
         def commit(offsets: Sequence[TopicOffset]) -> Awaitable[list[ErrorCode]]:
             asked = CommitRequest(
@@ -112,7 +113,8 @@ class OffsetHandlers:
         They become valid with the transaction. Source: KIP-98, KIP-447 (members and generations
         from v3), KIP-890, KIP-1319 (topics by id from v6).
         """
-        version, group_id = context.api_version, request.group_id
+        version = context.api_version
+        group_id = request.group_id
 
         async def commit(offsets: Sequence[TopicOffset]) -> list[ErrorCode]:
             asked = CommitRequest(
@@ -234,7 +236,8 @@ class OffsetHandlers:
     async def _fetch_group(
         self, version: int, group: Fields, require_stable: bool
     ) -> dict[str, Any]:
-        group_id, topics = group.group_id, group.topics
+        group_id = group.group_id
+        topics = group.topics
         member_id, epoch = (
             (group.member_id, group.member_epoch) if version >= 9 else (None, NO_EPOCH)
         )
@@ -329,7 +332,9 @@ class OffsetHandlers:
         """Return the answers of all topics, and of the partitions that exist: the topic's name with
         what was asked, and the answer.
         """
-        answers, known, awaited = [], [], []
+        answers = []
+        known = []
+        awaited = []
         for topic in topics:
             name, unknown = self._topic(topic, by_id=by_id)
             numbers = self._partitions(name)

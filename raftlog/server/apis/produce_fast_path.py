@@ -155,7 +155,8 @@ class FastPathBatch:
         self._end((self._index, error))
 
     def _end(self, outcome: _Outcome) -> None:
-        outcomes, last = self._outcomes, self._request.last
+        outcomes = self._outcomes
+        last = self._request.last
         outcomes[self._place] = outcome
         if len(outcomes) == len(last.hosted):
             last.produce.answer_outcomes(
@@ -237,7 +238,8 @@ class ProduceFastPath:
         self, request: FastPathRequest, frame: bytes, batches: Sequence[FoundRecords]
     ) -> bool:
         """Gather all batches of a request, or none."""
-        last, appends = request.last, self._appends
+        last = request.last
+        appends = self._appends
         outcomes: dict[int, _Outcome] = {}
         taken: list[Partition] = []
         for place, (index, start, end) in enumerate(batches):
@@ -360,14 +362,16 @@ class ProduceFastPath:
         # For followers, or for the disk. The others are answered by the append.
         waited = self._answers
         # These answers leave below, and need no further turn.
-        was_scheduled, self._is_scheduled = self._is_scheduled, True
+        was_scheduled = self._is_scheduled
+        self._is_scheduled = True
         try:
             self._appends.append()
         finally:
             self._is_scheduled = was_scheduled
         self._answers = 0
         self._returning.answered(waited)
-        answered, self._answered = self._answered, {}
+        answered = self._answered
+        self._answered = {}
         for connection in answered:
             connection.send_answers()
 

@@ -255,7 +255,8 @@ class MetadataLogHandlers:
                 if other[0] != request.replica_id
             }
             known = self._observers[key] = Observer(asked.fetch_offset, now_ms, -1)
-        known.log_end_offset, known.fetch_ms = asked.fetch_offset, now_ms
+        known.log_end_offset = asked.fetch_offset
+        known.fetch_ms = now_ms
         if caught_up:
             known.caught_up_ms = now_ms
 

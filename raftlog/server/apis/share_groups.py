@@ -269,7 +269,8 @@ class ShareGroupHandlers:
 
         The group must be empty.
         """
-        names, topics = [topic.topic_name for topic in request.topics], self._metadata.image.topics
+        names = [topic.topic_name for topic in request.topics]
+        topics = self._metadata.image.topics
         try:
             self._check_enabled()
             check_group_id(request.group_id)

@@ -105,7 +105,8 @@ class StreamsGroupHandlers:
 
         Returns what is to be added to the status of the missing topics.
         """
-        access, names = self._access, [topic.name for topic in missing]
+        access = self._access
+        names = [topic.name for topic in missing]
         if access is not None and not access.allows(
             context, Operation.CREATE, ResourceType.CLUSTER, is_logged=False
         ):
@@ -291,7 +292,8 @@ def _heartbeat_request(context: RequestContext, request: Fields) -> HeartbeatReq
 
 def _check_names(names: Iterable[TopicName]) -> None:
     """Raises StreamsInvalidTopology."""
-    prohibited, illegal = [], []
+    prohibited = []
+    illegal = []
     for name in sorted(names):
         if name in INTERNAL_TOPICS:
             prohibited.append(name)

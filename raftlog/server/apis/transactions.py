@@ -137,7 +137,8 @@ class TransactionHandlers:
             request.transactional_id,
             Producer(request.producer_id, request.producer_epoch),
         )
-        committed, client_version = request.committed, _client_version(context.api_version)
+        committed = request.committed
+        client_version = _client_version(context.api_version)
         try:
             async with self._coordinators.commit_pause.passing():
                 following = await self._coordinators.decide_producer(
@@ -253,7 +254,8 @@ class ProducerIdHandlers:
             raise InvalidRequest(
                 f"producer id {request.producer_id} does not go with epoch {request.producer_epoch}"
             )
-        name, timeout_ms = request.transactional_id, request.transaction_timeout
+        name = request.transactional_id
+        timeout_ms = request.transaction_timeout
         if name is None:
             return {
                 "error_code": ErrorCode.none,

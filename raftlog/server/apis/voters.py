@@ -82,7 +82,8 @@ class VoterHandlers:
         change is under way, and InvalidRequest if the others would not have a live majority.
         """
         self._check_cluster(request)
-        node_id, directory_id = request.voter_id, request.voter_directory_id or NO_UUID
+        node_id = request.voter_id
+        directory_id = request.voter_directory_id or NO_UUID
         what = f"removing node {node_id}"
         await self._quorum.change_voters(
             lambda changes: changes.removed(node_id, directory_id),
@@ -143,7 +144,8 @@ class VoterHandlers:
 
         See service/volumes.py.
         """
-        settings, address = self._settings, member.addresses[0]
+        settings = self._settings
+        address = member.addresses[0]
         if not settings.has_file and [voter.node_id for voter in settings.voters] == [
             settings.node_id
         ]:

@@ -237,7 +237,8 @@ async def _configs(
     results: str,
 ) -> Mapping[str, Any]:
     """The configs of topics and groups belong to them, all others to the cluster."""
-    allowed, errors = [], []
+    allowed = []
+    errors = []
     for resource in request.resources:
         kind = {RESOURCE_TOPIC: ResourceType.TOPIC, RESOURCE_GROUP: ResourceType.GROUP}.get(
             resource.resource_type

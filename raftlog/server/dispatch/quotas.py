@@ -204,7 +204,8 @@ class QuotaMeter:
         now_ms = self._clock.monotonic_ms()
         refused = []
         for array in TOPIC_ARRAYS:
-            given, allowed = getattr(request, array, None) or (), []
+            given = getattr(request, array, None) or ()
+            allowed = []
             for topic in given:
                 if bucket.wait_ms(now_ms=now_ms) and context.api_version >= mutations.strict_from:
                     refused.append(topic)
@@ -272,7 +273,8 @@ def with_throttle_time(
 
     It is the first one in most responses.
     """
-    api_key, api_version = context.api_key, context.api_version
+    api_key = context.api_key
+    api_version = context.api_version
     specs = api_message(api_key, False).version(api_version).specs
     if "throttle_time" not in specs:
         return response

@@ -141,7 +141,8 @@ class Router:
             return self._burst_limiter.wait(context, body)
         if self.measure is not None and not is_measured:
             return self.measure(context, body, partial(self.dispatch, is_measured=True))
-        api_key, api_version = context.api_key, context.api_version
+        api_key = context.api_key
+        api_version = context.api_version
         low, high, raw = self._routes.get(api_key, NO_ROUTE)
         if not low <= api_version <= high:
             if api_key == ApiKey.API_VERSIONS:
@@ -212,9 +213,11 @@ class Router:
 
     def _error_response(self, context: RequestContext, request: Fields, error: Exception) -> bytes:
         if isinstance(error, ApiError):
-            code, message = error.code, str(error) or None
+            code = error.code
+            message = str(error) or None
         else:
-            code, message = ErrorCode.unknown_server_error, None
+            code = ErrorCode.unknown_server_error
+            message = None
             name = api_name(context.api_key)
             _log.error(
                 "%s v%d from %s failed: %s: %s",
@@ -268,7 +271,8 @@ class Router:
         table = []
         for key, (low, high) in self.advertised.items():
             lowest, highest = limits.get(key, ANY_VERSION)
-            low, high = max(low, lowest), min(high, highest)
+            low = max(low, lowest)
+            high = min(high, highest)
             if low <= high:
                 table.append(_version_range(version, key, ADVERTISED_FROM.get(key, low), high))
         return table

@@ -115,7 +115,8 @@ def archive_families(
     for tiered_state in list(archive_manager.tiered_states):
         if tiered_state.partition.leading is None:
             continue
-        log, topic = tiered_state.partition.log, tiered_state.partition.name.topic
+        log = tiered_state.partition.log
+        topic = tiered_state.partition.name.topic
         total = sums[topic if topic in sums or len(sums) < topics_max else other_topics]
         if log.config.remote_storage_enable:
             closed = log.segments.from_offset(max(tiered_state.copied_end, log.log_start_offset))[

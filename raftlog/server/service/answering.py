@@ -63,7 +63,8 @@ class WaitingVoter:
             yield
 
     def _answer(self, context: RequestContext, body: memoryview) -> Response:
-        key, version = context.api_key, context.api_version
+        key = context.api_key
+        version = context.api_version
         self.is_dialled |= (context.client_id or "").startswith(CLIENT_ID_PREFIX)
         self.is_observed |= (context.client_id or "").startswith(OBSERVER_PREFIX)
         if (

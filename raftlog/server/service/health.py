@@ -67,7 +67,8 @@ def _response(request: bytes, state: str) -> bytes:
     elif path == b"/ready":
         status = HTTPStatus.SERVICE_UNAVAILABLE
     else:
-        status, state = HTTPStatus.NOT_FOUND, "ask for /alive or /ready"
+        status = HTTPStatus.NOT_FOUND
+        state = "ask for /alive or /ready"
     head = (
         f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: text/plain\r\n"
         f"Content-Length: {len(state) + 1}\r\nConnection: close\r\n\r\n"

@@ -53,7 +53,8 @@ class ManagedNode:
 
     async def start(self) -> None:
         """Raises RaftlogError."""
-        options, cluster_id = self.options, None
+        options = self.options
+        cluster_id = None
         if options.health_address is not None:
             self._probes = await health.serve_probes(*options.health_address, self.state)
         if options.prepares:
@@ -118,7 +119,8 @@ class ManagedNode:
 
         One without a leader or a log may need the restart of another node.
         """
-        node, node_id = self.node, self.node.node_id
+        node = self.node
+        node_id = self.node.node_id
         if node.broker is None:
             return False
         return any(

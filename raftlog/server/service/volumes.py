@@ -145,7 +145,8 @@ def decide(settings: Settings, replies: Sequence[Reply], evidence: Evidence) -> 
 
 def _join(settings: Settings, answers: Sequence[Answer], *, is_known: bool | None) -> Verdict:
     """Decide about a cluster that has worked."""
-    node_id, cluster_id = settings.node_id, answers[0].cluster_id
+    node_id = settings.node_id
+    cluster_id = answers[0].cluster_id
     if is_known or is_voter(node_id, answers):
         accept = " && ".join(map(inventory.accept_command, settings.log_dirs))
         return Verdict(
@@ -249,7 +250,9 @@ async def wait_for_cluster_id(
     The node waits instead of ending, because commands can be run only in a container that is
     running.
     """
-    files, clock, node_id = environment.files, environment.clock, settings.node_id
+    files = environment.files
+    clock = environment.clock
+    node_id = settings.node_id
     if not is_empty(files, settings):
         return None
     if len(settings.log_dirs) > 1 and files.exists(whole := ",".join(settings.log_dirs)):
@@ -263,7 +266,8 @@ async def wait_for_cluster_id(
     )
     known: bool | None = None
     seen_working: str | None = None
-    told, told_ms = "", 0
+    told = ""
+    told_ms = 0
     async with voter.listening(environment.network):
         started_ms = clock.monotonic_ms()
         while is_empty(files, settings):
@@ -319,6 +323,7 @@ async def wait_for_cluster_id(
                 logger.warning(
                     "%s is empty, and the node waits: %s", settings.data_directory, verdict.reason
                 )
-                told, told_ms = verdict.reason, clock.monotonic_ms()
+                told = verdict.reason
+                told_ms = clock.monotonic_ms()
             await asyncio.sleep(PAUSE_S)
     return None

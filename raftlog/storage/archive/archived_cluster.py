@@ -170,7 +170,8 @@ async def read_takes(store: ObjectStore, *, notice: Callable[[str], None]) -> di
 
     `notice` gets a line for each one that can't be read.
     """
-    owner, found = await read_last_whole_link(store, notice=lambda _: None), dict[TopicId, Take]()
+    owner = await read_last_whole_link(store, notice=lambda _: None)
+    found = dict[TopicId, Take]()
     for key in map(take_key, () if owner is None else owner.takes):
         try:
             take = unpack(
@@ -202,7 +203,8 @@ async def read_state(
     `notice` gets a line for each newer one. For `only`, see `decode_state`.
     """
     for _ in range(ATTEMPTS_MAX):
-        keys, problems = await state_keys(store), list[str]()
+        keys = await state_keys(store)
+        problems = list[str]()
         if not keys:
             raise ObjectMissing(
                 f"there is no state of a cluster below {STATES}. Check the address, "

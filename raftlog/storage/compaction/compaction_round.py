@@ -76,11 +76,13 @@ async def assess(
     The active segment is never compacted, nor a segment with a record younger than
     min.compaction.lag.ms. `now_ms` is wall time. Raises StorageError.
     """
-    config, changes = log.config, log.segments.changes
+    config = log.config
+    changes = log.segments.changes
     if not log.log_start_offset <= cleaned_offset <= log.log_end_offset:
         cleaned_offset = log.log_start_offset
     clean_bytes = dirty_bytes = 0
-    end_offset, is_overdue = cleaned_offset, False
+    end_offset = cleaned_offset
+    is_overdue = False
     for segment, segment_end in log.segments.rolled():
         if segment_end <= cleaned_offset:
             clean_bytes += segment.size_bytes

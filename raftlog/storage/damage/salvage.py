@@ -260,7 +260,8 @@ async def _candidates(
         follows_damage = False
         slice_count += 1
         if slice_count == BATCHES_PER_SLICE or position - slice_position >= BYTES_PER_SLICE:
-            slice_position, slice_count = position, 0
+            slice_position = position
+            slice_count = 0
             await asyncio.sleep(0)
 
 

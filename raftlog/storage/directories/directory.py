@@ -257,7 +257,8 @@ class LogDirectory(DirectoryCheckpoints):
                 identity=identity,
             )
             self._add(log)
-            point, cleaned = recovery_points.get(name, 0), self.cleaned_offsets.get(name, 0)
+            point = recovery_points.get(name, 0)
+            cleaned = self.cleaned_offsets.get(name, 0)
             if is_taken_over and not clean:
                 log.damage.doubt_gaps_above(max(point, cleaned))
             if name in counts and lacks_segments(
@@ -574,7 +575,8 @@ class LogDirectory(DirectoryCheckpoints):
 
     async def find_future(self, name: TopicPartition, config: TopicConfig) -> Log | None:
         """Return the future log, if there is one. Raises StorageError."""
-        found, clock = self.futures.get(name), self._environment.clock
+        found = self.futures.get(name)
+        clock = self._environment.clock
         if isinstance(found, str):
             directory = PartitionDirectory(self._handles, found)
             found = await Log.open(directory, topic_partition=name, config=config, clock=clock)
@@ -590,7 +592,8 @@ class LogDirectory(DirectoryCheckpoints):
 
         Raises StorageError.
         """
-        found, clock = await self.find_future(name, config), self._environment.clock
+        found = await self.find_future(name, config)
+        clock = self._environment.clock
         if found is not None and found.topic_id == topic_id:
             return found
         self.drop_future(name)  # It is of a deleted topic, or a crash has left no topic id.

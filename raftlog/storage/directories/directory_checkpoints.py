@@ -153,7 +153,8 @@ class DirectoryCheckpoints:
 
     def take_rebuilt(self) -> list[RebuiltFile]:
         """Return the damaged checkpoints that were found since the last call."""
-        rebuilt, self._checkpoints.rebuilt = self._checkpoints.rebuilt, []
+        rebuilt = self._checkpoints.rebuilt
+        self._checkpoints.rebuilt = []
         return rebuilt
 
     async def forget_cleaned(self, name: TopicPartition) -> None:

@@ -59,7 +59,8 @@ def find_partitions(
     files: Files, directory: str, names: Iterable[str]
 ) -> tuple[list[TopicPartition], dict[TopicPartition, str]]:
     """Return the partitions among the names in a log directory, and the paths of the future logs."""
-    found, futures = [], {}
+    found = []
+    futures = {}
     for name in names:
         match = None if is_trash(files, directory, name) else _PARTITION_DIRECTORY.fullmatch(name)
         if (

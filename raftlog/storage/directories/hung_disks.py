@@ -71,7 +71,8 @@ class HungDiskWatch:
 
     def _passed_ms(self) -> int:
         """Return how long this process has run since the last look."""
-        before_ms, self._looked_ms = self._looked_ms, self._clock.monotonic_ms()
+        before_ms = self._looked_ms
+        self._looked_ms = self._clock.monotonic_ms()
         return min(self._looked_ms - before_ms, self._step_ms_max)
 
     def _report(self, hang: HungDisk | None) -> None:

@@ -238,7 +238,8 @@ async def copy_tail(
     A copy of the same batches from before a crash is used again if it is whole. Raises StorageError
     if the copy can't be written, KafkaStorageError if the log can't be read.
     """
-    end_offset, first = log.log_end_offset, await _read(log, offset)
+    end_offset = log.log_end_offset
+    first = await _read(log, offset)
     start_offset = max(
         parse_header(first).base_offset if len(first) else offset, log.log_start_offset
     )
@@ -317,7 +318,10 @@ async def _copy(
 ) -> int:
     """Write and sync the segments, and return their size."""
     file: File | None = None
-    offset, base_offset, position, size_bytes = start_offset, 0, 0, 0
+    offset = start_offset
+    base_offset = 0
+    position = 0
+    size_bytes = 0
     try:
         while offset < end_offset and len(batches := await _read(log, offset)):
             offset = max(header.end_offset for _, header in iterate_headers(batches))
@@ -329,7 +333,8 @@ async def _copy(
                 if file is not None:
                     await file.sync_later()
                     file.close()
-                base_offset, position = parse_header(batches).base_offset, 0
+                base_offset = parse_header(batches).base_offset
+                position = 0
                 file = files.open(f"{path}/{file_name(base_offset, LOG_SUFFIX)}", create=True)
             file.write_at(position, (batches,))
             position += len(batches)

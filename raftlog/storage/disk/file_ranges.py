@@ -97,7 +97,8 @@ class OsFileRange(FileRange):
         return self._size_bytes
 
     def send(self, socket_fd: int, size_bytes_max: int) -> int | None:
-        file, size_bytes = self._file(), min(size_bytes_max, self._size_bytes)
+        file = self._file()
+        size_bytes = min(size_bytes_max, self._size_bytes)
         if time.monotonic() > self._cached_s + CACHED_FOR_S and not file.is_cached(
             self._position, size_bytes
         ):

@@ -249,7 +249,8 @@ class OsFile:
         if cached_offset != offset or cached_bytes != size_bytes or now_s > cached_s + CACHED_FOR_S:
             if not self.is_cached(offset, size_bytes):
                 return None
-            self._cached, cached_s = (offset, size_bytes, now_s), now_s
+            self._cached = (offset, size_bytes, now_s)
+            cached_s = now_s
         return OsFileRange(pin, offset, size_bytes, head, cached_s)
 
     async def load(self, offset: int, size_bytes: int) -> None:
@@ -322,7 +323,8 @@ class OsFile:
 
     def close(self) -> None:
         if self._fd >= 0:
-            fd, self._fd = self._fd, -1
+            fd = self._fd
+            self._fd = -1
             self._pages.close()
             pin = None if self._pin is None else self._pin()
             if pin is None:

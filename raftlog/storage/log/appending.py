@@ -269,14 +269,16 @@ class LogAppends(LogState):
         view = memoryview(records)
         end = len(view)
         position = group_start = 0
-        next_offset, epoch = self.log_end_offset, self.epochs.latest_epoch
+        next_offset = self.log_end_offset
+        epoch = self.epochs.latest_epoch
         is_verified = True
         group: list[_Placed] = []
         unusual: list[BatchHeader] = []  # They understate their time, or have no records.
         now_ms = self._clock.wall_ms()
         while end - position >= HEADER_BYTES and position + size_at(view, position) <= end:
             header = verify(view, position)
-            base_offset, size_bytes = header[0], header[1] + PREFIX_BYTES
+            base_offset = header[0]
+            size_bytes = header[1] + PREFIX_BYTES
             if base_offset < next_offset:
                 raise CorruptMessage(
                     f"{self.topic_partition}: the leader sent offset {base_offset} where "
@@ -296,7 +298,8 @@ class LogAppends(LogState):
                 self._append(
                     (view[group_start:position],), group, position - group_start, epoch, now_ms
                 )
-                group, group_start = [], position
+                group = []
+                group_start = position
             epoch = header.leader_epoch
             if header[8] < header[7] or not header[12]:
                 unusual.append(header)

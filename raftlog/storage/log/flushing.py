@@ -210,7 +210,9 @@ class LogFlusher:
         self, end_offset: Offset, *, on_missing: Callable[[Segment], object]
     ) -> None:
         """As `sync`, off the event loop. Nothing counts as synced if the log was cut meanwhile."""
-        segments, cuts, active = self._segments, self._cuts, self._segments.active
+        segments = self._segments
+        cuts = self._cuts
+        active = self._segments.active
         for segment in segments.from_offset(self.synced_offset):
             if segment.is_missing():
                 on_missing(segment)

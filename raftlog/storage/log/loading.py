@@ -159,7 +159,8 @@ class Loader:
             self.snapshots.truncate(end_offset)
         await self._restore_producers(end_offset)
         if first < len(self.segments):
-            trusted_offset, end_offset = end_offset, await self._recover_from(first, names, marked)
+            trusted_offset = end_offset
+            end_offset = await self._recover_from(first, names, marked)
             self.snapshots.truncate(max(trusted_offset, self.recovery_point))
         elif self.segments[-1].size_bytes >= flush_marks.AT_START_BYTES_MIN:
             self._mark(self.segments[-1], names)
@@ -477,7 +478,8 @@ class Loader:
 
     async def _repair(self, place: int) -> bool:
         """Replace a segment if its batches are damaged. Return whether they were."""
-        segment, expected = self.segments[place], self._expected(place)
+        segment = self.segments[place]
+        expected = self._expected(place)
         problem = await self._repairer.problem_of(segment, expected)
         if problem is not None:
             self.segments[place] = await self._repairer.repair(
@@ -784,7 +786,8 @@ class Loader:
         No CRC covers that offset, and the log would continue from it. A true gap is in a compacted
         log that this replica was copying, so it can fetch the batch again.
         """
-        segment, gap = self.segments[place], self.last_gap
+        segment = self.segments[place]
+        gap = self.last_gap
         if gap is None or self.clean_shutdown or segment.base_offset in self.repaired:
             return
         expected = self._expected(place)

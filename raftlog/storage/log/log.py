@@ -303,7 +303,8 @@ class Log(LogAppends, LogRebuilds, TieredLog):
             await self.flush()
         if self._failure is not None or self._snapshots.is_begun:
             return
-        active, changes = self.segments.active, self.segments.changes
+        active = self.segments.active
+        changes = self.segments.changes
         try:
             active.write_indexes()
             mark = active.flush_mark()

@@ -281,7 +281,9 @@ class LogChecks(LogState):
             await segment.read_index(suffix) for suffix in (INDEX_SUFFIX, TIME_INDEX_SUFFIX)
         ]
         if segment.has_stale_index_files or written != segment.written_entry_counts():
-            contents, is_required = [None, None], False  # The next flush writes them.
+            # The next flush writes them.
+            contents = [None, None]
+            is_required = False
         offsets = OffsetIndex.parse(segment.base_offset, contents[0] or b"")
         times = TimeIndex.parse(segment.base_offset, contents[1] or b"")
         offset_count, time_count = written

@@ -113,7 +113,8 @@ class LogRebuilds(LogReads):
 
         Return whether they were others.
         """
-        changes, end_offset = self.segments.changes, self.log_end_offset
+        changes = self.segments.changes
+        end_offset = self.log_end_offset
         paths = [segment.path() for segment in self.segments.from_offset(0)]
         found = await epochs_in(self._directory.files, paths)
         if changes != self.segments.changes:

@@ -121,7 +121,8 @@ class LogRemovals(LogChecks):
         The result is also None while the log `lacks_archived_producers`.
         Raises RecordsDamaged, KafkaStorageError, StorageError.
         """
-        changes, now_ms = self.segments.changes, self._clock.expiry_ms()
+        changes = self.segments.changes
+        now_ms = self._clock.expiry_ms()
 
         def is_changed() -> bool:
             return changes != self.segments.changes or self._failure is not None
@@ -211,7 +212,8 @@ class LogRemovals(LogChecks):
                 f"the log can't be cut now: records in {self.directory} may be on their "
                 "way to a client"
             )
-        prepared, self._prepared = self._prepared_for(offset), None
+        prepared = self._prepared_for(offset)
+        self._prepared = None
         try:
             end_offset = self.segments.truncate_to(offset)
         except StorageError as error:
@@ -290,7 +292,8 @@ class LogRemovals(LogChecks):
         Those of a tiered log do not count here, unless its uploads are off and all its records are
         local. See `broker/archive`.
         """
-        config, segments = self.config, self.segments
+        config = self.config
+        segments = self.segments
         surplus_bytes = (
             segments.size_bytes - config.retention_bytes if config.retention_bytes >= 0 else -1
         )
@@ -298,7 +301,8 @@ class LogRemovals(LogChecks):
             config.remote_log_copy_disable and self.earliest_offset == self.log_start_offset
         )
         deletes = config.deletes and is_local
-        count, is_old = 0, deletes and config.retention_ms >= 0
+        count = 0
+        is_old = deletes and config.retention_ms >= 0
         for segment, end_offset in segments.with_ends(self.log_end_offset):
             if end_offset > high_watermark or segments.is_empty_active(segment):
                 break

@@ -67,7 +67,8 @@ class TieredLog(LogRemovals):
 
         Its records stay part of the log.
         """
-        changes, offset = self.segments.changes, self.segments.bases[1]
+        changes = self.segments.changes
+        offset = self.segments.bases[1]
         # So the leader epochs of the segment are on disk.
         assert offset <= self.flusher.recovery_point
         snapshot = await self.snapshot_at(offset)
@@ -110,7 +111,8 @@ class TieredLog(LogRemovals):
         `epochs` and `snapshot` are as of that offset. They reach the disk first: a start ignores
         them until the log ends there.
         """
-        changes, start_offset = self.segments.changes, self.earliest_offset
+        changes = self.segments.changes
+        start_offset = self.earliest_offset
         producers = await in_slices(
             ProducerStates.from_snapshot(
                 snapshot, end_offset=offset, now_ms=self._clock.expiry_ms()

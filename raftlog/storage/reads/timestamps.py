@@ -115,7 +115,8 @@ async def _open_batches(log: Log, segment: Segment, end_offset: Offset) -> None:
 
 async def _times_after(log: Log, last: RecordTimes, end_offset: Offset) -> RecordTimes:
     """Return the entry for the batches that follow those of `last`."""
-    offset, largest_ms = last.end_offset, last.largest_ms
+    offset = last.end_offset
+    largest_ms = last.largest_ms
     for _ in range(READS_PER_ENTRY):
         start_offset = max(offset, log.log_start_offset)
         limit = min(end_offset, log.log_end_offset)
@@ -149,7 +150,8 @@ async def _newest_after_start(log: Log) -> TimestampOffset | None:
     """Read the segments whose largest timestamp belongs to a record before the log's start, or to
     one that compaction has removed.
     """
-    offset, largest_ms = log.log_start_offset, NO_TIMESTAMP
+    offset = log.log_start_offset
+    largest_ms = NO_TIMESTAMP
     for segment, end_offset in list(log.segments.with_ends(log.log_end_offset)):
         if segment.base_offset >= offset and segment.size_bytes and not segment.is_removed:
             newest_ms, newest_offset = await _newest_in(log, segment, end_offset)
@@ -158,7 +160,8 @@ async def _newest_after_start(log: Log) -> TimestampOffset | None:
                 or await _first_record(log, max(newest_offset, log.log_start_offset), newest_ms)
                 is not None
             ):
-                largest_ms, offset = max(largest_ms, newest_ms), end_offset
+                largest_ms = max(largest_ms, newest_ms)
+                offset = end_offset
         while (offset := max(offset, log.log_start_offset)) < min(end_offset, log.log_end_offset):
             data = await log.read_checked(
                 offset,

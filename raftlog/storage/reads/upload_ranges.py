@@ -78,7 +78,8 @@ async def upload_range(
     earlier if its last batch would reach beyond the range, or soon after `size_bytes_max`. Raises
     RangeChanged, KafkaStorageError, and CorruptMessage if the disk has a damaged batch.
     """
-    scan, checksums = _Scan(producers, start_offset), _Checksums()
+    scan = _Scan(producers, start_offset)
+    checksums = _Checksums()
 
     def feed(chunk: Buffer) -> Generator[None, None, Offset]:
         offset = yield from scan.feed(chunk)
@@ -129,7 +130,10 @@ async def content_of(
     The parts are known to be right only when the last one comes, so the caller must not publish any
     before.
     """
-    segment, checksums, parts, sent_bytes = found.segment, _Checksums(), list[Buffer](), 0
+    segment = found.segment
+    checksums = _Checksums()
+    parts = list[Buffer]()
+    sent_bytes = 0
     async for chunk in _chunks(
         log,
         max(segment.start_offset, log.log_start_offset),
@@ -143,7 +147,8 @@ async def content_of(
         parts.append(chunk)
         if sent_bytes + BLOCK_BYTES <= checksums.size_bytes < segment.size_bytes:
             yield b"".join(parts)
-            parts, sent_bytes = [], checksums.size_bytes
+            parts = []
+            sent_bytes = checksums.size_bytes
     if (checksums.size_bytes, tuple(checksums.blocks)) != (segment.size_bytes, found.blocks):
         raise RangeChanged(f"{log.topic_partition} has changed")
     yield b"".join(parts)
@@ -176,7 +181,8 @@ class MergedSegment:
         self._last = indexes
 
     def described(self, segment: RemoteSegment) -> UploadRange:
-        scan, last = self._scan, self._last
+        scan = self._scan
+        last = self._last
         assert last is not None
         assert scan.size_bytes == segment.size_bytes
         scan.note_time()
@@ -228,7 +234,8 @@ class _Checksums:
         rest = memoryview(chunk)
         while len(rest):
             filled_bytes = self.size_bytes % BLOCK_BYTES
-            part, rest = rest[: BLOCK_BYTES - filled_bytes], rest[BLOCK_BYTES - filled_bytes :]
+            part = rest[: BLOCK_BYTES - filled_bytes]
+            rest = rest[BLOCK_BYTES - filled_bytes :]
             self.blocks.append(extend(self.blocks.pop() if filled_bytes else 0, part))
             self.size_bytes += len(part)
 
@@ -259,7 +266,9 @@ class _Scan:
         self._indexed_bytes = 0
 
     def feed(self, chunk: Buffer) -> Generator[None, None, Offset]:
-        view, position, count = memoryview(chunk), 0, 0
+        view = memoryview(chunk)
+        position = 0
+        count = 0
         while position < len(view):
             header = verify(view, position)
             if not self.size_bytes:
@@ -271,7 +280,8 @@ class _Scan:
                 raise CorruptMessage(
                     f"offset {header.base_offset} follows offset {self.end_offset - 1}"
                 )
-            size_bytes, last_offset = header.size_bytes, header.last_offset
+            size_bytes = header.size_bytes
+            last_offset = header.last_offset
             if header.understates_time:
                 self.has_understated_times = True
             if header.max_timestamp_ms > self.max_timestamp_ms:
@@ -297,7 +307,8 @@ class _Scan:
             self.size_bytes += size_bytes
             self.record_count += header.record_count
             self.end_offset = last_offset + 1
-            position, count = position + size_bytes, count + 1
+            position = position + size_bytes
+            count = count + 1
             if count % BATCHES_PER_SLICE == 0:
                 yield
         return self.end_offset

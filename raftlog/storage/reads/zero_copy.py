@@ -144,7 +144,8 @@ def _indexed_range(
         and last.next_offset <= end_offset
     ):
         return last.place
-    index, file = segment.index, segment.file
+    index = segment.index
+    file = segment.file
     start = index.position_reaching(offset)
     if start is None:
         return None
@@ -238,7 +239,8 @@ async def take_back(files: Files, log: Log, offset: Offset) -> None:
     segments = log.segments
     if not segments.bases[0] <= offset < log.log_end_offset:
         return  # No file is cut.
-    segment, before = segments.holding(offset), (segments.changes, log.log_end_offset)
+    segment = segments.holding(offset)
+    before = (segments.changes, log.log_end_offset)
 
     def require_unchanged() -> None:
         if segments.is_abandoned or before != (segments.changes, log.log_end_offset):

@@ -66,7 +66,8 @@ def fits(index: OffsetIndex, position: int, size_bytes: int) -> Steps[bool]:
         # Kafka's cleaner names the last record that it has kept, which may be inside the batch.
         if last_offset <= header.last_offset:
             break
-        position, start_offset = position + header.size_bytes, header.end_offset
+        position = position + header.size_bytes
+        start_offset = header.end_offset
     return True
 
 
@@ -78,10 +79,12 @@ def newest_in(
 
     Works in steps.
     """
-    timestamp_ms, offset = NO_TIMESTAMP, 0
+    timestamp_ms = NO_TIMESTAMP
+    offset = 0
     while is_wanted() and (wanted := scan.wanted()) is not None:
         for _, header, _ in scan.feed((yield wanted)):
             on_header(header)
             if header.max_timestamp_ms > timestamp_ms:
-                timestamp_ms, offset = header.max_timestamp_ms, header.last_offset
+                timestamp_ms = header.max_timestamp_ms
+                offset = header.last_offset
     return timestamp_ms, offset

@@ -156,14 +156,16 @@ class OffsetIndex:
         if sys.byteorder == "little":
             pairs.byteswap()
         index._offsets, index._positions = pairs[0::2], pairs[1::2]
-        last_offset, last_position = -1, 0
+        last_offset = -1
+        last_position = 0
         for count, (offset, position) in enumerate(
             zip(index._offsets, index._positions, strict=True)
         ):
             if offset <= last_offset or position <= last_position:
                 del index._offsets[count:], index._positions[count:]
                 break
-            last_offset, last_position = offset, position
+            last_offset = offset
+            last_position = position
         index.written_count = len(index._offsets)
         index.unchecked_position = index.last_position
         index.is_file_longer = index.written_count * OFFSET_ENTRY_BYTES < len(content)
@@ -241,13 +243,15 @@ class TimeIndex:
         """Read the content of an index file. It ends where entries stop growing."""
         index = cls(base_offset)
         whole = memoryview(content)[: len(content) // TIME_ENTRY_BYTES * TIME_ENTRY_BYTES]
-        last_timestamp_ms, last_offset = NO_TIMESTAMP, -1
+        last_timestamp_ms = NO_TIMESTAMP
+        last_offset = -1
         for timestamp_ms, offset in _TIME_ENTRY.iter_unpack(whole):
             if timestamp_ms <= last_timestamp_ms or offset < last_offset or offset < 0:
                 break
             index._timestamps.append(timestamp_ms)
             index._offsets.append(offset)
-            last_timestamp_ms, last_offset = timestamp_ms, offset
+            last_timestamp_ms = timestamp_ms
+            last_offset = offset
         index.written_count = len(index._timestamps)
         index.is_file_longer = index.written_count * TIME_ENTRY_BYTES < len(content)
         return index

@@ -164,7 +164,8 @@ class LogSegments:
         """
         place = max(bisect_right(self._bases, start_offset) - 1, 0)
         while place < len(self._segments):
-            segment, segment_end = self._segments[place], self._end_within(place, end_offset)
+            segment = self._segments[place]
+            segment_end = self._end_within(place, end_offset)
             await self.load_indexes(segment)
             data = await run_cold(
                 segment, segment.read(start_offset, size_bytes_max, segment_end, minimum_one_batch)
@@ -218,7 +219,8 @@ class LogSegments:
         """Return the aborted transactions that have a batch or their marker between two offsets
         below the last stable offset.
         """
-        segments, found = self.with_aborted(), list[AbortedTransaction]()
+        segments = self.with_aborted()
+        found = list[AbortedTransaction]()
         for place in range(
             bisect_left(segments, start_offset, key=lambda segment: segment.aborted.last_offset),
             len(segments),
@@ -258,7 +260,8 @@ class LogSegments:
         self, size_bytes: int, last_offset: Offset, *, max_timestamp_ms: int, now_ms: int
     ) -> bool:
         """Return whether the next batches, which end with `last_offset`, need a new segment."""
-        config, segment = self.config, self.active
+        config = self.config
+        segment = self.active
         if segment.size_bytes == 0:
             fits = segment.fits(
                 last_offset, size_bytes=size_bytes, index_bytes_max=config.segment_index_bytes
@@ -302,7 +305,8 @@ class LogSegments:
 
         After an error the old one stays active.
         """
-        old, new = self.active, self.new_segment(base_offset)
+        old = self.active
+        new = self.new_segment(base_offset)
         old.seal()
         # In a compacted log, a lost end would otherwise look like a gap of Apache Kafka's cleaner.
         old.layout = (

@@ -186,7 +186,8 @@ class Segment(CheckedSegment):
 
         The next `write_indexes` replaces the files.
         """
-        self._index, self._time_index = rebuilt.index, rebuilt.time_index
+        self._index = rebuilt.index
+        self._time_index = rebuilt.time_index
         self.index.is_file_longer = self.time_index.is_file_longer = True
         self.max_timestamp_ms, self.max_timestamp_offset = rebuilt.newest()
         self._is_newest_known = True
@@ -241,11 +242,13 @@ class Segment(CheckedSegment):
 
     def truncate(self, size_bytes: int, *, end_offset: Offset) -> None:
         """Cut the file to `size_bytes`. The segment then ends at `end_offset`."""
-        index, time_index = self.index, self.time_index
+        index = self.index
+        time_index = self.time_index
         self.file.truncate(size_bytes)
         self.cut_count += 1
         self.has_stale_index_files = True
-        self.layout, self.ends_early = None, False
+        self.layout = None
+        self.ends_early = False
         self.size_bytes = size_bytes
         if size_bytes < self.marked_bytes:
             self.marked_bytes = 0
@@ -265,7 +268,8 @@ class Segment(CheckedSegment):
     def _restore_max_timestamp(self) -> None:
         """Find the largest timestamp: that of the last index entry or of a batch after it."""
         self.max_timestamp_ms, self.max_timestamp_offset = self.time_index.last_entry
-        self._is_newest_known, self._is_newest_checked = True, False
+        self._is_newest_known = True
+        self._is_newest_checked = False
         # `check_newest` reads these batches again, and reports a bad block.
         with suppress(StorageError):
             position = (
@@ -410,7 +414,8 @@ class Segment(CheckedSegment):
         end_offset = self.base_offset
         problem: str | None = None
         if start and not await run_cold(self, index_checks.fits(self.index, start, end)):
-            start, problem = 0, "the last entry of the index does not match the log"
+            start = 0
+            problem = "the last entry of the index does not match the log"
         self.max_timestamp_ms, self.max_timestamp_offset = self.time_index.last_entry
         self._is_newest_known = True
         scan = Scan(start, end, crc=False)
@@ -452,7 +457,8 @@ class Segment(CheckedSegment):
 
         A power loss during a truncation can leave zeros behind the new end. They are cut as well.
         """
-        size_bytes, end_offset = 0, self.base_offset
+        size_bytes = 0
+        end_offset = self.base_offset
         for position, header, batch in batches_between(
             self.file, run_blocking(self, self.start_for(offset - 1)), self.size_bytes
         ):
@@ -462,7 +468,8 @@ class Segment(CheckedSegment):
                 return position, end_offset if size_bytes == position else min(
                     header.base_offset, offset
                 )
-            size_bytes, end_offset = position + len(batch), header.end_offset
+            size_bytes = position + len(batch)
+            end_offset = header.end_offset
         return size_bytes, end_offset
 
     def batches_from(self, offset: Offset) -> Iterator[tuple[BatchHeader, memoryview]]:
@@ -581,20 +588,23 @@ class Segment(CheckedSegment):
         position = min(self._boundary_before(position_max), self.index.position_for(end_offset))
         if 0 < position <= self.index.unchecked_position:
             position = yield from self._checked(position)
-        data, at = memoryview(b""), 0
+        data = memoryview(b"")
+        at = 0
         while position < min(position_max, self.size_bytes):
             if len(data) - at < HEADER_BYTES:
                 data, at = (
                     memoryview((yield position, min(SEARCH_BYTES, self.size_bytes - position))),
                     0,
                 )
-            header, size_bytes = parse_header(data, at), size_at(data, at)
+            header = parse_header(data, at)
+            size_bytes = size_at(data, at)
             if header.last_offset >= end_offset or position + size_bytes > min(
                 position_max, self.size_bytes
             ):
                 self._leave_hint(header.base_offset, position)
                 break
-            position, at = position + size_bytes, at + size_bytes
+            position = position + size_bytes
+            at = at + size_bytes
         return position
 
     def _boundary_before(self, position: int) -> int:

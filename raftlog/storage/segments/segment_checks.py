@@ -57,9 +57,11 @@ class CheckedSegment(SegmentFiles):
 
         Works in steps.
         """
-        index, back_bytes = self.index, 1
+        index = self.index
+        back_bytes = 1
         while 0 < position <= index.unchecked_position:
-            position, cuts = index.boundary_before(position), self.cut_count
+            position = index.boundary_before(position)
+            cuts = self.cut_count
             if not position or (yield from index_checks.fits(index, position, self.size_bytes)):
                 break
             if cuts == self.cut_count and not self.is_removed:
@@ -118,7 +120,8 @@ class CheckedSegment(SegmentFiles):
         This reads batches once; the event loop runs in between.
         """
         while not self._is_newest_checked and not self.is_removed:
-            was_loaded, cuts = self.is_index_loaded, self.cut_count
+            was_loaded = self.is_index_loaded
+            cuts = self.cut_count
             try:
                 if self._index is None or self._time_index is None:
                     await self.load_indexes()
@@ -137,7 +140,9 @@ class CheckedSegment(SegmentFiles):
 
         If it is wrong, find it in all batches. A truncation ends this early.
         """
-        claimed, cuts, size_bytes = self.newest(), self.cut_count, self.size_bytes
+        claimed = self.newest()
+        cuts = self.cut_count
+        size_bytes = self.size_bytes
         end_offset = self.base_offset
 
         def note(header: BatchHeader) -> None:
@@ -271,7 +276,9 @@ class CheckedSegment(SegmentFiles):
             return False
         aborted.is_file_longer = len(content) > len(aborted) * ABORTED_ENTRY_BYTES
         self._reset()
-        self._index, self._time_index, self.aborted = index, time_index, aborted
+        self._index = index
+        self._time_index = time_index
+        self.aborted = aborted
         self.size_bytes = self.marked_bytes = mark.size_bytes
         self.max_timestamp_ms, self.max_timestamp_offset = (
             mark.max_timestamp_ms,

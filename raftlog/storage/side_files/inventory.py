@@ -179,7 +179,11 @@ def unexpected_blanks(files: Files, directories: list[str], *, now_ms: int) -> l
     A blank directory is simply a further disk only if the others are known to be complete.
     Directories that can't be read are left out.
     """
-    blank, present, known, is_unsure, has_accepted = [], set(), {}, False, False
+    blank = []
+    present = set()
+    known = {}
+    is_unsure = False
+    has_accepted = False
     for directory in directories:
         try:
             path = f"{directory}/{checkpoints.META_PROPERTIES}"

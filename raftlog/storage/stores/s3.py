@@ -188,7 +188,8 @@ class S3Store:
             + (f"; {hint}" if hint else "")
             + ("" if code else _proxy_hint(self._endpoint))
         )
-        error.status, error.code = number, name
+        error.status = number
+        error.code = name
         return error
 
     async def put(self, key: str, content: Buffer) -> None:
@@ -221,7 +222,9 @@ class S3Store:
             self._writers = self._checksum_writers
 
     async def put_parts(self, key: str, parts: AsyncIterable[Buffer]) -> None:
-        rest, first, size_bytes = aiter(parts), [], 0
+        rest = aiter(parts)
+        first = []
+        size_bytes = 0
         async for part in rest:
             first.append(part)
             size_bytes += len(part)
@@ -345,7 +348,8 @@ class S3Store:
         )
         while entries := await self._ask(prefix, anext(slices, None)):
             for entry, following in zip_longest(entries, entries[1:]):
-                key, size_bytes = entry["path"], entry["size"]
+                key = entry["path"]
+                size_bytes = entry["size"]
                 if len(key) > len(prefix) and (
                     size_bytes
                     or not await self._is_folder(key, following["path"] if following else "")

@@ -51,7 +51,8 @@ def access_of(settings: ArchiveSettings, environ: Mapping[str, str]) -> Access:
         )
     if source != "keys" and any(keys):
         raise ConfigError(f"archive.s3.credentials is {source}, so {_KEYS} must not be set")
-    endpoint, region = settings.archive_s3_endpoint, settings.archive_s3_region
+    endpoint = settings.archive_s3_endpoint
+    region = settings.archive_s3_region
     if source == "keys":
         credentials = _checked(_KEYS, *keys)
     elif source == "environment":

@@ -249,14 +249,16 @@ def wide_decimal_of(avro: AvroType, known: Types) -> Type | None:
     """Return the type of 256 bits for a decimal that needs it and fits it."""
     if not isinstance(known.logical[avro], ExactNumber):
         return None
-    precision, scale = avro.properties["precision"], avro.properties.get("scale", 0)
+    precision = avro.properties["precision"]
+    scale = avro.properties.get("scale", 0)
     is_wide = DECIMAL_DIGITS_MAX < precision <= WIDE_DECIMAL_DIGITS_MAX
     return pa.decimal256(precision, scale) if is_wide else None
 
 
 def simple_shape(avro: AvroType, known: Types) -> Shape:
     """Return the shape of a type that has no other types in it."""
-    logical, name = known.logical[avro], str(avro.properties.get("logicalType"))
+    logical = known.logical[avro]
+    name = str(avro.properties.get("logicalType"))
     if logical is None:
         return (
             Shape(NANOSECONDS[name])

@@ -84,7 +84,8 @@ def _constant(default: Default, target: Type) -> Read:
 
 
 def _record(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
-    wanted, storage = fields_of(target), stored(target)
+    wanted = fields_of(target)
+    storage = stored(target)
     changes = shapes.changes.get(avro)
     if changes is None:
         raise Unsupported
@@ -131,7 +132,9 @@ def _items(read_key: Read | None, read_item: Read) -> Read:
     def read(cursor: Cursor) -> pa.Array:
         counts = cursor.numbers(range(min(ITEMS_MAX, PASSES_MAX // cursor.passes) + 1))
         cursor.is_bad |= counts > cursor.ends - cursor.at
-        passes, keys, items = [], [], []
+        passes = []
+        keys = []
+        items = []
         longest = int(counts[~cursor.is_bad].max(initial=1))
         for index in range(longest):
             passes.append(np.flatnonzero((counts > index) & ~cursor.is_bad))

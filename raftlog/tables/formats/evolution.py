@@ -110,7 +110,8 @@ def evolved_type(newer: Type, older: Type, *, may_repeat: bool) -> Type:
     if newer == older or UNKNOWN in both:
         return common_type(newer, older)
     if all(map(types.is_struct, both)):
-        new, old = fields_of(newer), fields_of(older)
+        new = fields_of(newer)
+        old = fields_of(older)
         return pa.struct(
             {name: evolved(new.get(name, UNKNOWN), old.get(name, UNKNOWN)) for name in new | old}
         )
@@ -139,7 +140,8 @@ def with_plain_json(declared: Type, inferred: Type) -> Type:
     """
     both = (declared, inferred)
     if all(map(types.is_struct, both)):
-        own, other = fields_of(declared), fields_of(inferred)
+        own = fields_of(declared)
+        other = fields_of(inferred)
         return pa.struct(
             {
                 name: with_plain_json(own.get(name, UNKNOWN), other.get(name, UNKNOWN))

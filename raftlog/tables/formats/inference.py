@@ -88,7 +88,8 @@ class Guess:
                     time and (time[2] or "")[6:].strip("0") for time in times
                 )
             elif form is int:
-                least, most = min(alike), max(alike)
+                least = min(alike)
+                most = max(alike)
                 self._is_int64 &= least in INT64 and most in INT64
                 self._add_numbers(alike if max(-least, most) > DOUBLE_WHOLE_MAX else (least, most))
             elif form is Raw:

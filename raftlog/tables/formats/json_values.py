@@ -74,8 +74,11 @@ class FastObjects:
         The others are left to the general path.
         """
         problems: Problems = {}
-        is_read, parts, count = np.ones(len(texts), bool), [], 0
-        decode, as_tuple = self._decode, msgspec.structs.astuple
+        is_read = np.ones(len(texts), bool)
+        parts = []
+        count = 0
+        decode = self._decode
+        as_tuple = msgspec.structs.astuple
         for start in range(0, len(texts), STEP_ROWS):
             rows = []
             for index, text in enumerate(texts[start : start + STEP_ROWS].to_pylist(), start):

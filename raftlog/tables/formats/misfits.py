@@ -51,7 +51,8 @@ def explained(
     if not isinstance(problem, UnfitValue):
         return reason
     place = _place_of(problem, columns, schema)
-    current, given = type_at(columns, place), type_at(schema, place)
+    current = type_at(columns, place)
+    given = type_at(schema, place)
     needed = current if given == UNKNOWN else _type_for_schema(current, given)
     is_evolved = needed != current
     if not is_evolved:
@@ -65,8 +66,10 @@ def explained(
         elif is_number(current) and needed in (pa.string(), MIXED):
             reason += ", but then its numbers are compared as text"
     misfit = Misfit(reason)
-    misfit.place, misfit.value = place, problem.value
-    misfit.needed, misfit.is_evolved = needed, is_evolved
+    misfit.place = place
+    misfit.value = problem.value
+    misfit.needed = needed
+    misfit.is_evolved = is_evolved
     return misfit
 
 

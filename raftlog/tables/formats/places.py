@@ -49,7 +49,8 @@ def with_type_at(kind: Type, place: Place, inner: Type) -> Type:
     """Return a type that has `inner` at this place. The structs and lists on the way are added."""
     if not place:
         return inner
-    step, rest = place[0], place[1:]
+    step = place[0]
+    rest = place[1:]
     part = with_type_at(type_at(kind, (step,)), rest, inner)
     if step == ITEM and ITEM not in getattr(kind, "names", ()):
         return pa.map_(kind.key_type, part) if types.is_map(kind) else pa.list_(part)

@@ -143,7 +143,8 @@ def converter(source: Shape, target: Type, declared: Places) -> Convert:
 
 def _declared_converter(source: Shape, target: Type) -> Convert:
     """A declared type takes more forms, but the user may be wrong about a unit or an encoding."""
-    parse, lenient = source.parse, lenient_parser(target)
+    parse = source.parse
+    lenient = lenient_parser(target)
     if types.is_integer(source.type) and types.is_timestamp(target):
         return lambda value: lenient(parse(value))
     if types.is_integer(source.type) and types.is_date(target):
@@ -160,7 +161,8 @@ def _simple_converter(source: Shape, target: Type) -> Convert:
         return source.others[target]
     if target == pa.string() and (types.is_temporal(source.type) or types.is_decimal(source.type)):
         return as_text  # JSON has them as text, so earlier records may have made such a column.
-    parse, cast = source.parse, cast_for(source.type, target)
+    parse = source.parse
+    cast = cast_for(source.type, target)
     return partial(refuse, target) if cast is None else lambda value: cast(parse(value))
 
 
@@ -230,7 +232,8 @@ def _cell_counter(kind: Type) -> Callable[[Any], int] | None:
         )
     is_map = types.is_map(kind)
     item = kind.item_type if is_map else kind.value_type
-    width, inner = width_of(item), _cell_counter(item)
+    width = width_of(item)
+    inner = _cell_counter(item)
     if inner is None:
         return lambda items: len(items) * width
     return lambda items: (

@@ -51,7 +51,8 @@ SAFE_DIGITS: Final = 15  # A double keeps every number with so many digits.
 def strict_parser(kind: Type) -> Convert | None:
     """Return None if JSON has no form of its own for this type."""
     if types.is_integer(kind):
-        allowed, name = integers_of(kind), str(kind)
+        allowed = integers_of(kind)
+        name = str(kind)
         return lambda value: integer_of(_number(value, name), allowed, name)
     if types.is_decimal(kind):  # The codec writes decimals as strings.
         return lambda value: fitting(decimal_of(value, "decimal"), kind)

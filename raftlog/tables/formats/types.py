@@ -37,7 +37,8 @@ def common_type(first: Type, second: Type) -> Type:
         return second
     both = (first, second)
     if all(map(types.is_struct, both)):
-        own, other = fields_of(first), fields_of(second)
+        own = fields_of(first)
+        other = fields_of(second)
         return pa.struct(
             {
                 name: common_type(own.get(name, UNKNOWN), other.get(name, UNKNOWN))

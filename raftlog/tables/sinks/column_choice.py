@@ -63,8 +63,11 @@ class ColumnChoice:
 
         `commit` commits the rows that wait.
         """
-        self._reader, self._store = reader, store
-        self._change, self._commit, self._warn = change, commit, warn
+        self._reader = reader
+        self._store = store
+        self._change = change
+        self._commit = commit
+        self._warn = warn
         self._is_large = False
         self._has_warned_of_fields = False
 

@@ -195,8 +195,10 @@ class DeltaStore(Store):
     def _commit(self, state: State, rows: pa.Table) -> None:
         """Only a commit through the loaded table is checked for conflicts, and not one by its path."""
         assert self.state is not None
-        version, rows = self._table.version() + 1, self._with_days(rows)
-        properties, missing = self._with_offsets(state, version), self._missing(rows.schema)
+        version = self._table.version() + 1
+        rows = self._with_days(rows)
+        properties = self._with_offsets(state, version)
+        missing = self._missing(rows.schema)
         if missing and self._maps_columns:
             columns = ", ".join(f"{'.'.join(path)} ({kind})" for path, kind in missing.items())
             raise ValueError(

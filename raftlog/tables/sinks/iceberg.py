@@ -494,7 +494,8 @@ class IcebergStore(Store):
 
     def _groups_of(self, small: list[Any]) -> Iterator[tuple[list[Any], pa.Table]]:
         table = self._table
-        scan, group = ArrowScan(table.metadata, table.io, table.schema(), AlwaysTrue()), []
+        scan = ArrowScan(table.metadata, table.io, table.schema(), AlwaysTrue())
+        group = []
         for task in sorted(small, key=lambda task: task.file.record_count)[:MERGED_FILES_MAX]:
             rows = scan.to_table([task]).cast(self._schema())
             if rows.nbytes > BUFFER_BYTES // 2:

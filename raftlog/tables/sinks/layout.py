@@ -80,7 +80,8 @@ class Fields(NamedTuple):
 
         If the new fields of these records reach a limit, those of the earlier ones come first.
         """
-        grown, half = self.grown(survey, joins_names=joins_names), len(raw) // 2
+        grown = self.grown(survey, joins_names=joins_names)
+        half = len(raw) // 2
         if (
             not half
             or grown.is_whole
@@ -103,7 +104,8 @@ class Fields(NamedTuple):
         if (whole := survey.whole()) is not None:
             # The first key decides.
             return self if survey.is_empty else Fields(whole, is_whole=True)
-        old, new = fields_of(self.type), fields_of(found)
+        old = fields_of(self.type)
+        new = fields_of(found)
         kind = pa.struct(
             {name: _grown(old.get(name, UNKNOWN), new.get(name, UNKNOWN)) for name in old | new}
         )
@@ -243,7 +245,8 @@ def _grown(old: Type, new: Type) -> Type:
     if old == UNKNOWN:
         return finished(_without_unknown(new), unknown=UNKNOWN)
     if types.is_struct(old) and types.is_struct(new):
-        own, other = fields_of(old), fields_of(new)
+        own = fields_of(old)
+        other = fields_of(new)
         # Names within an object can't be empty, or differ only in case.
         fields: dict[str, tuple[str, Type]] = {}
         for name in filter(None, own | other):
@@ -309,7 +312,8 @@ def _admitted(old: Type, new: Type, declared: Type, *, joins_names: bool) -> set
 
     Leave out those whose name in Iceberg is taken.
     """
-    known, leaves = leaves_of(old), leaves_of(new)
+    known = leaves_of(old)
+    leaves = leaves_of(new)
     room = FIELDS_MAX - len(known.keys() & leaves) if known else len(leaves)
     joined: dict[str, Place] = {}
     escaped: dict[Place, Place] = {}
@@ -415,7 +419,8 @@ def column_type(kind: Type) -> Type:
 
 def column_of(array: pa.Array) -> pa.Array:
     """Return the same values in the type of `column_type`. Raises one of REFUSALS."""
-    kind, wanted = array.type, column_type(array.type)
+    kind = array.type
+    wanted = column_type(array.type)
     if types.is_date(wanted) or types.is_timestamp(wanted):
         try:
             # pyiceberg does this for its statistics, and so do readers in Python.

@@ -196,7 +196,8 @@ class LayoutReader:
             return fields.grown_in_order(survey, raw, joins_names=self._store.JOINS_NAMES)
 
         old = self.layout
-        keys, values = grown(old.keys, key_survey), grown(old.values, value_survey)
+        keys = grown(old.keys, key_survey)
+        values = grown(old.values, value_survey)
         additive_keys = (
             with_same_columns(old.keys, keys) if old.keys != Fields() else keys.in_text_column()
         )

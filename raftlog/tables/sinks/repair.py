@@ -36,7 +36,9 @@ class Repair:
     """
 
     def __init__(self, main: Store, errors: Store, topic_id: str) -> None:
-        self._main, self._errors, self._topic_id = main, errors, topic_id
+        self._main = main
+        self._errors = errors
+        self._topic_id = topic_id
 
     def finish_earlier(self) -> None:
         """Remove the bad records that an interrupted repair has added to the main table."""
@@ -67,7 +69,8 @@ class Repair:
         """Remove the records with these partitions and offsets, after the main table has committed
         them.
         """
-        main, errors = self._main.state, self._errors.state
+        main = self._main.state
+        errors = self._errors.state
         assert main is not None and errors is not None
         if main.repaired_count == errors.repaired_count:
             return
@@ -108,7 +111,8 @@ def _offsets_by_partition(added: Sequence[pa.Table]) -> dict[int, np.ndarray]:
     if not added:
         return {}
     rows = pa.concat_tables(added)
-    partitions, offsets = rows[PARTITION].to_numpy(), rows[OFFSET].to_numpy()
+    partitions = rows[PARTITION].to_numpy()
+    offsets = rows[OFFSET].to_numpy()
     return {
         partition: offsets[partitions == partition] for partition in np.unique(partitions).tolist()
     }

@@ -174,7 +174,10 @@ class Sink:
         report: Callable[[Committed], None],
         warn: Callable[[str], None],
     ) -> None:
-        self._client, self._store, self._options, self._report = client, store, options, report
+        self._client = client
+        self._store = store
+        self._options = options
+        self._report = report
         self.errors = store.for_errors()
         store.on_loss = self.errors.on_loss = self._lose
         self._events = _Watch(warn)
@@ -274,7 +277,9 @@ class Sink:
         if found.id != self._topic.id:
             self._commit()
             self._former_ids.add(self._topic.id)
-            self._topic, self._end, self._is_loaded = found, found, False
+            self._topic = found
+            self._end = found
+            self._is_loaded = False
             return False
         self._topic = found
         if not self._is_loaded:
@@ -396,7 +401,9 @@ class Sink:
 
     def _load(self) -> None:
         """Drop the uncommitted rows, and continue after the last commit. Raises Overtaken."""
-        self._rows, self._bad, self._size_bytes = [], [], 0
+        self._rows = []
+        self._bad = []
+        self._size_bytes = 0
         # The table of bad records is created last, so it is loaded first. Otherwise, another sink
         # could create both in between, and its bad records would seem to lack their main table.
         self.errors.load(self._topic_id)
@@ -414,7 +421,8 @@ class Sink:
 
     def _refuse_other_tables(self) -> None:
         """Raise ClientError unless the loaded tables belong to each other and to this topic."""
-        state, errors = self._store.state, self.errors.state
+        state = self._store.state
+        errors = self.errors.state
         if state is not None and state.layout == Layout():
             raise ClientError(
                 f"{self._store.place} has the bad records of another table; choose another name"
@@ -510,7 +518,8 @@ class Sink:
         """Return the offsets to read. Raises ClientError if records are lost."""
         unread = {}
         for partition, kept in self._topic.offsets.items():
-            offset, name = self._offsets.setdefault(partition, 0), f"{self._topic.name}-{partition}"
+            offset = self._offsets.setdefault(partition, 0)
+            name = f"{self._topic.name}-{partition}"
             if offset < kept.start:
                 self._commit()
                 # Another sink may have copied the records that this one has missed.
@@ -684,7 +693,9 @@ class Sink:
         self._is_loaded = False
         rows = pa.Table.from_batches(self._rows, self._reader.empty.schema)
         bad = pa.Table.from_batches(self._bad, ERRORS)
-        self._rows, self._bad, self._size_bytes = [], [], 0
+        self._rows = []
+        self._bad = []
+        self._size_bytes = 0
         # The bad records go first. The main table's offsets must never pass an uncommitted record.
         if len(bad) or self.errors.needs_commit:
             self._commit_bad(bad)

@@ -66,7 +66,9 @@ class Store(ABC):
     NULL_PARTITIONS: ClassVar[tuple[str, ...]] = ()
 
     def __init__(self, place: str, name: str, directory: Path | None) -> None:
-        self.place, self.name, self._local = place, name, directory
+        self.place = place
+        self.name = name
+        self._local = directory
         self.state: State | None = None  # It is None if the table does not exist.
         # It is told if rows before the offsets may be missing, and may raise ClientError.
         self.on_loss: Callable[[str], None] | None = None
@@ -141,7 +143,8 @@ class Store(ABC):
             self.refresh(state.topic_id)
             with self._errors(), suppress(*self.CONFLICTS):
                 write(state)
-                self.state, self.needs_commit = state, False
+                self.state = state
+                self.needs_commit = False
                 return
         raise ClientError(
             f"{self.place}: other programs changed the table during each of {ATTEMPTS_MAX} "

@@ -110,7 +110,8 @@ class Truncations:
         found = []
         is_unknown = False
         for partition, end in self._client.epoch_ends(self._topic, epochs).items():
-            name, position = f"{self._topic}-{partition}", positions[partition]
+            name = f"{self._topic}-{partition}"
+            position = positions[partition]
             if end.offset < 0:
                 is_unknown = True
                 self._refuse_unknown_epoch(name, partition, position, accepts_loss=accepts_loss)

@@ -57,7 +57,8 @@ class Fault:
 
     def end(self) -> None:
         """End the fault. Does nothing if it has ended."""
-        end, self._end = self._end, None
+        end = self._end
+        self._end = None
         if end is not None:
             end()
 

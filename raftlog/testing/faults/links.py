@@ -161,7 +161,8 @@ class Links:
 
         `port` is the one that the node connects to.
         """
-        made, lost = protocol.connection_made, protocol.connection_lost
+        made = protocol.connection_made
+        lost = protocol.connection_lost
         link: Link | None = None
 
         def connection_made(transport: Any) -> None:

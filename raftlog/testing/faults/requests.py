@@ -191,14 +191,16 @@ def without_session(request: Request) -> Request | Response:
 
     Clients get the same response from a broker that has no room for more sessions (KIP-227).
     """
-    context, fields = request.context, request.decode()
+    context = request.context
+    fields = request.decode()
     if fields.session_epoch > 0:
         answer = {"error_code": ErrorCode.fetch_session_id_not_found, "responses": ()}
         return [
             encode_response(context.api_key, context.api_version, context.correlation_id, answer)
         ]
     if context.api_version >= _SESSIONS_FROM:
-        fields.session_id, fields.session_epoch = 0, -1
+        fields.session_id = 0
+        fields.session_epoch = -1
     return replace(request, body=encode_request_body(context.api_key, context.api_version, fields))
 
 
@@ -207,8 +209,10 @@ def without_session(request: Request) -> Request | Response:
 
 async def refuse(fault: RequestFault, request: Request, *, code: ErrorCode) -> Response:
     """Answer with an error. The request does not take effect."""
-    context, fields = request.context, request.decode()
-    api_key, api_version = context.api_key, context.api_version
+    context = request.context
+    fields = request.decode()
+    api_key = context.api_key
+    api_version = context.api_version
     if not fault.answers_by_topic:
         answer = error_fields(api_key, api_version, fields, code=code, message=MESSAGE)
         return [encode_response(api_key, api_version, context.correlation_id, answer)]

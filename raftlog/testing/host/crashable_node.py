@@ -181,7 +181,8 @@ class CrashableNetwork:
 
     def _watched(self, protocol: asyncio.BaseProtocol) -> asyncio.BaseProtocol:
         """Replace two methods of `protocol`, to know its transport while it is open."""
-        made, lost = protocol.connection_made, protocol.connection_lost
+        made = protocol.connection_made
+        lost = protocol.connection_lost
         known: list[asyncio.Transport] = []
 
         def connection_made(transport: Any) -> None:

@@ -27,7 +27,8 @@ POLL_S: Final = 0.001
 
 def has_greenlets() -> bool:
     """Return True if gevent or eventlet has replaced the threads of this process."""
-    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    gevent = sys.modules.get("gevent.monkey")
+    eventlet = sys.modules.get("eventlet.patcher")
     return bool(
         (gevent and gevent.is_module_patched("threading"))
         or (eventlet and eventlet.is_monkey_patched("thread"))
@@ -36,7 +37,8 @@ def has_greenlets() -> bool:
 
 def original(module: str, name: str) -> Any:
     """Return what `module` had under this name before gevent or eventlet replaced it."""
-    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    gevent = sys.modules.get("gevent.monkey")
+    eventlet = sys.modules.get("eventlet.patcher")
     if gevent and gevent.is_module_patched(module):
         return gevent.get_original(module, name)
     if eventlet and any(map(eventlet.is_monkey_patched, ("thread", "socket", "select"))):
@@ -96,7 +98,8 @@ def in_thread(function: Callable[[], Result]) -> asyncio.Future[Result]:
             future.set_exception(error)
 
     def work() -> None:
-        result, error = None, None
+        result = None
+        error = None
         try:
             result = function()
         except BaseException as raised:

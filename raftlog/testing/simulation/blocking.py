@@ -30,7 +30,8 @@ def interrupted(loop: ProgramLoop, *, after_s: int = BLOCKED_S_MAX) -> Iterator[
     places: list[str] = []
 
     def watch() -> None:
-        turn, unchanged_s = -1, 0
+        turn = -1
+        unchanged_s = 0
         while not ended.wait(1):
             unchanged_s = unchanged_s + 1 if loop.turn_count == turn else 0
             turn = loop.turn_count

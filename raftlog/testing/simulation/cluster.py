@@ -217,7 +217,8 @@ class SimulatedCluster:
     async def stop(self, node_id: int) -> None:
         """Shut the node down cleanly."""
         self.note(f"node {node_id} is asked to stop")
-        node, starting = self.nodes[node_id], self._starting[node_id]
+        node = self.nodes[node_id]
+        starting = self._starting[node_id]
         context = contextvars.copy_context()
         context.run(OWNER.set, self._owner(node_id))
         await self.loop.create_task(node.stop(), context=context)

@@ -105,7 +105,8 @@ class Process:
         if self._task is None:
             return
         self._note(f"{self.name} is asked to stop")
-        task, owner = self._task, self.owner
+        task = self._task
+        owner = self.owner
         if not self._loop.send_signal(owner, signal.SIGTERM):
             task.cancel()
 

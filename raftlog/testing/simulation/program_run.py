@@ -104,7 +104,8 @@ class _ProgramRun:
         self._committed: dict[str, int] = {}
 
     async def run(self) -> Outcome:
-        loop, seed = self._loop, self._plan.seed
+        loop = self._loop
+        seed = self._plan.seed
         self._cluster = SimulatedCluster(
             nodes=NODES, voters=NODES, seed=seed, settings=SETTINGS, ports=PORTS
         )
@@ -142,7 +143,8 @@ class _ProgramRun:
         return Outcome(self._plan, tuple(problems), trace, loop.time(), len(self._run.effects))
 
     async def _work(self) -> list[str]:
-        loop, cluster = self._loop, self._cluster
+        loop = self._loop
+        cluster = self._cluster
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()

@@ -349,7 +349,8 @@ class _Transport(asyncio.Transport):
         self._connection.ends[1 - self._side].receive(data)
 
     def send_held(self) -> None:
-        held, self.held = self.held, deque()
+        held = self.held
+        self.held = deque()
         for data in held:
             self.send_or_hold(data)
         self._connection.forget_if_over()

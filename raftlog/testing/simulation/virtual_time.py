@@ -82,7 +82,9 @@ class _Handle(asyncio.TimerHandle):
 
     def cancel(self) -> None:
         self._cancelled = True
-        self._callback, self._args = _nothing, ()  # Frees their memory now.
+        # Frees their memory now.
+        self._callback = _nothing
+        self._args = ()
 
 
 def _nothing() -> None:
@@ -178,7 +180,9 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
 
     def _run_once(self) -> None:
         """Run turns until the loop is stopped."""
-        timers, ready, paused = self._timers, self._ready, self._paused
+        timers = self._timers
+        ready = self._ready
+        paused = self._paused
         while True:
             while timers and timers[0][2]._cancelled:
                 heapq.heappop(timers)

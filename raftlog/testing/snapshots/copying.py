@@ -141,7 +141,8 @@ class _Source:
         self, key: TopicPartition, start_offset: Offset, end_offset: Offset, *, is_tiered: bool
     ) -> PartitionCopy:
         batches = bytearray()
-        next_offset, empty_count = start_offset, 0
+        next_offset = start_offset
+        empty_count = 0
         while next_offset < end_offset:
             fetched = await self._brokers.fetch(
                 key, next_offset, size_bytes=FETCH_BYTES, is_committed=True

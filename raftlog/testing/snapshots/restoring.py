@@ -47,7 +47,8 @@ async def restore(nodes: Sequence[Node], copy: ClusterCopy) -> None:
     Raises ApiError if a topic exists already.
     """
     image = max((node.image for node in nodes), key=lambda image: image.offset)
-    replicas, has_archive = min(REPLICAS_MAX, len(nodes)), bool(nodes[0].settings.archive_url)
+    replicas = min(REPLICAS_MAX, len(nodes))
+    has_archive = bool(nodes[0].settings.archive_url)
     request = Fields(
         topics=[
             _asked(name, copy, replicas=replicas, has_archive=has_archive) for name in copy.topics
@@ -154,7 +155,8 @@ def _pieces(
     Idempotent producers get new ids. A producer of this cluster may have the same id and sequence
     numbers: its records would be taken for repeated ones.
     """
-    piece, epoch = bytearray(), NO_LEADER_EPOCH
+    piece = bytearray()
+    epoch = NO_LEADER_EPOCH
     for header, batch in iterate_batches(batches):
         epoch = header.leader_epoch
         if header.producer_id >= 0:

@@ -35,7 +35,8 @@ class ReplayedIds:
 
     def learn(self, recorded: Fields, answer: Fields, group_id: str) -> None:
         """Compare a recorded response with the new one."""
-        old, new = vars(recorded), vars(answer)
+        old = vars(recorded)
+        new = vars(answer)
         if "producer_id" in old:
             self._producers[old["producer_id"], old["producer_epoch"]] = (
                 new["producer_id"],

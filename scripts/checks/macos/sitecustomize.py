@@ -41,7 +41,8 @@ ONLY_ON_LINUX = {
     socket: ("TCP_KEEPIDLE", "TCP_QUICKACK", "TCP_USER_TIMEOUT"),
 }
 ABSENT_DIRECTORIES = ("/proc/", "/dev/shm/", "/sys/")
-F_GETPATH, F_FULLFSYNC = 50, 51
+F_GETPATH = 50
+F_FULLFSYNC = 51
 
 real_fcntl, real_flock, real_readlink, real_access = (
     fcntl.fcntl,

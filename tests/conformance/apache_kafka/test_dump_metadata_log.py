@@ -56,7 +56,8 @@ class Records:
 
 def write_metadata(directory: Path) -> None:
     """Run a single voter that commits topics and takes snapshots in two epochs."""
-    files, clock = OsFiles(), SystemClock()
+    files = OsFiles()
+    clock = SystemClock()
     write_bootstrap_checkpoint(
         files,
         str(directory),

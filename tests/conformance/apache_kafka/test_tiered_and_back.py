@@ -53,7 +53,9 @@ from stored_cluster import COMMAND, ENVIRONMENT, StoredCluster, read
 
 CLASS_PATHS = ("KAFKA_CLASSPATH", "KAFKA_PLUGIN_CLASSPATH")
 # The second is tiered but has nothing in the archive, and the third is not tiered.
-ORDERS, WAITING, PLAIN = "orders", "waiting", "plain"
+ORDERS = "orders"
+WAITING = "waiting"
+PLAIN = "plain"
 PARTITIONS = range(4)
 METADATA_PARTITIONS = 5
 JVM_NODE = 9
@@ -77,7 +79,9 @@ QUICK = {
     "offsets.topic.num.partitions": "1",
     "rlmm.config.remote.log.metadata.topic.replication.factor": "1",
 }
-EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING = -4, -5, -6
+EARLIEST_LOCAL = -4
+LATEST_TIERED = -5
+EARLIEST_PENDING = -6
 DEFAULTS = (
     "remote.copy.lag.ms",
     "remote.copy.lag.bytes",
@@ -111,7 +115,8 @@ class Shop:
     """
 
     def __init__(self, place: Path, settings: Mapping[str, str]) -> None:
-        self.node, self.archive = place / "cluster" / "node-1", place / "bucket" / "shop"
+        self.node = place / "cluster" / "node-1"
+        self.archive = place / "bucket" / "shop"
         self.config, self.login = (
             self.node / "server.properties",
             place / "cluster" / "security" / "admin.properties",
@@ -201,7 +206,8 @@ class Shop:
     def ends(self) -> dict[tuple[int, str, int], tuple[int, int, int]]:
         """Return what ListOffsets says about the tiers: the error, the offset and its leader epoch."""
         host, _, port = self.cluster.bootstrap_servers.rpartition(":")
-        found, asked = {}, {ORDERS: PARTITIONS, WAITING: [0], PLAIN: [0]}
+        found = {}
+        asked = {ORDERS: PARTITIONS, WAITING: [0], PLAIN: [0]}
         with WireClient(
             host, int(port), timeout_s=WAIT_S, login=ClientLogin(read_properties(self.login))
         ) as client:
@@ -352,7 +358,8 @@ def test_each_system_continues_what_the_other_has_tiered(tmp_path: Path) -> None
             shop.cluster.produce(topic, [{"value": b"one"}])
         # So ranges end in the middle of local segments, also in the last one.
         shop.write(4, waits_for_uploads=True)
-        ends, defaults = shop.ends(), shop.defaults()
+        ends = shop.ends()
+        defaults = shop.defaults()
     # The topic counts, not the setting.
     edit_properties(shop.config, {plugin_settings.PARTITION_COUNT: None})
 
@@ -457,7 +464,8 @@ def jvm_broker(cluster: Cluster, place: Path, archive: Path) -> Iterator[None]:
 
 @pytest.mark.soak
 def test_a_new_replica_begins_after_the_segments_of_the_other_system(tmp_path: Path) -> None:
-    archive, count = tmp_path / "archive", 0
+    archive = tmp_path / "archive"
+    count = 0
     archive.mkdir()
     with (
         Cluster(1, QUICK | {"archive.url": str(archive)}) as cluster,

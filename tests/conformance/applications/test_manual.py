@@ -27,7 +27,9 @@ from raftlog.testing import Cluster
 from tests.manual_pages import ROOT, blocks, steps
 from tests.waiting import PATIENT, WAIT_S, eventually
 
-FIRST_PORT, CONSOLE_PORT = 9092, 8080  # In the manual.
+# In the manual.
+FIRST_PORT = 9092
+CONSOLE_PORT = 8080
 # These commands change nothing, and show a state that the cluster reaches after a while. A reader
 # would repeat them.
 REPEATED = (

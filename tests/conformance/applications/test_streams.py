@@ -44,7 +44,8 @@ PARTITIONS = 2
 CLASSPATH = os.environ.get("STREAMS_CLASSPATH")
 READY = "ready"  # A program creates this file when it is ready.
 AWAITED = ("faust",)
-AT_LEAST_ONCE, EXACTLY_ONCE = "at-least-once", "exactly-once"
+AT_LEAST_ONCE = "at-least-once"
+EXACTLY_ONCE = "exactly-once"
 
 IN_PYTHON = pytest.mark.skipif(
     not PYTHON.exists(), reason="scripts/test creates the environment for the stream processors"

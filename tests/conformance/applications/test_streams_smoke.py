@@ -39,7 +39,9 @@ RESULTS = (
     "tagg",
 )
 PARTITIONS = 2
-KEYS, NUMBERS, DURATION_S = "10", "1000", "20"
+KEYS = "10"
+NUMBERS = "1000"
+DURATION_S = "20"
 
 
 @pytest.mark.skipif(

@@ -223,7 +223,8 @@ def test_an_empty_mount_point_is_an_outage_until_the_operator_begins_a_new_archi
         time.sleep(0.5)
         return files(place, "raftlog/owners/*")
 
-    drive, earlier = place.with_name("drive"), set(threading.enumerate())
+    drive = place.with_name("drive")
+    earlier = set(threading.enumerate())
     with cluster_for(place) as cluster:
         cluster.create_topic("orders", config={**TIERED, "local.retention.bytes": 30_000})
         set_for_all(cluster, "archive.claim", "new")  # It has no effect now, and none later.
@@ -268,7 +269,8 @@ def test_a_deleted_topic_stays_for_its_time(place: Path) -> None:
             archived(cluster, 60, name)
         produce(cluster, "prices")
         eventually(lambda: files(place, "raftlog/copies/prices-*/*/*"))
-        before, kept = files(place, "orders-*/*/*"), files(place, "kept-*/*/*")
+        before = files(place, "orders-*/*/*")
+        kept = files(place, "kept-*/*/*")
         admin.delete_topics(["orders", "prices"])
         eventually(lambda: {"orders", "prices"} <= deleted(place).keys())
         assert deleted(place)["orders"].configs["segment.bytes"] == "20000"

@@ -476,7 +476,8 @@ def test_a_late_restore_deletes_no_records_unless_it_is_told_to(
             value="604800000",
         ),
     )
-    before, new = content_of(archive), tmp_path / "new"
+    before = content_of(archive)
+    new = tmp_path / "new"
     assert not restore(archive, "--dry-run")["expired_topics"]
     with mock.patch(
         "raftlog.environment.SystemClock.wall_ms", return_value=int(time.time() + 8 * 86400) * 1000
@@ -560,7 +561,8 @@ def test_a_disk_that_ignores_case_is_refused_for_names_that_differ_only_in_it(
         r.TopicRecord(name="Prices", topic_id=UUID(int=77)),
         r.PartitionRecord(partition_id=0, topic_id=UUID(int=77), **state_of_one),
     )
-    before, new = content_of(archive), tmp_path / "new"
+    before = content_of(archive)
+    new = tmp_path / "new"
     assert "Prices and prices need disks" in str(restore(archive, "--dry-run")["notices"])
     with mock.patch("raftlog.restore.procedure.ignores_case", return_value=True):
         error = restore(archive, "--dir", new, "--nodes", 1, status=1)

@@ -355,7 +355,8 @@ def test_a_tiered_cluster_on_s3(
     if fault == "none":
 
         async def contents() -> list[bytes]:
-            store, found = opened(settings), []
+            store = opened(settings)
+            found = []
             for key in await keys(store):
                 # The server may carry out the cluster's last deletion late.
                 with contextlib.suppress(ObjectMissing):
@@ -401,7 +402,8 @@ def test_a_cluster_is_restored_from_s3(server: Seaweed, tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_topics_with_the_longest_names_are_restored_from_a_directory(tmp_path: Path) -> None:
-    topics, values = {"c" * 249: "false", "t" * 249: "true"}, [b"a", b"b"]
+    topics = {"c" * 249: "false", "t" * 249: "true"}
+    values = [b"a", b"b"]
     (archive := tmp_path / "archive").mkdir()
     arguments = [archive, "--dir", tmp_path / "new", "--nodes", 1]
     with Cluster(1, {"archive.url": str(archive)} | QUICK) as cluster:

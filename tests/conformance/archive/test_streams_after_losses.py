@@ -99,7 +99,9 @@ def lose(cluster: Cluster, archive: Path, numbers: Iterator[int], rng: random.Ra
 @pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once_v2"])
 @pytest.mark.parametrize("seed", seeds(1, short=0, long=0))
 def test_no_input_is_lost(tmp_path: Path, guarantee: str, seed: int) -> None:
-    rng, numbers, classes = random.Random(seed), count(), tmp_path / "classes"
+    rng = random.Random(seed)
+    numbers = count()
+    classes = tmp_path / "classes"
     subprocess.run(["javac", "-cp", CLASSPATH, "-d", classes, PROGRAM], check=True)
     (archive := tmp_path / "archive").mkdir()
     running = Cluster(1, {"archive.url": str(archive), **SETTINGS})
@@ -109,7 +111,8 @@ def test_no_input_is_lost(tmp_path: Path, guarantee: str, seed: int) -> None:
                 cluster.create_topic(topic, partitions=2)
             with relaying(cluster, classes, guarantee):
                 archive = lose(cluster, archive, numbers, rng)
-        directory, at = tmp_path / f"restored-{loss}", rng.choice((None, "latest"))
+        directory = tmp_path / f"restored-{loss}"
+        at = rng.choice((None, "latest"))
         options = RestoreOptions(
             archive=str(archive),
             directory=directory,

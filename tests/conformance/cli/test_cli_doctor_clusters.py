@@ -60,7 +60,8 @@ def test_a_healthy_cluster_and_one_without_a_broker(
 def test_a_group_that_loses_records(cli: CommandLine) -> None:
     from confluent_kafka import Consumer
 
-    topic, group = unique("old"), unique("slow")
+    topic = unique("old")
+    group = unique("slow")
     cli("topics", "create", topic, "-p", "1", "-c", "retention.ms=-1")
     produce(cli.cluster, topic, {0: 10}, first_ms=int(time.time() * 1000) - 2 * 3600_000)
     settings = {
@@ -93,7 +94,8 @@ def test_a_group_that_loses_records(cli: CommandLine) -> None:
 
 
 def test_a_share_group_that_loses_records(cli: CommandLine) -> None:
-    topic, group = unique("old"), unique("workers")
+    topic = unique("old")
+    group = unique("workers")
     cli("topics", "create", topic, "-p", "1", "-c", "retention.ms=-1")
     produce(cli.cluster, topic, {0: 10}, first_ms=int(time.time() * 1000) - 2 * 3600_000)
 

@@ -182,7 +182,8 @@ def test_list_groups_by_state(cli: CommandLine, topic: str) -> None:
 
 
 def test_delete_offsets_and_groups(cli: CommandLine, topic: str) -> None:
-    first, second = unique("gone"), unique("gone")
+    first = unique("gone")
+    second = unique("gone")
     for group in (first, second):
         cli("groups", "reset-offsets", group, "-t", topic, "--to-latest", "--execute")
     assert (

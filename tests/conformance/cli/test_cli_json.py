@@ -232,7 +232,8 @@ def test_every_command_has_json_output_and_help(name: str) -> None:
 
 
 def test_the_keys_of_json_output(cli: CommandLine, tmp_path: Path) -> None:
-    topic, group = unique("json"), unique("json")
+    topic = unique("json")
+    group = unique("json")
     cli("topics", "create", "--if-not-exists", topic, "-p", "2", "-r", "1")
     produce(cli.cluster, topic, {0: 2})
     cli("groups", "reset-offsets", group, "-t", topic, "--to-earliest", "--execute")

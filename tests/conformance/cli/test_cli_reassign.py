@@ -26,7 +26,8 @@ def test_show_execute_and_revert_a_plan(cli: CommandLine, tmp_path: Path) -> Non
         "topics", "reassign", topic, "--to-brokers", "2,3", "--generate", "--watch"
     )
     assert replicas_of(cli, topic) == [[1, 2], [1, 2], [2, 1], [2, 1]]
-    there, back = tmp_path / "there.json", tmp_path / "back.json"
+    there = tmp_path / "there.json"
+    back = tmp_path / "back.json"
     there.write_text(json.dumps(plan))
     done = cli.json(
         "topics",

@@ -51,7 +51,8 @@ class Machines:
         ]
 
     def prepare(self, node_id: int, cluster_id: str | None) -> str:
-        directory, ports = self.home / str(node_id), self._ports
+        directory = self.home / str(node_id)
+        ports = self._ports
         if cluster_id is not None:
             shutil.copytree(self.home / "3" / "security", directory / "security")
         voters = ",".join(f"{voter}@127.0.0.1:{ports[2 + voter]}" for voter in (1, 2, 3))

@@ -107,7 +107,8 @@ def written(path: Path, text: str) -> str:
 
 @pytest.mark.parametrize("kind", SCHEMAS)
 def test_produce_and_consume(cli: CommandLine, registry: str, tmp_path: Path, kind: str) -> None:
-    topic, order = unique("orders"), ORDERS[kind]
+    topic = unique("orders")
+    order = ORDERS[kind]
     cli("topics", "create", topic)
     lines = written(
         tmp_path / "lines", f"7:{json.dumps(order)}\n8:{json.dumps(order | {'item': 'cup'})}\n"
@@ -205,7 +206,8 @@ def test_programs_with_the_same_registry(
     cli: CommandLine, registry: str, tmp_path: Path, kind: str
 ) -> None:
     """What a program writes is consumed, produced to another topic, and read there by a program."""
-    original, copy = unique("orders"), unique("copy")
+    original = unique("orders")
+    copy = unique("copy")
     for topic in (original, copy):
         cli("topics", "create", topic)
     serialize, deserialize, order = serializers(kind, SchemaRegistryClient({"url": registry}))
@@ -273,7 +275,9 @@ def test_records_that_cannot_be_converted_do_not_end_the_command(
 def test_a_copy_gets_the_partitions_and_the_schemas_of_its_original(
     cli: CommandLine, registry: str, tmp_path: Path
 ) -> None:
-    original, copy, plain = unique("orders"), unique("copy"), unique("plain")
+    original = unique("orders")
+    copy = unique("copy")
+    plain = unique("plain")
     cli("topics", "create", original, "--partitions", "4")
     SchemaRegistryClient({"url": registry}).register_schema(
         f"{original}-key", Schema('"long"', "AVRO")
@@ -342,7 +346,8 @@ def test_a_copy_changes_no_record_silently(cli: CommandLine, registry: str, tmp_
         ("--registry", registry),
     )
     first = 'syntax = "proto3"; message A { string name = 1; } message B { string title = 1; }'
-    schema, file = written(tmp_path / "first.proto", first), tmp_path / "lines"
+    schema = written(tmp_path / "first.proto", first)
+    file = tmp_path / "lines"
     client.register_schema(f"{topic}-key", Schema('"string"', "AVRO"))
     copy = unique("copy")
     for name in (topic, copy):
@@ -387,7 +392,8 @@ def test_a_copy_changes_no_record_silently(cli: CommandLine, registry: str, tmp_
 @pytest.mark.long
 @pytest.mark.skipif(APICURIO_VARIABLE in os.environ, reason="Apicurio has no contexts")
 def test_each_context_has_its_own_ids(cli: CommandLine, registry: str, tmp_path: Path) -> None:
-    topic, client = unique("pay"), SchemaRegistryClient({"url": registry})
+    topic = unique("pay")
+    client = SchemaRegistryClient({"url": registry})
     cli("topics", "create", topic)
     client.register_schema(f"{topic}-other", Schema('"long"', "AVRO"))
     client.register_schema(

@@ -70,7 +70,9 @@ def test_a_vanished_node_of_up(tmp_path: Path, capfd: pytest.CaptureFixture[str]
 def test_a_secure_cluster_gets_a_controller_and_a_new_address(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    ports, one, two = free_ports(6), tmp_path / "node 1", tmp_path / "home" / "node 2"
+    ports = free_ports(6)
+    one = tmp_path / "node 1"
+    two = tmp_path / "home" / "node 2"
     place = [
         "--listener",
         f"127.0.0.1:{ports[0]}",

@@ -259,9 +259,11 @@ def check_schema_permissions(admin: Path, url: str) -> None:
 
 
 def test_a_secure_cluster(tmp_path: Path) -> None:
-    first_port, registry_port = free_ports(2)[0], free_ports(1)[0]
+    first_port = free_ports(2)[0]
+    registry_port = free_ports(1)[0]
     security = tmp_path / "security"
-    admin, anna = security / "admin.properties", tmp_path / "anna.properties"
+    admin = security / "admin.properties"
+    anna = tmp_path / "anna.properties"
     with running(
         tmp_path,
         "--nodes",
@@ -429,7 +431,8 @@ def listening_ports(pid: int) -> set[int]:
 
 def ask_as_stranger(port: int, request: bytes, *, is_encrypted: bool) -> bytes:
     context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     with contextlib.ExitStack() as stack:
         connection = stack.enter_context(
             socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT_S)

@@ -164,7 +164,9 @@ def test_control_characters_are_escaped_only_on_a_terminal(
     """A record or a name must not be able to change the window title or hide what was printed
     before.
     """
-    topic, group, attack = unique("title"), unique("\x1b]0;owned\x07"), "\x1b]0;owned\x07\x9b2J\x7f"
+    topic = unique("title")
+    group = unique("\x1b]0;owned\x07")
+    attack = "\x1b]0;owned\x07\x9b2J\x7f"
     output(admin_cluster, "topics", "create", "--if-not-exists", topic, "-p", "1")
     line = json.dumps({"key": attack, "value": f"{attack}\té", "headers": {attack: attack}})
     output(admin_cluster, "produce", topic, "--json-lines", stdin=line)

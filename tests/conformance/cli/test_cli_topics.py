@@ -21,7 +21,8 @@ FIRST_MS = 1_700_000_000_000
 
 
 def test_change_the_configs_of_topics(cli: CommandLine) -> None:
-    first, second = unique("altered"), unique("altered")
+    first = unique("altered")
+    second = unique("altered")
     cli("topics", "create", "--if-not-exists", first, second)
     assert (
         cli("topics", "alter", first, second, "-c", "retention.ms=1000")
@@ -49,7 +50,8 @@ def test_change_the_configs_of_topics(cli: CommandLine) -> None:
 
 
 def test_errors_say_why_a_topic_cannot_be_written(cli: CommandLine, tmp_path: Path) -> None:
-    first, records = unique("a.b"), tmp_path / "records"
+    first = unique("a.b")
+    records = tmp_path / "records"
     second = first.replace("a.b", "a_b")
     records.write_text("tea\n")
     cli("topics", "create", first)

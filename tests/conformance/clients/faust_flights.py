@@ -72,7 +72,8 @@ async def follow(stream):
             scheduled_s = datetime.fromisoformat(flight["time_hour"]).timestamp()
             window = hours.relative_to(scheduled_s)[carrier]
             count, delay_min = window.value()
-            count, delay_min = count + 1, delay_min + flight["dep_delay"]
+            count = count + 1
+            delay_min = delay_min + flight["dep_delay"]
             hours.relative_to(scheduled_s)[carrier] = [count, delay_min]
             mean = {
                 "start": int(scheduled_s * 1000),

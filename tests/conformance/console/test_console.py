@@ -155,7 +155,8 @@ def test_pages_of_records(admin_cluster: Served, browser: TestClient, topic: str
         )
     producer.flush()
     newest_first = [(number % 2, number // 2) for number in reversed(range(180))]
-    page, found = browser.get(f"/topics/{topic}").text, []
+    page = browser.get(f"/topics/{topic}").text
+    found = []
     while True:
         found += offsets_in(page)
         older = re.search(r'<a href="(\?before=[^"]+)">Older', page)

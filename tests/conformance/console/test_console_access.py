@@ -142,7 +142,8 @@ def test_quotas(browser: TestClient, cli: CommandLine) -> None:
 
 
 def test_an_open_transaction_is_aborted(browser: TestClient, cli: CommandLine) -> None:
-    name, topic = f"{unique('pay')}{MARKUP}", unique("payments")
+    name = f"{unique('pay')}{MARKUP}"
+    topic = unique("payments")
     cli("topics", "create", topic)
     producer = Producer(
         {

@@ -214,7 +214,8 @@ def test_a_topic_and_its_broker(browser: TestClient, admin: Admin, topic: str) -
 def test_the_dead_letters_of_a_share_group(
     browser: TestClient, admin: Admin, cli: CommandLine, topic: str
 ) -> None:
-    group, letters = unique("workers"), f"dlq.{topic}"
+    group = unique("workers")
+    letters = f"dlq.{topic}"
     cli("topics", "create", letters, "-c", "errors.deadletterqueue.group.enable=true")
     cli(
         "configs",

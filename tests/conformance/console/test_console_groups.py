@@ -160,7 +160,8 @@ def test_a_group_with_members_and_markup_in_its_names(
 def test_from_a_record_that_was_mended_to_the_groups_that_have_to_skip_it(
     cli: CommandLine, browser: TestClient
 ) -> None:
-    topic, group = unique("mend"), unique("billing")
+    topic = unique("mend")
+    group = unique("billing")
     cli("topics", "create", topic, "-p", "1")
     producer = Producer({"bootstrap.servers": cli.cluster.bootstrap_servers, "log_level": 0})
     for number in range(12):

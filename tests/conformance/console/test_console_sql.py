@@ -175,7 +175,8 @@ def test_few_queries_run_and_they_end_with_their_pages(
     monkeypatch.setattr(queries, "TURN_WAIT_S", 0)
 
     async def scenario() -> None:
-        all_queries, left = Queries(), asyncio.Event()
+        all_queries = Queries()
+        left = asyncio.Event()
 
         async def is_gone() -> bool:
             return left.is_set()

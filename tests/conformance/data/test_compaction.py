@@ -266,7 +266,8 @@ def test_committed_offsets_survive_compaction(cluster: Cluster) -> None:
     expected: dict[tuple[str, int], int] = {}
     rng = random.Random(3)
     for number in range(1500):
-        group, partition = rng.choice(list(consumers)), rng.randrange(20)
+        group = rng.choice(list(consumers))
+        partition = rng.randrange(20)
         expected[group, partition] = number
         consumers[group].commit(offsets=[Place("t", partition, number)], asynchronous=False)
     for consumer in consumers.values():

@@ -286,7 +286,8 @@ def test_a_changed_compression_type_of_the_brokers_applies_at_once(cluster: Clus
             )
             admin.incremental_alter_configs([broker])[broker].result(TIMEOUT_S)
 
-    plain, own = new_topic(cluster), new_topic(cluster, compression_type="lz4")
+    plain = new_topic(cluster)
+    own = new_topic(cluster, compression_type="lz4")
     try:
         set_for_all("zstd")
         cluster.wait_until(

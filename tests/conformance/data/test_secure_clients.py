@@ -41,7 +41,8 @@ from raftlog.testing import Cluster, Snapshot
 TIMEOUT_S = 120.0
 PASSWORD = "anna's secret"
 # SASLprep, which Kafka does not use, would change or refuse them.
-ODD_NAME, ODD_PASSWORD = "x²😀ﬁ", "Å²\u00ad 😀"
+ODD_NAME = "x²😀ﬁ"
+ODD_PASSWORD = "Å²\u00ad 😀"
 JAAS = (
     f'Module required username="node" password="node" user_node="node" user_anna="{PASSWORD}" '
     f'user_{ODD_NAME}="{ODD_PASSWORD}";'

@@ -131,7 +131,8 @@ def test_a_group_survives_a_killed_coordinator(
     cluster.create_topic("t", partitions=PARTITIONS, config={"min.insync.replicas": 2})
     reference = Reference(cluster.bootstrap_servers)
     reference.send("t", spread_records(200))
-    first, second = join(cluster), join(cluster)
+    first = join(cluster)
+    second = join(cluster)
     kill_coordinator(cluster, reference, first, second)
     assert share(first, second), "the members must keep their partitions"
     third = join(cluster)
@@ -150,7 +151,8 @@ def test_a_group_survives_a_killed_coordinator(
 @pytest.mark.long
 def test_the_partitions_of_a_dead_member_are_reassigned(join: Join, cluster: Cluster) -> None:
     """The member stops sending heartbeats and gets no message from the group (KIP-848)."""
-    first, second = join(cluster), join(cluster)
+    first = join(cluster)
+    second = join(cluster)
     wait_for_members(lambda: share(first, second), "both members to have partitions", first, second)
     cluster.kill(1)
     first.close()  # The group does not learn that it leaves.
@@ -184,9 +186,11 @@ def test_regular_expressions(join: Join, cluster: Cluster, monkeypatch: pytest.M
 
 
 def test_a_static_member_returns_to_its_partitions(join: Join, cluster: Cluster) -> None:
-    first, second = join(cluster, instance="one"), join(cluster, instance="two")
+    first = join(cluster, instance="one")
+    second = join(cluster, instance="two")
     wait_for_members(lambda: share(first, second), "both members to have partitions", first, second)
-    held, others = second.assigned, first.history.copy()
+    held = second.assigned
+    others = first.history.copy()
     second.close()
     again = join(cluster, instance="two")
     wait_for_members(

@@ -25,7 +25,8 @@ from raftlog.protocol.messages import ApiKey
 from raftlog.testing import Cluster
 
 GROUP = 32
-SESSION, HEARTBEAT = "consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"
+SESSION = "consumer.session.timeout.ms"
+HEARTBEAT = "consumer.heartbeat.interval.ms"
 SETTINGS = {
     "group.consumer.heartbeat.interval.ms": 4000,
     "group.consumer.min.heartbeat.interval.ms": 100,

@@ -90,7 +90,8 @@ def test_jobs_are_done_once_and_hopeless_ones_become_dead_letters() -> None:
             for worker in workers:
                 done: dict[tuple[str, int], set[int]] = defaultdict(set)
                 for message in worker.poll(0.5):
-                    is_idle, number = False, int(message.value())
+                    is_idle = False
+                    number = int(message.value())
                     assert number not in accepted, f"job {number} came again"
                     said[number] += 1
                     kind = (

@@ -107,7 +107,8 @@ def cluster_and_requests(
     settings: dict[str, object] = {"auto.create.topics.enable": False}
     if request.param == "with an authorizer":
         settings |= {"authorizer.class.name": STANDARD_AUTHORIZER, "super.users": "User:ANONYMOUS"}
-        allows, rng = Access.allows, random.Random(SEED)
+        allows = Access.allows
+        rng = random.Random(SEED)
 
         def allows_some(
             access: Access, context: RequestContext, *arguments: Any, **options: Any

@@ -184,7 +184,9 @@ def offset_of_the_newest(bench: Bench) -> None:
 
 def groups(bench: Bench) -> None:
     """List and describe a group with a member and one that has only offsets."""
-    topic, group, idle = bench.topic(), bench.name("g"), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
+    idle = bench.name("g")
     bench.set_offset(idle, Place(topic, 0), 7)
     from .confluent import Confluent
 
@@ -200,7 +202,8 @@ def groups(bench: Bench) -> None:
 
 
 def deletes_a_group(bench: Bench) -> None:
-    topic, group = bench.topic(), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
     bench.set_offset(group, Place(topic, 0), 7)
     bench.client.delete_group(group)
     expect(bench.offsets_of(group), {}, "offsets left")
@@ -208,21 +211,24 @@ def deletes_a_group(bench: Bench) -> None:
 
 
 def lists_group_offsets(bench: Bench) -> None:
-    topic, group = bench.topic(), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
     bench.set_offset(group, Place(topic, 0), 7)
     bench.set_offset(group, Place(topic, 3), 9)
     expect(bench.client.group_offsets(group), {Place(topic, 0): 7, Place(topic, 3): 9})
 
 
 def alters_group_offsets(bench: Bench) -> None:
-    topic, group = bench.topic(), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
     bench.set_offset(group, Place(topic, 0), 7)
     bench.client.alter_offset(group, Place(topic, 0), 3)
     expect(bench.offsets_of(group), {Place(topic, 0): 3})
 
 
 def deletes_group_offsets(bench: Bench) -> None:
-    topic, group = bench.topic(), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
     bench.set_offset(group, Place(topic, 0), 7)
     bench.set_offset(group, Place(topic, 1), 8)
     bench.client.delete_offset(group, Place(topic, 0))

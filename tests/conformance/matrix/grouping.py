@@ -32,7 +32,8 @@ def shares(
 
     When one leaves, the other gets all. Each record is read once and committed.
     """
-    topic, group = bench.topic(), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
     with bench.member(topic, group, **options) as first:
         wait_for_members(lambda: share(first), "the first member to have all partitions", first)
         second_options = {
@@ -85,7 +86,8 @@ def with_strategy(bench: Bench, strategy: str) -> None:
 def cooperative(bench: Bench) -> None:
     """KIP-429: when a second member joins, the first keeps the partitions that it need not revoke."""
     shares(bench, strategies=["cooperative-sticky"])
-    topic, group = bench.topic(), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
     with bench.member(topic, group, strategies=["cooperative-sticky"]) as first:
         wait_for_members(lambda: share(first), "the first member to have all partitions", first)
         before = len(first.history)
@@ -122,7 +124,8 @@ def consumer_protocol(bench: Bench) -> None:
     from confluent_kafka import ConsumerGroupType
 
     shares(bench, protocol="consumer")
-    topic, group = bench.topic(), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
     with bench.member(topic, group, protocol="consumer") as member:
         wait_for_members(lambda: share(member), "all partitions", member)
         expect(bench.group(group).type, ConsumerGroupType.CONSUMER, "type")
@@ -130,7 +133,8 @@ def consumer_protocol(bench: Bench) -> None:
 
 def share_group(bench: Bench) -> None:
     """Two members divide the records of one partition, and each is done once."""
-    topic, group = bench.topic(1), bench.name("g")
+    topic = bench.topic(1)
+    group = bench.name("g")
     bench.set_group_config(group, "share.auto.offset.reset", "earliest")
     with (
         bench.member(topic, group, protocol="share") as first,
@@ -153,7 +157,8 @@ def share_group(bench: Bench) -> None:
 
 def resumes(bench: Bench) -> None:
     """A new member continues at the offsets that the previous one has committed."""
-    topic, group = bench.topic(), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
     bench.send(topic, some_records(20))
     with bench.member(topic, group) as first:
         wait_for_members(lambda: len(first.values) >= 20, "all records", first)
@@ -172,7 +177,8 @@ def static_member(bench: Bench) -> None:
     """A static member that returns before its session ends gets its partitions back without a
     rebalance.
     """
-    topic, group = bench.topic(), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
     slow = {"session_ms": 30_000}  # Some programs take long to start.
     with bench.member(topic, group, instance="one", **slow) as first:
         wait_for_members(lambda: share(first), "the first member to have all partitions", first)
@@ -180,7 +186,8 @@ def static_member(bench: Bench) -> None:
             wait_for_members(
                 lambda: share(first, second), "both members to have partitions", first, second
             )
-            others, held = first.history.copy(), second.assigned
+            others = first.history.copy()
+            held = second.assigned
         names = {each.group_instance_id for each in bench.group(group).members}
         if names != {"one", "two"}:
             raise Failure(f"members after one stopped: {names}")
@@ -197,7 +204,8 @@ def static_member(bench: Bench) -> None:
 def by_pattern(bench: Bench, protocol: str = "") -> None:
     """A regular expression subscribes to all matching topics, including new ones."""
     prefix = bench.name("regex")
-    first, other = f"{prefix}-a", bench.topic(1)
+    first = f"{prefix}-a"
+    other = bench.topic(1)
     bench.topic(1, name=first)
     with bench.member(f"^{prefix}-.*", bench.name("g"), protocol=protocol) as member:
         wait_for_members(lambda: member.assigned == {Place(first, 0)}, "the matching topic", member)
@@ -212,7 +220,8 @@ def by_pattern(bench: Bench, protocol: str = "") -> None:
 
 
 def commits_with_metadata(bench: Bench) -> None:
-    topic, group = bench.topic(), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
     bench.client.commit(group, Place(topic, 2), 42, "note")
     expect(bench.offsets_of(group), {Place(topic, 2): 42}, "committed")
     # confluent-kafka also commits the zero byte at the end of its C string.
@@ -233,7 +242,8 @@ def survives_the_coordinator(bench: Bench) -> None:
 
     No committed record is lost or read again.
     """
-    topic, group = bench.topic(), bench.name("g")
+    topic = bench.topic()
+    group = bench.name("g")
     bench.send(topic, some_records(20))
     with bench.member(topic, group) as member:
         wait_for_members(lambda: len(member.values) >= 20, "all records", member)

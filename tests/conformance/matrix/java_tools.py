@@ -77,7 +77,8 @@ class Tools:
 
 
 def topics(bench: Bench) -> None:
-    tools, topic = Tools(bench), bench.name()
+    tools = Tools(bench)
+    topic = bench.name()
     named = ["--topic", topic]
     tools.at(
         "TopicCommand",
@@ -109,7 +110,8 @@ def topics(bench: Bench) -> None:
 
 
 def topic_configs(bench: Bench) -> None:
-    tools, topic = Tools(bench), bench.topic()
+    tools = Tools(bench)
+    topic = bench.topic()
     entity = ["--entity-type", "topics", "--entity-name", topic]
     tools.at(
         CONFIGS,
@@ -132,7 +134,8 @@ def topic_configs(bench: Bench) -> None:
 
 
 def compaction(bench: Bench) -> None:
-    tools, topic = Tools(bench), bench.topic(1)
+    tools = Tools(bench)
+    topic = bench.topic(1)
     entity = ["--entity-type", "topics", "--entity-name", topic]
     for policy in ("compact", "[compact,delete]", "delete"):
         tools.at(
@@ -183,7 +186,8 @@ def broker_configs(bench: Bench) -> None:
 
 
 def group_configs(bench: Bench) -> None:
-    tools, group = Tools(bench), bench.name("g")
+    tools = Tools(bench)
+    group = bench.name("g")
     entity = ["--entity-type", "groups", "--entity-name", group]
     name = "consumer.session.timeout.ms"
     tools.at(
@@ -228,7 +232,8 @@ def group_configs(bench: Bench) -> None:
 
 
 def quotas(bench: Bench) -> None:
-    tools, user = Tools(bench), bench.name("user")
+    tools = Tools(bench)
+    user = bench.name("user")
     entity = ["--entity-type", "users", "--entity-name", user]
     tools.at(
         CONFIGS,
@@ -253,7 +258,9 @@ def quotas(bench: Bench) -> None:
 
 
 def group_views(bench: Bench, protocol: str = "") -> None:
-    tools, topic, group = Tools(bench), bench.topic(), bench.name("g")
+    tools = Tools(bench)
+    topic = bench.topic()
+    group = bench.name("g")
     bench.send(topic, some_records(40))
     with bench.member(topic, group, protocol=protocol) as member:
         wait_for_members(lambda: len(member.values) >= 40, "all records", member)
@@ -284,7 +291,9 @@ def group_views(bench: Bench, protocol: str = "") -> None:
 
 def resets(bench: Bench) -> None:
     """Reset the offsets in every possible way. The expected offsets are known."""
-    tools, topic, group = Tools(bench), bench.topic(1), bench.name("g")
+    tools = Tools(bench)
+    topic = bench.topic(1)
+    group = bench.name("g")
     base_ms = 1_700_000_000_000
     bench.send(
         topic,
@@ -343,7 +352,9 @@ def streams_groups(bench: Bench) -> None:
     """
     assert isinstance(bench.client, Java)
     # The names are those of clients/WordCounts.java.
-    tools, group, words = Tools(bench), "word-counts", "words"
+    tools = Tools(bench)
+    group = "word-counts"
+    words = "words"
     for topic in (group, words):
         bench.topic(name=topic)
     bench.send(words, some_records(40))
@@ -418,7 +429,8 @@ def leader_election(bench: Bench) -> None:
 
     An unclean election reports that it is not needed.
     """
-    tools, topic = Tools(bench), bench.topic(assignment=[[3, 1, 2]])
+    tools = Tools(bench)
+    topic = bench.topic(assignment=[[3, 1, 2]])
     named = ["--topic", topic, "--partition", "0"]
     with bench.killed(3):
         wait_for(lambda: bench.partitions(topic)[0].leader in (1, 2), "another leader")
@@ -512,7 +524,8 @@ def features(bench: Bench) -> None:
 
 
 def perf(bench: Bench) -> None:
-    tools, topic = Tools(bench), bench.topic()
+    tools = Tools(bench)
+    topic = bench.topic()
     size = ["--num-records", str(RECORDS), "--record-size", "100", "--throughput", "-1"]
     properties = ["--producer-props", f"bootstrap.servers={bench.cluster.bootstrap_servers}"]
     tools.run(
@@ -536,7 +549,8 @@ def perf(bench: Bench) -> None:
 
 
 def verifiable(bench: Bench) -> None:
-    tools, topic = Tools(bench), bench.topic()
+    tools = Tools(bench)
+    topic = bench.topic()
     tools.at(
         "VerifiableProducer",
         "--topic",
@@ -565,7 +579,8 @@ def verifiable(bench: Bench) -> None:
 
 
 def delete_records(bench: Bench) -> None:
-    tools, topic = Tools(bench), bench.topic(1)
+    tools = Tools(bench)
+    topic = bench.topic(1)
     bench.send(topic, some_records(20))
     path = tools.file(
         "delete-records.json",
@@ -577,7 +592,8 @@ def delete_records(bench: Bench) -> None:
 
 
 def log_dirs(bench: Bench) -> None:
-    tools, topic = Tools(bench), bench.topic(1)
+    tools = Tools(bench)
+    topic = bench.topic(1)
     tools.at(
         "LogDirsCommand",
         "--describe",
@@ -591,7 +607,8 @@ def reassign(bench: Bench) -> None:
     """Generate and execute a plan with a throttle, list and verify it, which removes the throttle,
     and cancel another one.
     """
-    tools, topic = Tools(bench), bench.topic(assignment=[[1, 2]])
+    tools = Tools(bench)
+    topic = bench.topic(assignment=[[1, 2]])
     bench.send(topic, [record._replace(value="x" * 10_000) for record in some_records(300)])
     asked = tools.file("topics.json", {"version": 1, "topics": [{"topic": topic}]})
     tools.at(
@@ -650,7 +667,9 @@ def transactions(bench: Bench) -> None:
     """Look at an open transaction, and abort it as an administrator does with one whose producer is
     gone.
     """
-    tools, topic, transactional_id = Tools(bench), bench.topic(1), bench.name("x")
+    tools = Tools(bench)
+    topic = bench.topic(1)
+    transactional_id = bench.name("x")
     named = ["--topic", topic, "--partition", "0"]
     producer = ConfluentTransactor(bench.bootstrap_servers, transactional_id)
     producer.begin()
@@ -719,7 +738,8 @@ def dump_log(bench: Bench) -> None:
 
 
 def dump_metadata(bench: Bench) -> None:
-    tools, segment = Tools(bench), _segment(bench, "__cluster_metadata-0")
+    tools = Tools(bench)
+    segment = _segment(bench, "__cluster_metadata-0")
     kinds = tuple(
         f'"type":"{kind}"'
         for kind in ("TOPIC_RECORD", "PARTITION_RECORD", "REGISTER_BROKER_RECORD")
@@ -731,7 +751,8 @@ def dump_metadata(bench: Bench) -> None:
 
 
 def dump_offsets(bench: Bench) -> None:
-    tools, found = Tools(bench), list[Any]()
+    tools = Tools(bench)
+    found = list[Any]()
     for directory in Path(bench.cluster.directory).glob("node-1/*/__consumer_offsets-*"):
         said = tools.run(
             "DumpLogSegments", "--files", str(min(directory.glob("*.log"))), "--offsets-decoder"

@@ -50,7 +50,8 @@ class ThreadMember(Member):
             and not self.assignors.keys() >= set(wanted.strategies)
         ):
             raise NotOffered
-        self.bootstrap_servers, self.wanted = bootstrap_servers, wanted
+        self.bootstrap_servers = bootstrap_servers
+        self.wanted = wanted
         self._stopping = threading.Event()
         self._error: BaseException | None = None
         self._thread = threading.Thread(target=self._run, daemon=True)

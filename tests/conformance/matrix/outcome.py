@@ -40,7 +40,8 @@ class Cell(NamedTuple):
 def attempt(check: Callable[[], None]) -> Cell:
     """Return the result of a check. Raises Skipped."""
     started_s = time.monotonic()
-    shown, why = WORKS, ""
+    shown = WORKS
+    why = ""
     try:
         check()
     except NotOffered:

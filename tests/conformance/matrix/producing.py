@@ -47,7 +47,8 @@ def produced(bench: Bench, topic: str, records: Sequence[Record], **options: Any
 
 def sends(bench: Bench, **options: Any) -> None:
     """All records arrive once, in order per key, and each key has one partition."""
-    topic, records = bench.topic(), some_records()
+    topic = bench.topic()
+    records = some_records()
     found = produced(bench, topic, records, **options)
     expect(
         sorted((each.key, each.value) for each in found),
@@ -66,7 +67,8 @@ def sends(bench: Bench, **options: Any) -> None:
 
 def without_acknowledgement(bench: Bench) -> None:
     """With acks=0 there are no acknowledgements, so wait until the records are stored."""
-    topic, records = bench.topic(), some_records()
+    topic = bench.topic()
+    records = some_records()
     problems = bench.client.produce(topic, records, Sending(acks="0"))
     expect(any(problems), False, "refused")
     wait_for(lambda: sum(bench.ends(topic)) >= len(records), "records sent with acks=0", 20)

@@ -294,7 +294,8 @@ class ProgramMember(Member):
 class GoProgram(Program):
     def __init__(self, name: str, source: str) -> None:
         super().__init__()
-        self.name, self._source = name, source
+        self.name = name
+        self._source = source
         self.version = next(iter(GO_MODULES[source].values()))
         self.hashes_like_java = source != "sarama"  # sarama uses FNV.
 

@@ -212,7 +212,8 @@ class Reference:
 def as_record(message: Message) -> Record:
     """Convert a message of confluent-kafka."""
     headers = tuple((key, value.decode()) for key, value in message.headers() or ())
-    key, value = message.key(), message.value()
+    key = message.key()
+    value = message.value()
     return Record(
         None if key is None else key.decode(),
         None if value is None else value.decode(),

@@ -36,7 +36,8 @@ class Transactor:
     """
 
     def __init__(self, bootstrap_servers: str, transactional_id: str) -> None:
-        self.bootstrap_servers, self.transactional_id = bootstrap_servers, transactional_id
+        self.bootstrap_servers = bootstrap_servers
+        self.transactional_id = transactional_id
 
     def __enter__(self) -> Self:
         return self

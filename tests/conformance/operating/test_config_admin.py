@@ -113,7 +113,8 @@ def test_confluent_kafka(raftlog_cluster_factory: Callable[..., Cluster]) -> Non
     def told(described: Any) -> tuple[str | None, ConfigSource, bool]:
         return described.value, ConfigSource(described.source), described.is_read_only
 
-    topic, broker = ResourceType.TOPIC, ResourceType.BROKER
+    topic = ResourceType.TOPIC
+    broker = ResourceType.BROKER
     assert told(entry(topic, "t", "max.message.bytes")) == (
         "1048588",
         ConfigSource.DEFAULT_CONFIG,

@@ -56,7 +56,8 @@ def consume(cluster: Cluster, protocol: str, count: int) -> list[str]:
         "enable.auto.commit": False,
         "log_level": 0,
     }
-    consumer, seen = Consumer(settings), list[str]()
+    consumer = Consumer(settings)
+    seen = list[str]()
     consumer.subscribe(["t"])
     deadline = time.monotonic() + WAIT_S
     try:

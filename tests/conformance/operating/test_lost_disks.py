@@ -114,7 +114,8 @@ def test_a_node_does_not_start_without_its_disk_until_a_new_one_is_accepted(oper
 @pytest.mark.long
 @pytest.mark.parametrize("loss", ["dropped from log.dirs", "log removed"])
 def test_a_lost_log_stays_offline_until_it_is_accepted(operator, loss):
-    cluster, config = operator.cluster, operator.cluster.nodes[1].config
+    cluster = operator.cluster
+    config = operator.cluster.nodes[1].config
     operator.fill("min.insync.replicas=1", "segment.bytes=1048576")
     cluster.nodes[1].process.terminate()
     cluster.nodes[1].process.wait()
@@ -164,7 +165,8 @@ def test_a_removed_segment_comes_back_from_the_other_replicas(operator):
 
 @pytest.mark.long
 def test_a_controller_continues_with_a_new_first_disk(operator):
-    cluster, disk = operator.cluster, operator.cluster.nodes[1].directory / "data"
+    cluster = operator.cluster
+    disk = operator.cluster.nodes[1].directory / "data"
     operator.fill("min.insync.replicas=2")
     # More than are created at once.
     operator.cli("topics", "create", "many", "--partitions", "40", "--replication-factor", "3")
@@ -184,7 +186,8 @@ def test_a_controller_continues_with_a_new_first_disk(operator):
 
 @pytest.mark.long
 def test_a_node_continues_with_a_new_disk_in_place_of_all(operator):
-    cluster, home = operator.cluster, operator.cluster.nodes[1].directory
+    cluster = operator.cluster
+    home = operator.cluster.nodes[1].directory
     operator.fill("min.insync.replicas=2")
     cluster.kill(1)
     for disk in ("data", "b"):
@@ -215,7 +218,8 @@ def test_a_durable_cluster_comes_back_with_two_of_three_machines(operator):
 
 @pytest.mark.long
 def test_without_a_proof_the_operator_decides_and_an_empty_node_never_wins(operator):
-    cluster, dead = operator.cluster, operator.cluster.nodes[1]
+    cluster = operator.cluster
+    dead = operator.cluster.nodes[1]
     # With 2, the others have a proof if the empty node happens to leave the ISR first.
     operator.fill("min.insync.replicas=3")
     operator.lose_power()

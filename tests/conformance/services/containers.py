@@ -89,9 +89,11 @@ def pod(number: int, *, founded_at: str | None) -> Spec:
     variables = {}
     # Also the headless one, as if it had an address.
     for service in (other for other in others if other["kind"] == "Service"):
-        prefix, host = service["metadata"]["name"].upper().replace("-", "_"), f"{NETWORK}.250"
+        prefix = service["metadata"]["name"].upper().replace("-", "_")
+        host = f"{NETWORK}.250"
         for port in service["spec"]["ports"]:
-            address, link = f"tcp://{host}:{port['port']}", f"PORT_{port['port']}_TCP"
+            address = f"tcp://{host}:{port['port']}"
+            link = f"PORT_{port['port']}_TCP"
             texts = {
                 "SERVICE_HOST": host,
                 "PORT": address,

@@ -141,7 +141,8 @@ def test_the_life_of_a_stateful_set(engine: Engine) -> None:
 
 
 def test_compose_until_two_volumes_are_lost(engine: Engine) -> None:
-    first, later = compose_services({"RAFTLOG_NEW_CLUSTER_AT": hours_ago(0)}), compose_services({})
+    first = compose_services({"RAFTLOG_NEW_CLUSTER_AT": hours_ago(0)})
+    later = compose_services({})
     nodes = [engine.start(compose_container(*item)) for item in first.items()]
     until_ready(engine, *nodes)
     nodes[0].execute(*first["raftlog-0"]["healthcheck"]["test"][1:])

@@ -14,8 +14,10 @@ from tests.waiting import WAIT_S
 
 
 def test_a_cluster_starts_and_takes_records(tmp_path: Path) -> None:
-    port, directory = free_ports(3)[0], tmp_path / "Smith, Anna" / r"C\new 茶"
-    address, link = f"tcp://127.0.0.1:{port}", f"RAFTLOG_PORT_{port}_TCP"
+    port = free_ports(3)[0]
+    directory = tmp_path / "Smith, Anna" / r"C\new 茶"
+    address = f"tcp://127.0.0.1:{port}"
+    link = f"RAFTLOG_PORT_{port}_TCP"
     variables = {
         "RAFTLOG_SERVICE_HOST": "127.0.0.1",
         "RAFTLOG_SERVICE_PORT": str(port),

@@ -92,7 +92,8 @@ def test_a_static_member_gets_its_partitions_back(kafka: Kafka, topic: str, grou
 def test_the_new_group_protocol_shares_the_partitions(kafka: Kafka, topic: str, group: str) -> None:
     kafka.send(topic, b"tea")
     plain = {**kafka.common, "group.id": group, "group.protocol": "consumer"}
-    first, second = Consumer(plain), Consumer(plain)
+    first = Consumer(plain)
+    second = Consumer(plain)
     for consumer in (first, second):
         consumer.subscribe([topic])
     wait_until(lambda: len(partitions(first)) == len(partitions(second)) == 2, first, second)

@@ -57,7 +57,8 @@ class FakeConnection:
 
     def close(self) -> None:
         self._closed = True
-        callbacks, self._callbacks = self._callbacks, []
+        callbacks = self._callbacks
+        self._callbacks = []
         for callback in callbacks:
             callback()
 
@@ -88,7 +89,8 @@ class FakeLog:
 
         All pending proposals fail. The first entry of the new leader is a control batch.
         """
-        asked, self.open = self.open, []
+        asked = self.open
+        self.open = []
         lost = asked[survivors:]
         self.end_offset -= sum(len(batch.records) for batch, _ in lost)
         for _, future in asked:
@@ -130,7 +132,8 @@ class FakeLog:
 
     def release(self) -> None:
         """Commit all open entries."""
-        ready, self.open = self.open, []
+        ready = self.open
+        self.open = []
         for batch, future in ready:
             self._commit(batch)
             if not future.done():

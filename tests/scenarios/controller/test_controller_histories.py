@@ -31,7 +31,8 @@ class Checker:
         world.controllers[1].subscribe(self.check)
 
     def check(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        before, self.before = self.before, image
+        before = self.before
+        self.before = image
         assert image.offset > before.offset
         for name, item in image.topics.items():
             assert image.topic_names[item.topic_id] == name
@@ -111,7 +112,9 @@ class Checker:
         assert image.reassigning == {
             name: partitions for name, partitions in ongoing.items() if partitions
         }
-        leading, preferred, replicas = Counter(), Counter(), Counter()
+        leading = Counter()
+        preferred = Counter()
+        replicas = Counter()
         for item in image.topics.values():
             for partition in item.partitions.values():
                 leading[partition.leader] += 1
@@ -374,7 +377,8 @@ def check_reassignments(world: World, asked: dict[tuple[str, int], set[frozenset
             for each in (before, image)
         )
         targets = asked.get((image.topic_names[record.topic_id], record.partition_id), set())
-        was, now = frozenset(old.original_replicas), frozenset(new.original_replicas)
+        was = frozenset(old.original_replicas)
+        now = frozenset(new.original_replicas)
         if set(old.replicas) != set(new.replicas):
             assert set(old.isr) - set(new.isr) <= set(old.replicas) - set(new.replicas), (
                 "only removed replicas may leave the ISR in this change"

@@ -177,7 +177,8 @@ class Transcript:
     async def do_create(self, names, options):
         assign = options.pop("assign", None)
         validate_only = options.pop("validate_only", "no") == "yes"
-        partitions, factor = int(options.pop("partitions", -1)), int(options.pop("factor", -1))
+        partitions = int(options.pop("partitions", -1))
+        factor = int(options.pop("factor", -1))
         assignments = None if assign is None else [ids(part) for part in assign.split(";")]
         asked = [
             topic(

@@ -139,7 +139,8 @@ class Turn:
 
     def answer(self, reply: object) -> None:
         """Pass on the first reply only."""
-        told, self.told = self.told, None
+        told = self.told
+        self.told = None
         if told is not None:
             told(reply)
 
@@ -332,7 +333,8 @@ class World:
         elif reply.error is ErrorCode.member_id_required:
             client.member_id = reply.member_id
         elif reply.error in (ErrorCode.unknown_member_id, ErrorCode.group_max_size_reached):
-            client.member_id, client.generation = "", -1
+            client.member_id = ""
+            client.generation = -1
 
     def sync(
         self,
@@ -521,10 +523,12 @@ class World:
 
     def resolve(self) -> list[str]:
         """Resolve the regular expressions that the shard has asked for, and name them."""
-        work, self.work = self.work, []
+        work = self.work
+        self.work = []
         names = list(self.image.topics)
         for item in work:
-            version, now_ms = self.image.offset, START_WALL_MS + self.now_ms + self.ahead_ms
+            version = self.image.offset
+            now_ms = START_WALL_MS + self.now_ms + self.ahead_ms
             resolved = {
                 regex: ResolvedRegex(
                     frozenset(compile_regex(regex).matches(names)), version, now_ms
@@ -539,7 +543,8 @@ class World:
         return [regex for item in work for regex in item.regexes]
 
     def set_topics(self, counts: Mapping[str, int]) -> None:
-        former, self.image = self.image, image_of(counts, self.image.offset + 1)
+        former = self.image
+        self.image = image_of(counts, self.image.offset + 1)
         deleted = {topic_id(name): name for name in former.topics if name not in counts}
         delta = MetadataDelta(changed_topics=set(counts), deleted_topics=deleted)
         for _ in self.shard.metadata_changed(delta, self.context(None)):
@@ -583,7 +588,8 @@ class World:
 
     def _load(self, log: Iterable[bytes]) -> GroupShard:
         """Return the state of a new coordinator."""
-        newest, shard = LatestPerKey(), GroupShard()
+        newest = LatestPerKey()
+        shard = GroupShard()
         deque(newest.read(b"".join(log)), maxlen=0)
         deque(newest.finish(), maxlen=0)
         for stored in (*newest.pending(), *newest.survivors()):
@@ -595,7 +601,8 @@ class World:
         """Return the state of a coordinator that has seen every record, in the order of the log."""
         shard = GroupShard()
         for batch in log:
-            header, record = parse_header(batch), decode_batch(batch)[0]
+            header = parse_header(batch)
+            record = decode_batch(batch)[0]
             if header.is_control:
                 shard.end_transaction(
                     header.producer_id, committed=control_type_of(record) == ControlType.COMMIT
@@ -634,17 +641,21 @@ def _handle_response(one: Consumer, reply: HeartbeatReply | ApiError, *, is_slow
             ErrorCode.unknown_member_id,
             ErrorCode.group_id_not_found,
         ):
-            one.epoch, one.owned, one.told = 0, {}, None
+            one.epoch = 0
+            one.owned = {}
+            one.told = None
         return
     one.epoch = max(reply.member_epoch, 0)
     if reply.member_epoch < 0:
-        one.owned, one.told = {}, None
+        one.owned = {}
+        one.told = None
     elif reply.assignment is not None:
         kept = {
             topic: one.owned.get(topic, frozenset()) | numbers
             for topic, numbers in {**one.owned, **reply.assignment}.items()
         }
-        one.owned, one.told = kept if is_slow else reply.assignment, reply.assignment
+        one.owned = kept if is_slow else reply.assignment
+        one.told = reply.assignment
 
 
 def _compacted(batches: Sequence[bytes]) -> list[bytes]:

@@ -134,7 +134,9 @@ class History:
             elif code is ErrorCode.illegal_generation:
                 self.join(name, gives_up=True)
             elif code is not ErrorCode.none:
-                client.member_id, client.generation, client.assignment = "", -1, None
+                client.member_id = ""
+                client.generation = -1
+                client.assignment = None
         else:
             self.join(name, gives_up=False)
 
@@ -191,7 +193,10 @@ class History:
             return
         one = self.world.consumer(name)
         self.incarnations += 1
-        one.member_id, one.epoch, one.owned, one.told = f"{name}{self.incarnations}", 0, {}, None
+        one.member_id = f"{name}{self.incarnations}"
+        one.epoch = 0
+        one.owned = {}
+        one.told = None
 
     def leave(self) -> None:
         if self.world.is_busy:
@@ -201,11 +206,15 @@ class History:
             epoch = -2 if name == "s" and self.random.random() < 0.7 else -1
             self.world.beat(name, epoch=epoch, is_full=False)
             one = self.world.consumer(name)
-            one.epoch, one.owned, one.told = 0, {}, None
+            one.epoch = 0
+            one.owned = {}
+            one.told = None
         elif name not in self.waiting and self.world.client(name).member_id:
             client = self.world.client(name)
             self.world.leave(MemberIdentity(client.member_id, None))
-            client.member_id, client.generation, client.assignment = "", -1, None
+            client.member_id = ""
+            client.generation = -1
+            client.assignment = None
 
     def commit(self) -> None:
         name = self.random.choice(CLASSIC)
@@ -258,7 +267,8 @@ class History:
     # -- what must hold
 
     def read_answers(self) -> None:
-        answers, self.world.answers = self.world.answers, []
+        answers = self.world.answers
+        self.world.answers = []
         for name, reply in answers:
             if isinstance(reply, JoinReply) and reply.error is ErrorCode.member_id_required:
                 self.waiting.discard(name)
@@ -266,7 +276,9 @@ class History:
                 self.waiting.discard(name)
                 if reply.error in (ErrorCode.unknown_member_id, ErrorCode.fenced_instance_id):
                     client = self.world.client(name)
-                    client.member_id, client.generation, client.assignment = "", -1, None
+                    client.member_id = ""
+                    client.generation = -1
+                    client.assignment = None
                 elif reply.error is not ErrorCode.none and not isinstance(reply, JoinReply):
                     self.world.client(name).generation = -1
 

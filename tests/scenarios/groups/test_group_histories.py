@@ -77,7 +77,8 @@ class History:
             if code in (ErrorCode.rebalance_in_progress, ErrorCode.illegal_generation):
                 self.join(name)
             elif code not in (ErrorCode.none, None):
-                client.member_id, client.generation = "", -1
+                client.member_id = ""
+                client.generation = -1
         else:
             self.join(name)
 
@@ -119,7 +120,9 @@ class History:
         client = self.world.client(name)
         if name not in self.waiting and client.member_id:
             self.world.leave(MemberIdentity(client.member_id, None))
-            client.member_id, client.generation, client.assignment = "", -1, None
+            client.member_id = ""
+            client.generation = -1
+            client.assignment = None
 
     def commit(self) -> None:
         name = self.random.choice(NAMES)
@@ -144,13 +147,15 @@ class History:
     # -- what was told
 
     def read_answers(self) -> None:
-        answers, self.world.answers = self.world.answers, []
+        answers = self.world.answers
+        self.world.answers = []
         for name, reply in answers:
             self.waiting.discard(name)
             client = self.world.client(name)
             if isinstance(reply, JoinReply):
                 if reply.error in (ErrorCode.fenced_instance_id, ErrorCode.illegal_generation):
-                    client.member_id, client.generation = "", -1
+                    client.member_id = ""
+                    client.generation = -1
             elif reply.error is ErrorCode.none:
                 told = self.seen[self.epoch, client.generation]
                 assert told.setdefault(client.member_id, reply.assignment) == reply.assignment, (
@@ -166,7 +171,8 @@ class History:
                 client.generation = -1 if client.generation < 0 else client.generation
                 self.join(name)
             else:
-                client.member_id, client.generation = "", -1
+                client.member_id = ""
+                client.generation = -1
 
     def check_state(self) -> None:
         group = self.world.shard.groups.get(GROUP)
@@ -240,7 +246,9 @@ class History:
             else ErrorCode.none
         )
         if code in (ErrorCode.unknown_member_id, ErrorCode.fenced_instance_id):
-            client.member_id, client.generation, client.assignment = "", -1, None
+            client.member_id = ""
+            client.generation = -1
+            client.assignment = None
         if client.generation >= 0 and client.assignment is None and code is ErrorCode.none:
             self.waiting.add(name)
             self.world.sync(name, instance=self.instance(name), assignments=self.assignments(name))

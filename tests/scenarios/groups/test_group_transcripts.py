@@ -38,7 +38,8 @@ class Transcript:
         names = [word for word in words if "=" not in word]
         options = dict(word.split("=", 1) for word in words if "=" in word)
         said = getattr(self, f"do_{command}")(names, options) or []
-        answers, self.world.answers = self.world.answers, []
+        answers = self.world.answers
+        self.world.answers = []
         return [*said, *(self._answer(name, reply) for name, reply in answers)]
 
     def _answer(self, name: str, reply: object) -> str:

@@ -30,7 +30,8 @@ def read_batch(batch: bytes) -> tuple[BatchHeader, Any]:
 
     Each step asks for the whole log again.
     """
-    header, record = parse_header(batch), decode_batch(batch)[0]
+    header = parse_header(batch)
+    record = decode_batch(batch)[0]
     if header.is_control:
         return header, control_type_of(record)
     decoded = decode(record.key or b"", record.value)
@@ -76,9 +77,11 @@ def expected(log: list[bytes]) -> tuple[dict[str, int], set[str], set[str]]:
 
 @pytest.mark.parametrize("seed", seeds(100, short=5))
 def test_the_log_decides_which_offsets_are_committed(seed: int) -> None:
-    rng, world = random.Random(seed), World()
+    rng = random.Random(seed)
+    world = World()
     for number in range(STEPS):
-        topic, producer_id = rng.choice(TOPICS), rng.choice(PRODUCERS)
+        topic = rng.choice(TOPICS)
+        producer_id = rng.choice(PRODUCERS)
         match rng.choices(
             ("commit", "send", "end", "delete", "delete group", "writes", "failover"),
             weights=(10, 20, 12, 2, 1, 6, 3),

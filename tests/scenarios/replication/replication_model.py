@@ -438,10 +438,12 @@ class Cluster:
             node_id: Broker(node_id, state.brokers[node_id].epoch, fenced=True),
         }
         isr = tuple(member for member in state.isr if member != node_id) or state.isr
-        leader, leader_epoch = state.leader, state.leader_epoch
+        leader = state.leader
+        leader_epoch = state.leader_epoch
         if leader == node_id:
             candidates = [member for member in isr if not brokers[member].fenced]
-            leader, leader_epoch = (candidates[0] if candidates else -1), leader_epoch + 1
+            leader = candidates[0] if candidates else -1
+            leader_epoch = leader_epoch + 1
         if (isr, leader) == (state.isr, state.leader):
             self._commit(brokers=brokers)
         else:

@@ -262,7 +262,8 @@ class IgnoresPendingExpansion(LeaderState):
 
     def advance(self, *, leader_end_offset, min_insync_replicas, now_ms, brokers):
         # Nor does it wait for replicas that are about to join.
-        lag, self.lag_ms_max = self.lag_ms_max, -(2**62)
+        lag = self.lag_ms_max
+        self.lag_ms_max = -(2**62)
         try:
             return super().advance(
                 leader_end_offset=leader_end_offset,
@@ -280,7 +281,8 @@ class AdmitsBelowEpochStart(LeaderState):
     """
 
     def propose_expansion(self, brokers, **kwargs):
-        start, self.epoch_start_offset = self.epoch_start_offset, 0
+        start = self.epoch_start_offset
+        self.epoch_start_offset = 0
         try:
             return super().propose_expansion(brokers, **kwargs)
         finally:

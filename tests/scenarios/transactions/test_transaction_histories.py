@@ -130,7 +130,9 @@ class History:
             if not is_lost:
                 assert client.partition is not None
                 self.known.told[client.partition] = client.ending
-                client.producer, client.partition, client.ending = producer, None, None
+                client.producer = producer
+                client.partition = None
+                client.ending = None
 
     def time_passes(self) -> None:
         self.world.wait(self.random.choice((10, 1000, TIMEOUT_MS)))

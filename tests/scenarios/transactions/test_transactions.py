@@ -261,7 +261,8 @@ def test_a_transaction_that_began_while_the_clock_was_ahead_times_out(fails_over
 @pytest.mark.parametrize("jump_minutes", [-60, -2, 2, 60])
 def test_a_clock_that_is_set_ends_no_healthy_transaction(fails_over: bool, jump_minutes: int):
     world = World()
-    idle, producer = world.init("idle"), world.init("a", timeout_ms=60_000)
+    idle = world.init("idle")
+    producer = world.init("a", timeout_ms=60_000)
     world.add("a", producer, "t-0")
     world.wait(1000)
     world.ahead_ms = jump_minutes * 60_000
@@ -357,7 +358,8 @@ def test_markers_of_an_earlier_transaction_do_not_complete_the_next_one():
     late = world.write_markers()
     world.add("a", producer, "t-0")
     world.end("a", producer, committed=True)
-    own, world.work = world.work, late
+    own = world.work
+    world.work = late
     world.write_markers()
     assert world.state("a").state is State.PREPARE_COMMIT
     world.work = own

@@ -127,7 +127,8 @@ class World:
 
         If a record is refused, this can be repeated.
         """
-        work, self.work = self.work, []
+        work = self.work
+        self.work = []
         for item in work:
             try:
                 self.decide(lambda shard, context, item=item: shard.complete(item, context))  # type: ignore[misc]

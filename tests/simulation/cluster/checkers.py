@@ -46,7 +46,8 @@ def _replicas_of(node: Node) -> dict[TopicPartition, _Replica]:
     if node.logs is None:
         return {}
     hosted = {} if node.broker is None else node.broker.replicas._hosted.by_name
-    logs, cleaned = {}, {}
+    logs = {}
+    cleaned = {}
     for directory in reversed(node.logs.directories):  # The first directory wins, as in LogManager.
         logs.update(directory.logs)
         cleaned.update(directory.cleaned_offsets)
@@ -158,7 +159,8 @@ class Watch:
             )
         if image.offset <= self._latest.offset:
             return
-        before, self._latest = self._latest, image
+        before = self._latest
+        self._latest = image
         self._check_brokers(before, image)
         for topic in image.topics.values():
             known = before.topics.get(topic.name)
@@ -270,7 +272,8 @@ class Watch:
         for node_id, node in self._cluster.nodes.items():
             self._check_controller(node_id, node)
             standing += (node, node.image, node.broker, self._cluster.is_current(node_id))
-            before, now = self._replicas.get(node_id, {}), _replicas_of(node)
+            before = self._replicas.get(node_id, {})
+            now = _replicas_of(node)
             if now == before:
                 continue
             self._replicas[node_id] = now

@@ -374,7 +374,8 @@ class Producer(Client):
             return False
         if answer.error_code != ErrorCode.none:
             return False
-        self._producer, self._sequence = (answer.producer_id, answer.producer_epoch), 0
+        self._producer = (answer.producer_id, answer.producer_epoch)
+        self._sequence = 0
         self.recorder.producer_given(self.process, self._producer)
         return True
 
@@ -409,7 +410,8 @@ class Producer(Client):
             elif self._producer is not None:
                 # The broker's last sequence is unknown. Continue in the next epoch, as clients do
                 # (KIP-360), which fences late batches.
-                self._producer, self._sequence = (self._producer[0], self._producer[1] + 1), 0
+                self._producer = (self._producer[0], self._producer[1] + 1)
+                self._sequence = 0
 
     def _batch(self, values: Sequence[int]) -> bytes:
         padding = (
@@ -454,7 +456,8 @@ class Producer(Client):
                     port, batch, timeout_ms=min(left_ms, REQUEST_MS_MAX)
                 )
             except PeerUnreachable:
-                code, offset = ErrorCode.unknown_server_error, -1
+                code = ErrorCode.unknown_server_error
+                offset = -1
             self.error = ErrorCode(code)
             if code == ErrorCode.none:
                 return "ok", offset

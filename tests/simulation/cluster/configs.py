@@ -15,8 +15,10 @@ from raftlog.protocol.messages import ApiKey
 from tests.simulation.cluster.clients import Client
 from tests.simulation.cluster.fragile import FragileCluster
 
-TOPIC_RESOURCE, BROKER_RESOURCE = 2, 4
-SET, DELETE = 0, 1
+TOPIC_RESOURCE = 2
+BROKER_RESOURCE = 4
+SET = 0
+DELETE = 1
 TOPIC_CONFIG: Final = "flush.ms"
 BROKER_CONFIG: Final = "log.flush.interval.ms"
 FIRST_VALUE: Final = 10**12
@@ -33,7 +35,9 @@ class Configurer(Client):
 
     def __init__(self, *args: Any, topic: str, node_id: int, port: int) -> None:
         super().__init__(*args)
-        self._topic, self._node_id, self._port = topic, node_id, port
+        self._topic = topic
+        self._node_id = node_id
+        self._port = port
         self._acknowledged: dict[Resource, str | None] = {}
         self._possible: dict[Resource, set[str | None]] = {}
         self._next_value = FIRST_VALUE

@@ -189,7 +189,8 @@ class ConsumerMember(Client):
 
     async def _leave(self, port: int) -> None:
         self._give_up(set(self._consumers))
-        member_id, self._epoch = self._member_id, 0
+        member_id = self._member_id
+        self._epoch = 0
         self._crash()
         await self._ask(port, -1, member_id=member_id)
 

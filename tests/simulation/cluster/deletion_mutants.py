@@ -76,7 +76,8 @@ def log_starts_forgotten() -> Any:
 def deletion_beyond_the_mark() -> Any:
     def wrong(right: Any, self: Partition, offset: Offset, **kwargs: Any) -> Any:
         leading = self.require_leader()
-        mark, leading.high_watermark = leading.high_watermark, self.log.log_end_offset
+        mark = leading.high_watermark
+        leading.high_watermark = self.log.log_end_offset
         try:
             return right(self, offset, **kwargs)
         finally:

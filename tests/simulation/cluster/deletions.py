@@ -97,7 +97,8 @@ class LogStarts:
                 self._look_at(node_id, node, log)
 
     def _look_at(self, node_id: int, node: Node, log: Log) -> None:
-        start_offset, floor = log.log_start_offset, self._written.get(node_id, 0)
+        start_offset = log.log_start_offset
+        floor = self._written.get(node_id, 0)
         known = self._seen.get(node_id)
         if known is not None and known[0] is node and known[1] is log:
             floor = max(floor, known[2])
@@ -117,7 +118,8 @@ class LogStarts:
 
     def start_of(self, node_id: int) -> int:
         """Return the lowest offset at which the node's log may start, or 0 if nothing is known."""
-        seen, node = self._seen.get(node_id), self._cluster.nodes.get(node_id)
+        seen = self._seen.get(node_id)
+        node = self._cluster.nodes.get(node_id)
         return max(
             self._written.get(node_id, 0), seen[2] if seen is not None and seen[0] is node else 0
         )
@@ -279,7 +281,8 @@ class Deleter(Client):
             await self._delete(self._choose())
 
     def _choose(self) -> int:
-        mark, draw = self.oracle.mark(TOPIC, 0), self.rng.random()
+        mark = self.oracle.mark(TOPIC, 0)
+        draw = self.rng.random()
         if draw < 0.1:
             return HIGH_WATERMARK
         if draw < 0.3:
@@ -345,7 +348,8 @@ class TrimmedReader(Consumer):
 
     def _seek(self, offset: int) -> None:
         self.recorder.end(self.recorder.invoke("reposition", self.process, offset=offset), "ok")
-        self.position, self._is_out = offset, False
+        self.position = offset
+        self._is_out = False
 
     async def _first_offset(self) -> int:
         """Return the leader's log start offset. Raises Gone, PeerUnreachable."""

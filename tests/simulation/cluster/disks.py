@@ -37,7 +37,8 @@ class Mounts(MemoryFiles):
 
     def exchange(self, mount: str, disk: Disk) -> Disk:
         """Mount `disk` in place of the present one, which is returned. No process may run."""
-        former, prefix = self.copy(mount), mount + "/"
+        former = self.copy(mount)
+        prefix = mount + "/"
         for path in former.files:
             self._set_name(prefix + path, None)
         for path, content in disk.files.items():
@@ -51,7 +52,8 @@ class Mounts(MemoryFiles):
         self._directories = {path for path in self._directories if not path.startswith(prefix)}
         self._directories |= {mount, *(prefix + path for path in disk.directories)}
         # Faults strike the node, not the operator.
-        hook, self.on_operation = self.on_operation, None
+        hook = self.on_operation
+        self.on_operation = None
         self.sync_directory(mount)
         self.on_operation = hook
         return former

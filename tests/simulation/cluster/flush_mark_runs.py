@@ -101,10 +101,14 @@ def run_marks(seed: int) -> int:
 
     Return how many starts have used a mark. Raises WrongMark.
     """
-    rng, files = random.Random(seed), MemoryFiles()
-    log, resumed, epoch = marked(files), 0, 0
+    rng = random.Random(seed)
+    files = MemoryFiles()
+    log = marked(files)
+    resumed = 0
+    epoch = 0
     for step in range(2, 150):
-        action, epoch = rng.random(), epoch + (step % 10 == 0)
+        action = rng.random()
+        epoch = epoch + (step % 10 == 0)
         if action < 0.45:
             append(
                 log,
@@ -147,7 +151,8 @@ def _replace_marked(log: Log, rng: random.Random, *, epoch: int, timestamp_ms: i
 
 
 def _damage(files: MemoryFiles, rng: random.Random) -> None:
-    kind, content = rng.random(), files.read(MARK) if files.exists(MARK) else b""
+    kind = rng.random()
+    content = files.read(MARK) if files.exists(MARK) else b""
     # The mark has a field of another one.
     if kind < 0.1 and (mark := flush_marks.parse(content)) is not None:
         files.replace(MARK, mark._replace(max_timestamp_ms=0).format()[:-4] + content[-4:])

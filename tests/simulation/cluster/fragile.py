@@ -217,7 +217,8 @@ class FragileCluster(SimulatedCluster):
 
     def is_current(self, node_id: int) -> bool:
         """True if the newest image has the registration of the running process."""
-        node, broker = self.nodes.get(node_id), self.newest.brokers.get(node_id)
+        node = self.nodes.get(node_id)
+        broker = self.newest.brokers.get(node_id)
         lifecycle = None if node is None or node.broker is None else node.broker.lifecycle
         return (
             broker is not None and lifecycle is not None and lifecycle.broker_epoch == broker.epoch

@@ -252,7 +252,8 @@ class Member(Client):
         joined = await self.ask(port, ApiKey.JOIN_GROUP, fields, timeout_ms=2 * SESSION_MS)
         if joined.error_code != ErrorCode.none:
             self._refused(joined.error_code)
-        self._member_id, self._generation = joined.member_id, joined.generation_id
+        self._member_id = joined.member_id
+        self._generation = joined.generation_id
         members = [member.member_id for member in joined.members]
         shares = {
             member: [p for p in range(self.partitions) if p % len(members) == place]

@@ -41,8 +41,10 @@ def watching(report: Callable[[str], None], *, only_tracebacks: bool = False) ->
 
     Nothing is printed.
     """
-    logger, disabled = logging.getLogger("raftlog"), logging.root.manager.disable
-    handler, propagates = _Errors(report), logger.propagate
+    logger = logging.getLogger("raftlog")
+    disabled = logging.root.manager.disable
+    handler = _Errors(report)
+    propagates = logger.propagate
     handler.addFilter(lambda record: bool(record.exc_info) or not only_tracebacks)
     logger.addHandler(handler)
     logger.propagate = False

@@ -54,7 +54,8 @@ def run_machines(seed: int) -> Outcome:
 
 class MachineRun(Run):
     async def _run_cluster(self, watch: Watch) -> None:
-        loop, cluster = asyncio.get_running_loop(), self._cluster
+        loop = asyncio.get_running_loop()
+        cluster = self._cluster
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
@@ -107,7 +108,8 @@ class MachineRun(Run):
 
         Every partition must get a leader on the other machines.
         """
-        loop, cluster = asyncio.get_running_loop(), self._cluster
+        loop = asyncio.get_running_loop()
+        cluster = self._cluster
         begin_s = loop.time()
         for fault in self._plan.faults:
             await asyncio.sleep(max(0.0, begin_s + fault.at_s - loop.time()))
@@ -137,7 +139,8 @@ class MachineRun(Run):
 
         These two alone must not commit a record.
         """
-        cluster, name = self._cluster, TopicPartition(TOPIC, 0)
+        cluster = self._cluster
+        name = TopicPartition(TOPIC, 0)
 
         async def move(target: tuple[int, ...], *, isr: set[int]) -> None:
             watch.moves.asked(name, target)

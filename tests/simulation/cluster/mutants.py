@@ -305,12 +305,14 @@ def high_watermark_by_majority() -> Any:
 @mutant("followers join the ISR before they have caught up")
 def isr_expansion_without_catching_up() -> Any:
     def wrong(right: Any, self: LeaderState, brokers: Any, **kwargs: Any) -> Any:
-        mark, start = self.high_watermark, self.epoch_start_offset
+        mark = self.high_watermark
+        start = self.epoch_start_offset
         self.high_watermark = self.epoch_start_offset = 0
         try:
             return right(self, brokers, **kwargs)
         finally:
-            self.high_watermark, self.epoch_start_offset = mark, start
+            self.high_watermark = mark
+            self.epoch_start_offset = start
 
     return around(LeaderState, "propose_expansion", wrong)
 
@@ -449,7 +451,8 @@ def producers_lost_at_restart() -> Any:
 @mutant("followers keep no producer states")
 def producers_unknown_to_followers() -> Any:
     def wrong(right: Any, self: Any, records: Any, **options: Any) -> Any:
-        known, self.producers = self.producers, ProducerStates()
+        known = self.producers
+        self.producers = ProducerStates()
         try:
             return right(self, records, **options)
         finally:

@@ -165,7 +165,8 @@ class PausingProducer(Producer):
                 )
             for unsent in left[done:]:  # The old leader may still write them in the old epoch.
                 unsent.operation.fields["idempotent"] = False
-            self._producer, self._sequence = (self._producer[0], self._producer[1] + 1), 0
+            self._producer = (self._producer[0], self._producer[1] + 1)
+            self._sequence = 0
         return left[done:]
 
     async def _be_forgotten(self) -> None:

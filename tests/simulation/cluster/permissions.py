@@ -75,7 +75,8 @@ class Permissions:
 
         None stands for any.
         """
-        node_id, now_s = self._cluster.node_at(port), self._cluster.loop.time()
+        node_id = self._cluster.node_at(port)
+        now_s = self._cluster.loop.time()
         periods = [
             period
             for each in ([right] if right else RIGHTS)
@@ -170,7 +171,8 @@ class Guest(Client):
             "current_leader_epoch": -1,
             "log_start_offset": -1,
         }
-        topics, session_id = [{"topic": TOPIC, "partitions": [partition]}], 0
+        topics = [{"topic": TOPIC, "partitions": [partition]}]
+        session_id = 0
         for epoch in range(FETCHES_PER_SESSION):
             began_s = asyncio.get_running_loop().time()
             limits = {
@@ -190,7 +192,8 @@ class Guest(Client):
             answer = await self.ask(port, ApiKey.FETCH, {**limits, **session})
             if any(found.records for topic in answer.responses for found in topic.partitions):
                 self._permissions.used(port, Operation.READ, began_s)
-            topics, session_id = [], answer.session_id
+            topics = []
+            session_id = answer.session_id
             if not session_id:
                 return
 

@@ -77,7 +77,8 @@ def committed_of(batches: bytes) -> list[Seen]:
     """Return the records of whole batches, without those of aborted transactions, whose markers
     must be there, and without the markers.
     """
-    aborted, started = list[tuple[int, int]](), dict[int, int]()
+    aborted = list[tuple[int, int]]()
+    started = dict[int, int]()
     reader = MemoryRecords(batches)
     while (batch := reader.next_batch()) is not None:
         if batch.is_control_batch:
@@ -102,7 +103,8 @@ def end_of(batches: bytes) -> int:
 
 def last_sequences(batches: bytes) -> dict[int, tuple[int, int]]:
     """Return the last offset and sequence of each producer, from the batch headers alone."""
-    position, found = 0, dict[int, tuple[int, int]]()
+    position = 0
+    found = dict[int, tuple[int, int]]()
     while position + HEADER_BYTES <= len(batches):
         header = batches[position : position + HEADER_BYTES]
         delta, producer_id = (

@@ -18,7 +18,8 @@ from tests.simulation.cluster.simulate import RECOVERY_S_MAX, Outcome, Run
 
 class ShareRun(Run):
     async def _run_cluster(self, watch: Watch) -> None:
-        loop, cluster = asyncio.get_running_loop(), self._cluster
+        loop = asyncio.get_running_loop()
+        cluster = self._cluster
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()

@@ -37,7 +37,10 @@ SETTINGS: Final = {
 }
 SURE: Final = 0.95  # The nodes' clocks may be faster than the workers'.
 DRAIN_S_MAX: Final = 60.0
-ACCEPT, RELEASE, REJECT, RENEW = 1, 2, 3, 4
+ACCEPT = 1
+RELEASE = 2
+REJECT = 3
+RENEW = 4
 VERSION: Final = 2
 # The broker has refused the acknowledgement before it changed anything. After other errors it may
 # count all the same.
@@ -157,7 +160,8 @@ class Worker(Client):
 
     async def drain(self, partition: int, jobs: Sequence[Job]) -> None:
         """Accept all that is left of a partition."""
-        self._partition, self.is_careful = partition, True
+        self._partition = partition
+        self.is_careful = True
         deadline_s = asyncio.get_running_loop().time() + DRAIN_S_MAX
         while asyncio.get_running_loop().time() < deadline_s and not all(
             map(self._ledger.is_settled, jobs)
@@ -372,7 +376,8 @@ class Sharing:
             TOPIC, partitions=PARTITIONS, replicas=3, configs=CONFIGS
         )
         for partition in range(PARTITIONS):
-            key, done = SharePartition(GROUP, topic_id, partition), False
+            key = SharePartition(GROUP, topic_id, partition)
+            done = False
             while not done:
                 try:
                     broker = next(

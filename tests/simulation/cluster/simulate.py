@@ -252,7 +252,8 @@ class Run:
         )
 
     async def _run_cluster(self, watch: Watch) -> None:
-        loop, cluster = asyncio.get_running_loop(), self._cluster
+        loop = asyncio.get_running_loop()
+        cluster = self._cluster
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
@@ -541,7 +542,8 @@ class _Oracle:
     def judge_of_fetch(
         self, port: int, topic: str, partition: int, offset: int
     ) -> Callable[[bytes], bool]:
-        name, node_id = TopicPartition(topic, partition), self._cluster.node_at(port)
+        name = TopicPartition(topic, partition)
+        node_id = self._cluster.node_at(port)
         could_mislead = self._wounds.can_mislead(name, node_id)
         wound_count = len(self._wounds.of(name, node_id))
 

@@ -161,7 +161,8 @@ def _owned(group: ConsumerGroup) -> set[object]:
 
 def _replayed(partition: Partition, end_offset: int, group_shard: type) -> Any:
     """Return a new shard with every record of the log below `end_offset`, in its order."""
-    tenant, log = TENANTS[partition.name.topic], partition.log
+    tenant = TENANTS[partition.name.topic]
+    log = partition.log
     shard = group_shard() if tenant.new_shard is GroupShard else tenant.new_shard()
     segments = log.segments.from_offset(log.log_start_offset)
     reader = MemoryRecords(

@@ -78,14 +78,17 @@ class StayingReader(StrictReader):
 
     def move(self, offsets: list[int], end_offset: int) -> None:
         if offsets:
-            self.position, self.stays = offsets[-1] + 1, 0
+            self.position = offsets[-1] + 1
+            self.stays = 0
             return
         self.stays += 1
         if self.stays == STAYS_MAX:
             self.recorder.report(
                 f"a reader that needs records is stuck at offset {self.position} of {self.name}"
             )
-            self.position, self.stays = end_offset, 0  # So that the run ends.
+            # So that the run ends.
+            self.position = end_offset
+            self.stays = 0
 
 
 class DoublingReader(StrictReader):

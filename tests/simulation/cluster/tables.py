@@ -87,7 +87,8 @@ class TableWriter(Producer):
         self.ledger = ledger
 
     async def _send_one(self) -> None:
-        rng, ledger = self.rng, self.ledger
+        rng = self.rng
+        ledger = self.ledger
         pairs = []
         for key in rng.sample(range(KEYS), rng.randint(1, 3)):
             value = (
@@ -193,7 +194,9 @@ class TableReader(Client):
         Stop after `tries_max` failed fetches; None means never.
         """
         acknowledged = dict(self.ledger.acknowledged)
-        position, records, failures = 0, list[Seen](), 0
+        position = 0
+        records = list[Seen]()
+        failures = 0
         is_leader_sure = False
         while tries_max is None or failures < tries_max:
             try:

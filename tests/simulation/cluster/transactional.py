@@ -118,7 +118,8 @@ class TransactionalProducer(Client):
 
     def begin_as(self, transactional_id: str) -> None:
         """Continue as a producer with another transactional id."""
-        self.transactional_id, self._producer = transactional_id, None
+        self.transactional_id = transactional_id
+        self._producer = None
 
     async def begin_anew(self) -> bool:
         """Get a new epoch as a client that has just started.
@@ -138,10 +139,12 @@ class TransactionalProducer(Client):
             return "fail"
         self._operation = self.recorder.invoke("transaction", self.process)
         self._in_transaction.clear()
-        outcome, unsure = "fail", 0
+        outcome = "fail"
+        unsure = 0
         try:
             if await work():
-                outcome, unsure = "info", self._unsure
+                outcome = "info"
+                unsure = self._unsure
                 await self._end(commits=True)
                 outcome = "ok"
             else:
@@ -200,7 +203,8 @@ class TransactionalProducer(Client):
         return True
 
     def _take_epoch(self, answer: Fields) -> None:
-        self._producer, self._unsure = (answer.producer_id, answer.producer_epoch), 0
+        self._producer = (answer.producer_id, answer.producer_epoch)
+        self._unsure = 0
         self._sequences.clear()
         self.recorder.producer_given(self.process, self._producer)
 

@@ -34,12 +34,14 @@ def watching(report: Callable[[str], None]) -> Iterator[None]:
     """Report each turn that handles more than HANDLED_MAX records, partitions or groups."""
     loop = asyncio.get_running_loop()
     assert isinstance(loop, VirtualTimeLoop)
-    turn, handled = 0, 0
+    turn = 0
+    handled = 0
 
     def count(right: Any, *args: Any, **kwargs: Any) -> Any:
         nonlocal turn, handled
         if loop.turn_count != turn:
-            turn, handled = loop.turn_count, 0
+            turn = loop.turn_count
+            handled = 0
         handled += 1
         if handled == HANDLED_MAX + 1:
             report(

@@ -40,7 +40,8 @@ IN_USE: Final = "the process cannot access the file because it is being used by 
 @lru_cache(4096)
 def _problem_of(path: str, spell: Callable[[str], str]) -> str | None:
     """Return why Windows refuses a path after `spell` has prepared it, or None."""
-    names, spelled = path.split("/"), spell(f"C:{path}")
+    names = path.split("/")
+    spelled = spell(f"C:{path}")
     if any(len(name) > NAME_CHARACTERS_MAX or FORBIDDEN.search(name) for name in names):
         return "the syntax of the name is incorrect"
     if spelled.startswith(windows_paths.LITERAL):

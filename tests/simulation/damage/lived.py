@@ -196,7 +196,9 @@ class Cluster(SimulatedCluster):
     async def view(self, node_id: int, name: TopicPartition) -> View:
         """Read a replica as its careful readers do."""
         log = self.log(node_id, name)
-        records, epochs, closed = {}, {}, []
+        records = {}
+        epochs = {}
+        closed = []
         offset = log.log_start_offset
         while offset < log.log_end_offset:
             try:

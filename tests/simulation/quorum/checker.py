@@ -178,7 +178,8 @@ class Checker:
         voter = node.voter
         if voter is None:
             return
-        raft, high_watermark = voter.raft, voter.applier.high_watermark
+        raft = voter.raft
+        high_watermark = voter.applier.high_watermark
         if raft.is_leader and self.leaders.setdefault(raft.term, node.node_id) != node.node_id:
             raise InvariantViolated(
                 f"nodes {self.leaders[raft.term]} and {node.node_id} lead term {raft.term}"
@@ -188,7 +189,8 @@ class Checker:
                 f"node {node.node_id}: term {node.term} -> {raft.term}, "
                 f"commit {node.high_watermark} -> {high_watermark}"
             )
-        node.term, node.high_watermark = raft.term, high_watermark
+        node.term = raft.term
+        node.high_watermark = high_watermark
         if voter._transfers._refused is not None:
             raise InvariantViolated(f"node {node.node_id} was sent a damaged snapshot")
         if raft.commit_index > voter.journal.last_index:

@@ -132,7 +132,8 @@ class DamagedVoters(History):
             if kind == "older vote":
                 if not node.files.exists(f"{DIRECTORY}/{STATE_FILE}"):
                     return
-                path, kind = f"{DIRECTORY}/{STATE_FILE}", "older"
+                path = f"{DIRECTORY}/{STATE_FILE}"
+                kind = "older"
             if kind == "missing" and not is_killed and not path.endswith(".checkpoint"):
                 return  # The node would write to a file without a name.
             if kind == "missing" and path.endswith(identity.FILE) and not self._all_have_met(node):
@@ -160,7 +161,8 @@ class DamagedVoters(History):
         return all(other is not None and other.known(node.node_id) != NO_UUID for other in others)
 
     def _apply(self, node: Node, path: str, kind: str) -> None:
-        files, content = node.files, node.files.read(path)
+        files = node.files
+        content = node.files.read(path)
         position = self.rng.randrange(len(content))
         if kind == "header bit" and has_batches(path):
             position = self.rng.choice(batch_positions(content)) + self.rng.randrange(
@@ -190,7 +192,8 @@ class DamagedVoters(History):
         self.later(self.rng.uniform(0, SCRUB_DELAY_S_MAX), partial(self._scrub, node, node.life))
 
     def _scrub(self, node: Node, life: int) -> None:
-        voter, known = node.voter, node.identity
+        voter = node.voter
+        known = node.identity
         if voter is None or known is None or node.life != life:
             return
 

@@ -159,7 +159,8 @@ class Faults:
 
     def _partition(self) -> None:
         """Block some links for a while, in one direction or both."""
-        nodes, blocked = self._world.nodes, self._world.network.blocked
+        nodes = self._world.nodes
+        blocked = self._world.network.blocked
         group = {node_id for node_id in nodes if self._rng.random() < 0.5}
         one_way = self._rng.random() < 0.4
         cut = {(a, b) for a in nodes for b in nodes if a in group and b not in group}

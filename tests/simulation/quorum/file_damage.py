@@ -33,7 +33,8 @@ _TEXT_FIELD: Final = re.compile(rb'([\w.]+)"?[:=] ?["\[{]*(.)')
 
 
 def batch_positions(content: bytes) -> list[int]:
-    positions, position = [], 0
+    positions = []
+    position = 0
     while position < len(content):
         positions.append(position)
         position += 12 + int.from_bytes(content[position + 8 : position + 12])
@@ -64,7 +65,8 @@ def zeroed(content: bytes, position: int) -> bytes:
 @contextlib.contextmanager
 def undisturbed(files: MemoryFiles) -> Iterator[None]:
     """Use a disk without its injected faults."""
-    hook, files.on_operation = files.on_operation, None
+    hook = files.on_operation
+    files.on_operation = None
     try:
         yield
     finally:
@@ -81,7 +83,8 @@ def overwrite(files: MemoryFiles, path: str, content: bytes) -> None:
 
 def make_unreadable(files: MemoryFiles, path: str) -> None:
     """Let all reads of a file fail, until another file takes its place."""
-    inode, hook = files._names[path], files.on_operation
+    inode = files._names[path]
+    hook = files.on_operation
 
     def fail(operation: str, used_path: str) -> None:
         if operation == "read" and files._names.get(used_path) is inode:

@@ -187,7 +187,8 @@ class History(World):
             value = b"%06d:%d:" % (self._values, epoch) + b"x" * self.rng.choice((0, 20, 150))
             if self.conditions.large_entry and self.rng.random() < self.conditions.large_entry:
                 value += b"x" * LARGE_BYTES
-            voter, journal = node.voter, node.voter.journal
+            voter = node.voter
+            journal = node.voter.journal
 
             def answer(
                 result: int | ApiError, value: bytes = value, journal: Journal = journal

@@ -36,7 +36,8 @@ class Network:
 
     def connect(self, a: int, b: int) -> None:
         """Connect two nodes, or try again later if the link is blocked."""
-        first, second = self._world.nodes[a], self._world.nodes[b]
+        first = self._world.nodes[a]
+        second = self._world.nodes[b]
         if first.voter is None or second.voter is None or (b in first.peers and a in second.peers):
             return
         if (a, b) in self.blocked or (b, a) in self.blocked:
@@ -138,7 +139,9 @@ class Network:
 
         `life` is that of the process that sends it.
         """
-        world, conditions, side = self._world, self._world.conditions, node.peers.get(peer)
+        world = self._world
+        conditions = self._world.conditions
+        side = node.peers.get(peer)
         world.checker.sent(node.node_id, peer, message)
         if side is None or node.life != life:
             return

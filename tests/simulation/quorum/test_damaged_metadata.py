@@ -101,7 +101,8 @@ def cells_of(cluster: OperatedCluster, node_id: int) -> Iterator[Cell]:
 
 def reported(cluster: OperatedCluster, node_id: int) -> list[str]:
     """Return what `doctor` reports about the files."""
-    disk, place = cluster.disks[node_id], home(node_id)
+    disk = cluster.disks[node_id]
+    place = home(node_id)
     found = at_once(survey(disk, f"{place}/{LOG}", is_thorough=True))
     damages = [
         *found.losses,
@@ -118,7 +119,8 @@ def damage_file(
     cluster: OperatedCluster, node_id: int, cell: Cell, older: dict[str, bytes]
 ) -> bool:
     """Return False if the node has no such file now, or the damage would not change it."""
-    disk, path = cluster.disks[node_id], files_by_kind(cluster, node_id).get(cell.kind_of_file)
+    disk = cluster.disks[node_id]
+    path = files_by_kind(cluster, node_id).get(cell.kind_of_file)
     if path is None:
         return False
     content = disk.read(path)
@@ -244,7 +246,8 @@ def zero_batch_with(
     cluster: OperatedCluster, node_id: int, text: bytes, kind: str = "N.log"
 ) -> None:
     """Destroy the first batch that has some bytes."""
-    disk, path = cluster.disks[node_id], files_by_kind(cluster, node_id)[f"{LOG}/{kind}"]
+    disk = cluster.disks[node_id]
+    path = files_by_kind(cluster, node_id)[f"{LOG}/{kind}"]
     content = disk.read(path)
     bounds = [*batch_positions(content), len(content)]
     start = max(position for position in bounds if position <= content.index(text))
@@ -387,7 +390,8 @@ def test_a_new_broker_gets_no_damaged_snapshot() -> None:
         await cluster.run(1)
         await cluster.create("orders", replicas=1)
         await asyncio.sleep(1)
-        disk, path = cluster.disks[1], files_by_kind(cluster, 1)[f"{LOG}/N-N.checkpoint"]
+        disk = cluster.disks[1]
+        path = files_by_kind(cluster, 1)[f"{LOG}/N-N.checkpoint"]
         overwrite(disk, path, disk.read(path).replace(b"orders", b"others"))
         await cluster.run(2)
         assert list(cluster.nodes[2].image.topics) == ["orders"]
@@ -425,7 +429,8 @@ def test_a_clock_that_is_ahead_removes_no_kept_files() -> None:
     async def main() -> None:
         cluster = await started(nodes=1)
         await cluster.stop(1)
-        disk, clock = cluster.disks[1], cluster.clocks[1]
+        disk = cluster.disks[1]
+        clock = cluster.clocks[1]
         folder = kept_files.folder_for_files(disk, f"{home(1)}/{LOG}", now_ms=clock.wall_ms())
         clock.skew_ms = 2 * kept_files.KEPT_DAYS * 86_400_000
         await cluster.run(1)

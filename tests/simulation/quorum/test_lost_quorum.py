@@ -154,7 +154,8 @@ def test_a_broker_has_seen_more_than_the_survivor() -> None:
         await cluster.write("orders", b"newer")
         await cluster.stop(4)  # It writes its leader epochs to the disk.
         await cluster.run(4)
-        producer_id, seen = await cluster.new_producer_id(), cluster.newest
+        producer_id = await cluster.new_producer_id()
+        seen = cluster.newest
         await cluster.lose(1, 2)
         plan = await cluster.plan(3, 4)
         assert (plan.unknown_topics, plan.newer_partitions) == (["unknown"], ["orders-0"])
@@ -262,7 +263,8 @@ def test_a_recovery_is_interrupted_by_a_power_loss_at_each_step() -> None:
             disk = cluster.disks[3] = copy.deepcopy(
                 whole, {id(cluster.clocks[3]): cluster.clocks[3]}
             )
-            plan, steps = await cluster.plan(3), itertools.count()
+            plan = await cluster.plan(3)
+            steps = itertools.count()
 
             def fail(
                 operation: str, path: str, steps: itertools.count[int] = steps, last: int = last

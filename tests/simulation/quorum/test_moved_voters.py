@@ -99,7 +99,8 @@ def test_a_wrong_address_is_not_stored(typed: str) -> None:
     async def main() -> None:
         cluster = await started()
         (leader,) = cluster.active()
-        odd, before = leader % 3 + 1, stored_ports(cluster, leader)
+        odd = leader % 3 + 1
+        before = stored_ports(cluster, leader)
         await cluster.stop(odd)
         port = (
             cluster.network.reserve_port()

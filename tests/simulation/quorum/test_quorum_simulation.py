@@ -36,7 +36,8 @@ def test_histories_of_five_voters(first: int) -> None:
 
 
 def test_the_same_seed_gives_the_same_history() -> None:
-    first, second = run_history(7), run_history(7)
+    first = run_history(7)
+    second = run_history(7)
     assert (first.steps, first.now_s, first.checker.acknowledged) == (
         second.steps,
         second.now_s,

@@ -184,7 +184,8 @@ class World:
                 identity=known,
                 on_loss=voter.engine.returning.begin,
             )
-            node.voter, node.journal = voter, voter.journal
+            node.voter = voter
+            node.journal = voter.journal
             self.checker.restarted(node)
             self.started(node)
 

@@ -143,7 +143,8 @@ class MemoryLog:
     """The `CommittedLog` of a partition of `MemoryReplicas`. It is read one batch at a time."""
 
     start_offset = purge_count = 0
-    is_complete, is_awaited = True, False
+    is_complete = True
+    is_awaited = False
 
     def __init__(self, replicas: MemoryReplicas, partition: TopicPartition) -> None:
         self._replicas = replicas

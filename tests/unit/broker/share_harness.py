@@ -23,7 +23,9 @@ from raftlog.errors import ApiError
 from raftlog.ids import LeaderEpoch, TopicPartition
 from raftlog.testing.clock import AdvancedClock
 
-ACCEPT, RELEASE, REJECT = Acknowledgement.ACCEPT, Acknowledgement.RELEASE, Acknowledgement.REJECT
+ACCEPT = Acknowledgement.ACCEPT
+RELEASE = Acknowledgement.RELEASE
+REJECT = Acknowledgement.REJECT
 PLACE: Place = (TOPIC_ID, 0)
 KEY = SharePartition("g", *PLACE)
 
@@ -83,7 +85,8 @@ class World:
     """One broker with a topic of two partitions, and members of the group `g`."""
 
     def __init__(self, controller: Controller, broker: Broker) -> None:
-        self.controller, self.broker = controller, broker
+        self.controller = controller
+        self.broker = broker
         self.clock = AdvancedClock()
         self.states = States()
         self.config = ShareConfig(

@@ -22,7 +22,8 @@ async def load(loaded: list[int], key: int) -> tuple[int, int]:
 
 def test_a_load_is_shared_and_outlives_its_reader_but_an_error_is_not_kept() -> None:
     async def main() -> None:
-        cache, loaded = Cache(10**6), []
+        cache = Cache(10**6)
+        loaded = []
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(cache.get(1, partial(load, loaded, 1)), 0.5)
         assert await cache.get(1, partial(load, loaded, 1)) == 1
@@ -36,7 +37,9 @@ def test_a_load_is_shared_and_outlives_its_reader_but_an_error_is_not_kept() -> 
 
 def test_loads_and_entries_are_bounded_and_a_demoted_entry_goes_first() -> None:
     async def main() -> None:
-        cache, loaded, keys = Cache(3 * (100 + ENTRY_BYTES)), [], list(range(3 * LOADS_MAX))
+        cache = Cache(3 * (100 + ENTRY_BYTES))
+        loaded = []
+        keys = list(range(3 * LOADS_MAX))
         reads = asyncio.gather(*(cache.get(key, partial(load, loaded, key)) for key in keys))
         await asyncio.sleep(0.5)
         assert len(loaded) == LOADS_MAX

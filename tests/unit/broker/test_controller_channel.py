@@ -188,7 +188,8 @@ def test_an_open_request_is_repeated_at_the_new_controller() -> None:
     async def main() -> None:
         controllers = Controllers()
         await controllers.start()
-        controllers.active, controllers.hanging = 1, {1}
+        controllers.active = 1
+        controllers.hanging = {1}
         channel = controllers.channel()
         channel.controller_is(1)
         request = asyncio.ensure_future(heartbeat(channel, timeout_ms=60_000))

@@ -94,7 +94,8 @@ class CounterShard:
         return Outcome("the counter ends", [Count(key, None)])
 
     def hand_over(self, successor: CounterShard) -> Iterator[str]:
-        successor.counts, self.counts = self.counts, {}
+        successor.counts = self.counts
+        self.counts = {}
         yield from successor.counts
 
     def unload(self) -> Iterator[str]:
@@ -541,7 +542,8 @@ def test_no_acknowledged_addition_is_lost_or_counted_twice(seed: int):
                 replicas.is_held = True
             elif fault == "elect":  # Uncommitted writes may be lost with the leader.
                 epoch += 1
-                former, one = one, Broker(replicas)
+                former = one
+                one = Broker(replicas)
                 replicas.held = replicas.held[: rng.randint(0, len(replicas.held))]
                 await former.runtime.close()
                 replicas.release()

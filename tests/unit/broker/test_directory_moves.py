@@ -65,7 +65,9 @@ async def described(broker: Any) -> dict[str, list[dict[str, Any]]]:
 
 async def values(broker: Any) -> list[str]:
     """Return the values in the log, also those that are not in memory."""
-    log, found, offset = broker.log(), [], broker.log().log_start_offset
+    log = broker.log()
+    found = []
+    offset = broker.log().log_start_offset
     while offset < log.log_end_offset:
         data = await log.read_cold(
             offset, size_bytes_max=1 << 20, end_offset=log.log_end_offset, minimum_one_batch=True
@@ -85,7 +87,8 @@ def test_a_replica_moves_while_it_is_written(tmp_path: pathlib.Path) -> None:
             for number in range(200):
                 broker.manager.append(T0, batch(f"{number}" + "x" * 100), acks=1, timeout_ms=0)
             broker.manager.delete_records(T0, 30, timeout_ms=0)
-            source, target = broker.logs.directory_of(T0), other_than(broker)
+            source = broker.logs.directory_of(T0)
+            target = other_than(broker)
             former = broker.log()
             assert await alter(broker, target.path) == ErrorCode.none
             number = 200
@@ -124,7 +127,8 @@ def test_a_move_continues_after_a_restart(tmp_path: pathlib.Path, is_named: bool
         controller.create_topic("t", (1,))
         for _ in range(3):
             broker.manager.append(T0, batch("x" * 900_000), acks=1, timeout_ms=0)
-        source, target = broker.logs.directory_of(T0), other_than(broker)
+        source = broker.logs.directory_of(T0)
+        target = other_than(broker)
         await alter(broker, target.path)
         await until(
             lambda: T0 in target.futures and getattr(target.futures[T0], "log_end_offset", 0) == 1
@@ -155,7 +159,9 @@ def test_a_follower_is_truncated_while_it_moves(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The copy must not keep the records that the log has lost."""
-    paused, going_on, copy = asyncio.Event(), asyncio.Event(), DirectoryMoves._copy
+    paused = asyncio.Event()
+    going_on = asyncio.Event()
+    copy = DirectoryMoves._copy
 
     async def copy_slowly(self: DirectoryMoves, *arguments: Any) -> None:
         await copy(self, *arguments)
@@ -257,7 +263,8 @@ def test_the_controller_knows_where_a_replica_is_if_a_move_fails_at_its_end(
         async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, broker):
             controller.create_topic("t", (1,))
             broker.manager.append(T0, batch("a"), acks=1, timeout_ms=0)
-            source, target = broker.logs.directory_of(T0), other_than(broker)
+            source = broker.logs.directory_of(T0)
+            target = other_than(broker)
             await alter(broker, target.path)
             await until(lambda: target.failure)
             told = lambda: [request["directories"][0]["id_"] for request in controller.assignments]  # noqa: E731
@@ -302,7 +309,8 @@ def test_a_throttled_move_is_taken_back_and_asked_for_again(
             controller.create_topic("t", (1,))
             for _ in range(3):
                 broker.manager.append(T0, batch("x" * 900_000), acks=1, timeout_ms=0)
-            source, target = broker.logs.directory_of(T0), other_than(broker)
+            source = broker.logs.directory_of(T0)
+            target = other_than(broker)
             await alter(broker, target.path)
             await until(lambda: getattr(target.futures.get(T0), "log_end_offset", 0) == 1)
             for _ in range(repeats):
@@ -337,7 +345,8 @@ def test_a_move_begins_again_if_a_repair_replaces_the_log(tmp_path: pathlib.Path
             controller.create_topic("t", (1,))
             for _ in range(3):
                 broker.manager.append(T0, batch("x" * 900_000), acks=1, timeout_ms=0)
-            log, target = broker.log(), other_than(broker)
+            log = broker.log()
+            target = other_than(broker)
             await alter(broker, target.path)
             await until(lambda: getattr(target.futures.get(T0), "log_end_offset", 0) == 1)
 
@@ -420,7 +429,8 @@ def test_each_copy_of_a_deleted_topic_is_a_stray(
         async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, broker):
             controller.create_topic("t", (1,))
             broker.manager.append(T0, batch("former"), acks=1, timeout_ms=0)
-            log, other = broker.log(), other_than(broker)
+            log = broker.log()
+            other = other_than(broker)
             await broker.close()
             shutil.copytree(log.directory, f"{other.path}/{T0}")
             controller.commit(RemoveTopicRecord(topic_id=log.topic_id))

@@ -272,7 +272,8 @@ def test_a_partition_is_deleted_while_it_is_read_from_the_disk(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
-        is_reading, is_deleted = asyncio.Event(), asyncio.Event()
+        is_reading = asyncio.Event()
+        is_deleted = asyncio.Event()
 
         async def read_slowly(file: OsFile, offset: int, size_bytes: int) -> bytes:
             is_reading.set()

@@ -26,7 +26,8 @@ async def restart(
     await one.broker.close()
     one.controller.register(3, 1, epoch=3)
     one.controller.change(0, **{"replicas": (1, 2, 3), "isr": (2, 3), **change})
-    disk, read = asyncio.get_running_loop().create_future(), CommittedLog.read
+    disk = asyncio.get_running_loop().create_future()
+    read = CommittedLog.read
 
     async def read_later(log: CommittedLog, start_offset: int) -> bytes:
         await asyncio.shield(disk)

@@ -87,7 +87,8 @@ class Wire(asyncio.Transport):
         data = b"".join(struct.pack(">i", len(request)) + request for request in requests)
         while data:
             space = self.connection.get_buffer(-1)
-            part, data = data[: len(space)], data[len(space) :]
+            part = data[: len(space)]
+            data = data[len(space) :]
             space[: len(part)] = part
             self.connection.buffer_updated(len(part))
 
@@ -118,7 +119,8 @@ class Wire(asyncio.Transport):
 
         They must be in order.
         """
-        data, found = b"".join(self.writes), []
+        data = b"".join(self.writes)
+        found = []
         while data:
             size = 4 + struct.unpack_from(">i", data)[0]
             correlation_id, fields = decode_response(
@@ -210,7 +212,8 @@ def test_one_write_for_all_requests_of_a_turn_and_one_send_per_connection(
             with counted_writes(monkeypatch) as counts:
                 for number, wire in enumerate(wires):
                     wire.writes.clear()
-                    wire._versions, wire._sent = {}, 0
+                    wire._versions = {}
+                    wire._sent = 0
                     wire.send(
                         *(wire.produce({0: of(number, sequence)}) for sequence in range(1, 6))
                     )
@@ -242,7 +245,8 @@ def requests_of(wire: Wire, rng: random.Random, count: int) -> list[bytes]:
         producer = rng.randrange(4) - 1
         # The other requests differ from the last one only in their partitions.
         if not requests or rng.random() < 0.3:
-            version, acks = rng.choice((3, 7, 8, 9, 11, NEWEST, NEWEST)), rng.choice((-1, -1, 1))
+            version = rng.choice((3, 7, 8, 9, 11, NEWEST, NEWEST))
+            acks = rng.choice((-1, -1, 1))
         data = {}
         for partition in rng.choice(((0,), (1,), (0,), (1,), (0, 1), (1, 0), (5,), (1, 5))):
             values = [f"{len(requests)}-{number}" for number in range(rng.randint(1, 3))]
@@ -492,7 +496,8 @@ def test_a_new_limit_of_the_topic_applies_to_the_next_request(tmp_path: pathlib.
 def test_many_bytes_are_appended_before_the_end_of_the_turn(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
         async with one(tmp_path) as (_, broker):
-            wire, records = Wire(broker), batch("a" * 30_000)
+            wire = Wire(broker)
+            records = batch("a" * 30_000)
             wire.send(*(wire.produce({0: records, 1: records}) for _ in range(30)))
             assert 0 < 2 * (30 - broker.log().log_end_offset) * len(records) <= GATHERED_BYTES_MAX
             await until(lambda: len(wire.answers()) == 30)
@@ -505,7 +510,8 @@ def test_no_segment_grows_beyond_its_limit(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
         async with one(tmp_path) as (controller, broker):
             controller.configure("t", "segment.bytes", "2000")
-            wire, values = Wire(broker), [str(sequence) * 200 for sequence in range(30)]
+            wire = Wire(broker)
+            values = [str(sequence) * 200 for sequence in range(30)]
             wire.send(
                 *(
                     wire.produce({1: batch("a"), 0: of(1, sequence, value)})

@@ -72,7 +72,8 @@ async def content_of(records: Any) -> bytes:
 @pytest.mark.parametrize("sizes", [(1, 100, 100, 9000), (100, 3000, 5000)])
 def test_a_range_has_the_batches_that_a_copy_has(tmp_path: Path, sizes: tuple[int, ...]) -> None:
     async def main() -> None:
-        rng, lent_count = random.Random(1), 0
+        rng = random.Random(1)
+        lent_count = 0
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,))
             for _ in range(700):
@@ -104,7 +105,8 @@ def test_only_committed_records_are_lent(tmp_path: Path) -> None:
             controller.create_topic("t", (1, 2))
             for _ in range(10):
                 broker.manager.append(T0, batch(LARGE), acks=1, timeout_ms=60_000)
-            copying, size_bytes = replace(follower(2), takes_ranges=True), len(batch(LARGE))
+            copying = replace(follower(2), takes_ranges=True)
+            size_bytes = len(batch(LARGE))
             fetch_one(broker, copying, target(6))
             cases = [
                 (LENDING, 10, 6, True),
@@ -133,7 +135,8 @@ def test_cold_records_are_loaded_in_a_thread_and_then_lent(tmp_path: Path) -> No
             controller.create_topic("t", (1,))
             for _ in range(150):
                 broker.manager.append(T0, batch(LARGE), acks=1, timeout_ms=60_000)
-            content, file = segment_of(broker).read_bytes(), broker.log().segments.active.file
+            content = segment_of(broker).read_bytes()
+            file = broker.log().segments.active.file
             if await file.is_in_flight(0):
                 pytest.skip("the page cache has kept the file")
             assert not file.is_cached(0, len(content))
@@ -249,7 +252,9 @@ def test_a_session_does_not_keep_its_last_response(tmp_path: Path, is_parked: bo
 def test_the_descriptor_may_be_released_while_records_are_taken_back(tmp_path: Path) -> None:
     async def main() -> None:
         async with filled(tmp_path) as broker:
-            log, loop, run = broker.log(), asyncio.get_running_loop(), files._Syncs.run
+            log = broker.log()
+            loop = asyncio.get_running_loop()
+            run = files._Syncs.run
 
             def release_and_sync(syncs: Any, fd: int) -> None:
                 loop.call_soon_threadsafe(log.segments.active.close)
@@ -264,7 +269,9 @@ def test_the_descriptor_may_be_released_while_records_are_taken_back(tmp_path: P
 def test_one_segment_is_taken_back_at_a_time_and_nothing_is_lent_meanwhile(tmp_path: Path) -> None:
     async def main() -> None:
         async with filled(tmp_path) as broker:
-            partition, entered, may_end = broker.manager.partitions_of("t")[0], [], asyncio.Event()
+            partition = broker.manager.partitions_of("t")[0]
+            entered = []
+            may_end = asyncio.Event()
 
             async def take_back(*_: Any) -> None:
                 entered.append(True)

@@ -130,8 +130,10 @@ def test_a_load_that_nothing_waits_for_rests_half_of_the_time(
     urgency: Urgency, is_awaited: bool, duration_s: int
 ) -> None:
     async def scenario() -> None:
-        partitions, loop = Partitions({1: 250}), asyncio.get_running_loop()
-        state, start_s = partitions.states[1], loop.time()
+        partitions = Partitions({1: 250})
+        loop = asyncio.get_running_loop()
+        state = partitions.states[1]
+        start_s = loop.time()
         state.urgency, state.log.is_awaited, read = urgency, is_awaited, state.log.read
 
         async def read_slowly(start_offset: int) -> bytes:
@@ -169,7 +171,8 @@ def test_a_loaded_partition_follows_while_another_one_is_decoded() -> None:
 
 def test_a_led_partition_of_another_tenant_interrupts_the_decoding_of_a_followed_one() -> None:
     async def scenario() -> None:
-        followed, led = Partitions({1: 0}), Partitions({1: 300})
+        followed = Partitions({1: 0})
+        led = Partitions({1: 300})
         led.loader.order = followed.loader.order
         large = followed.states[1]
         large.urgency = Urgency.PREFERRED
@@ -190,7 +193,8 @@ def test_a_load_ends_although_records_come_in_every_turn() -> None:
     async def scenario() -> None:
         partitions = Partitions({1: 1})
         state = partitions.states[1]
-        loading, read = asyncio.ensure_future(partitions.loader.load(state)), state.log.read
+        loading = asyncio.ensure_future(partitions.loader.load(state))
+        read = state.log.read
 
         async def read_and_grow(start_offset: int) -> bytes:
             assert start_offset < 100 * BATCH_RECORDS

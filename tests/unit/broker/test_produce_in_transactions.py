@@ -23,9 +23,11 @@ from raftlog.network.listener import OsNetwork
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.messages import ApiKey
 
-T0, T1 = TopicPartition("t", 0), TopicPartition("t", 1)
+T0 = TopicPartition("t", 0)
+T1 = TopicPartition("t", 1)
 # Versions of Produce: before and after clients stopped adding partitions themselves.
-VERIFIED, ADDING = 11, 12
+VERIFIED = 11
+ADDING = 12
 OFF = {"transaction.partition.verification.enable": "false"}
 
 

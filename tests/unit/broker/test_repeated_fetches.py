@@ -60,9 +60,12 @@ class Consumer:
             size_bytes_max=1 << 20,
             latencies=Latencies(),
         )
-        self.connection.peer, self.connection.sends_files = "127.0.0.1:9", True
-        self.version, self.isolation = version, isolation
-        self.session_id, self.epoch = 0, 0 if has_session else -1
+        self.connection.peer = "127.0.0.1:9"
+        self.connection.sends_files = True
+        self.version = version
+        self.isolation = isolation
+        self.session_id = 0
+        self.epoch = 0 if has_session else -1
         self.shortcuts = 0
 
     async def fetch(
@@ -94,7 +97,8 @@ class Consumer:
             "c",
             {**limits, **session, "topics": [{**topic, "partitions": partitions}]},
         )
-        header, last = parse_request_header(frame), self.connection.last_fetched
+        header = parse_request_header(frame)
+        last = self.connection.last_fetched
         parts: Any = self.handlers.fetch(
             RequestContext(self.connection, *header[:4], "PLAINTEXT"),
             memoryview(frame)[header.body_offset :],
@@ -123,7 +127,9 @@ def test_the_responses_are_those_of_the_general_path(
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,), (1,))
-            rng, offset, sequence = random.Random(version), 0, 0
+            rng = random.Random(version)
+            offset = 0
+            sequence = 0
             fast, general = (
                 Consumer(broker, version, has_session=has_session, isolation=isolation)
                 for _ in range(2)
@@ -146,7 +152,8 @@ def test_the_responses_are_those_of_the_general_path(
                     "leader_epoch": int(step == 70),
                     "correlation_id": step,
                 }
-                partition, sent = broker.manager.partitions_of("t")[0], []
+                partition = broker.manager.partitions_of("t")[0]
+                sent = []
                 general.connection.last_fetched = None
                 for consumer in (fast, general):
                     before = partition.bytes_out
@@ -208,7 +215,8 @@ def test_a_connection_keeps_no_large_request(tmp_path: Path) -> None:
 def test_a_removed_acl_counts_at_once(tmp_path: Path) -> None:
     async def main() -> None:
         async with filled(tmp_path) as broker:
-            controller, access = broker.controller, Access(broker.settings)
+            controller = broker.controller
+            access = Access(broker.settings)
             names = {"resource_name": "t", "principal": "User:ANONYMOUS", "host": "*"}
             controller.commit(
                 r.AccessControlEntryRecord(

@@ -265,7 +265,8 @@ def test_a_partition_that_cant_be_created_at_first_is_tried_again(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(background, "RESTART_PAUSE_MS", 1)
-    create, failures = LogManager.create, [RuntimeError("unexpected")] * 3
+    create = LogManager.create
+    failures = [RuntimeError("unexpected")] * 3
 
     def fail_first(
         manager: LogManager, name: TopicPartition, *arguments: Any, **keywords: Any

@@ -256,7 +256,8 @@ def test_partitions_take_turns_if_a_response_has_room_for_one(
             replica_id=replica_id,
             replica_epoch=1,
         )
-        offsets, order = [0, 0, 0], []
+        offsets = [0, 0, 0]
+        order = []
         await client.fetch(limits, *enumerate(offsets))
         for index in (0, 1, 2) * 5:
             append(one, index, "a")

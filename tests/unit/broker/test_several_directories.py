@@ -238,7 +238,8 @@ def test_a_failed_directory_takes_only_its_own_partitions_offline(
     async def main() -> None:
         async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, broker):
             controller.create_topic("t", (1,), (1,))
-            told, resigned = [], []
+            told = []
+            resigned = []
             broker.manager.on_directory_failure = lambda: told.append(
                 [directory.path for directory in broker.logs.offline]
             )
@@ -289,7 +290,8 @@ def test_after_a_restart_without_a_directory_its_partitions_stay_offline_until_i
                 TopicPartition("t", index), batch(f"record {index}"), acks=1, timeout_ms=0
             )
         bad, good = broker.logs.directories
-        lost, kept = sorted(bad.logs), sorted(good.logs)
+        lost = sorted(bad.logs)
+        kept = sorted(good.logs)
         topic_id = controller.image.topics["t"].topic_id
         for name in lost[:1]:  # The controller has heard of this one only.
             controller.change(name.partition, directories=(bad.id,))

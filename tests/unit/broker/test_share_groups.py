@@ -68,7 +68,8 @@ def test_released_records_and_those_of_ended_locks_wake_other_members(
 ) -> None:
     async def test(world: World) -> None:
         world.produce("1")
-        first, second = world.member("a"), world.member("b")
+        first = world.member("a")
+        second = world.member("b")
         assert await first.fetch() == ["1"]
         waiting = asyncio.create_task(second.fetch())
         await asyncio.sleep(0.01)

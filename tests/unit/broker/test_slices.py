@@ -45,7 +45,8 @@ async def turns_until(future: asyncio.Future[str]) -> int:
 
 def test_the_smallest_computation_runs_first_with_one_slice_per_turn() -> None:
     async def scenario() -> None:
-        slices, done = Slices(StepClock()), list[str]()
+        slices = Slices(StepClock())
+        done = list[str]()
         large = slices.run(steps("large", 10, done), size=100)
         small = slices.run(steps("small", 10, done), size=1)
         assert not done, "no computation may run before the next turn"
@@ -73,7 +74,8 @@ def test_an_error_or_a_cancellation_ends_only_one_computation() -> None:
         raise ValueError("broken")
 
     async def scenario() -> None:
-        slices, done = Slices(StepClock()), list[str]()
+        slices = Slices(StepClock())
+        done = list[str]()
         broken, cancelled, healthy = (
             slices.run(failing()),
             slices.run(steps("b", 9, done)),
@@ -90,7 +92,8 @@ def test_an_error_or_a_cancellation_ends_only_one_computation() -> None:
 
 def timers(scenario: Callable[[KeyTimers, list[tuple[str, int]]], Awaitable[None]]) -> None:
     async def main() -> None:
-        clock, due = LoopClock(), list[tuple[str, int]]()
+        clock = LoopClock()
+        due = list[tuple[str, int]]()
         await scenario(
             KeyTimers(
                 lambda key: due.append((key, clock.monotonic_ms())),
@@ -147,7 +150,8 @@ def test_closed_timers_call_nothing() -> None:
 
 def test_tasks_that_wake_together_take_turns_in_order() -> None:
     async def scenario() -> None:
-        turns, passed = Turns(3), []
+        turns = Turns(3)
+        passed = []
 
         async def work(number: int) -> None:
             await turns.wait()

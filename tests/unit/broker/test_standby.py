@@ -68,7 +68,8 @@ class Follower:
         loop: Any = asyncio.get_running_loop()
         self.controller = Controller()
         self.broker = broker = Broker(pathlib.Path("/disk"), 1, self.controller, SETTINGS)
-        clock, network = VirtualClock(loop), SimulatedNetwork(loop, random.Random(1))
+        clock = VirtualClock(loop)
+        network = SimulatedNetwork(loop, random.Random(1))
         broker.environment = Environment(
             clock, random.Random(1), MemoryFiles(wall_ms=clock.wall_ms), network.view(1)
         )
@@ -80,7 +81,8 @@ class Follower:
 
     async def attach(self) -> None:
         """Give the opened broker its roles, and start its coordinators."""
-        broker, clock = self.broker, self.broker.environment.clock
+        broker = self.broker
+        clock = self.broker.environment.clock
         broker.attach()
         self.decoded_count = 0
         topics = AutoTopics(
@@ -290,7 +292,8 @@ def test_a_batch_beyond_the_limit_fails_the_load_with_its_offset(
 @pytest.mark.parametrize("reason", ["away", "being added", "cut off"])
 def test_tombstones_and_markers_stay_while_a_replica_may_lack_them(reason: str) -> None:
     async def scenario(one: Follower) -> None:
-        log, manager = one.followed.partition.log, one.broker.manager
+        log = one.followed.partition.log
+        manager = one.broker.manager
 
         async def left() -> tuple[list[int], int]:
             """Return the offsets of the records before the first marker, and 1 if that marker is
@@ -432,7 +435,8 @@ def test_a_tombstone_and_a_marker_count_although_compaction_removes_them_before_
 def test_a_load_begins_again_if_compaction_removes_a_tombstone_meanwhile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    read, gate = CommittedLog.read, asyncio.Event()
+    read = CommittedLog.read
+    gate = asyncio.Event()
 
     async def slowly(self: CommittedLog, start_offset: int) -> bytes:
         if start_offset:
@@ -569,7 +573,8 @@ def test_a_record_without_a_key_is_skipped_by_a_follower_and_by_a_load(
 
 
 def test_a_stop_frees_the_groups_of_a_coordinator_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    unload, freed = GroupShard.unload, list[str]()
+    unload = GroupShard.unload
+    freed = list[str]()
     monkeypatch.setattr(GroupShard, "unload", lambda self: map(freed.append, unload(self)))
 
     async def scenario(one: Follower) -> None:
@@ -605,7 +610,8 @@ def test_a_share_state_whose_snapshot_is_deleted_is_not_served() -> None:
 
     async def scenario(one: Follower) -> None:
         await one.runtime.close()
-        broker, tenant = one.broker, replace(SHARE_STATES, topic=HOME.topic)
+        broker = one.broker
+        tenant = replace(SHARE_STATES, topic=HOME.topic)
         one.runtime = CoordinatorRuntime(
             tenant,
             None,

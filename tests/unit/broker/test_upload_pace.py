@@ -63,7 +63,8 @@ def test_uploads_that_are_behind_get_as_much_time_as_the_clients(turn_ms: int) -
                 clock.turn_count += 1
                 await asyncio.sleep(0)
 
-        clients, pace = asyncio.create_task(serve()), Pace(clock, lambda: True)
+        clients = asyncio.create_task(serve())
+        pace = Pace(clock, lambda: True)
         for _ in range(100 * (1 + SLICES_PER_MS * min(turn_ms, SHARE_MS_MAX))):
             await pace.pause()
         clients.cancel()

@@ -45,7 +45,8 @@ def consumed(value: bytes) -> Consumed:
 )
 @pytest.mark.parametrize("count", [1, 100])
 def test_a_broken_first_line_is_refused_alone(first: bytes, count: int) -> None:
-    good, refused = [b'{"id": %d}' % number for number in range(count)], []
+    good = [b'{"id": %d}' % number for number in range(count)]
+    refused = []
     lines = [line + b"\n" for line in (first, *good)]
     records = records_of_lines(
         lines,

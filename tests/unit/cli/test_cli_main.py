@@ -496,7 +496,8 @@ def test_a_wrong_setting_is_reported_with_its_source(
 def test_common_options_work_before_and_after_the_command(
     tmp_path: Path, closed_port: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    server, config = f"127.0.0.1:{closed_port}", tmp_path / "client.properties"
+    server = f"127.0.0.1:{closed_port}"
+    config = tmp_path / "client.properties"
     config.write_text("bootstrap.servers=127.0.0.1:1\n")
     # -b overrides the file, wherever it is.
     options = ["-b", server, "--client-config", str(config), "--timeout", "0.1"]

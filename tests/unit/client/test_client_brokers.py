@@ -22,7 +22,11 @@ from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
 from raftlog.protocol.messages import Fields, decode_request, encode_response, parse_request_header
 
-LIST_OFFSETS, METADATA, API_VERSIONS, ALTER_CONFIGS, DESCRIBE_TOPIC_PARTITIONS = 2, 3, 18, 44, 75
+LIST_OFFSETS = 2
+METADATA = 3
+API_VERSIONS = 18
+ALTER_CONFIGS = 44
+DESCRIBE_TOPIC_PARTITIONS = 75
 OFFERED = {
     LIST_OFFSETS: (1, 6),
     METADATA: (1, 9),
@@ -30,7 +34,8 @@ OFFERED = {
     ALTER_CONFIGS: (0, 1),
     DESCRIBE_TOPIC_PARTITIONS: (0, 0),
 }
-FIRST, SECOND = TopicPartition("t", 0), TopicPartition("t", 1)
+FIRST = TopicPartition("t", 0)
+SECOND = TopicPartition("t", 1)
 
 # Returns the fields of the response for an API key and the fields of the request. None closes the
 # connection.
@@ -62,7 +67,8 @@ class FakeBroker:
             while size := connection.recv(4, socket.MSG_WAITALL):
                 frame = connection.recv(struct.unpack(">i", size)[0], socket.MSG_WAITALL)
                 header = parse_request_header(frame)
-                key, version = header.api_key, header.api_version
+                key = header.api_key
+                version = header.api_version
                 if key == API_VERSIONS:
                     fields: Mapping[str, Any] | None = {
                         "api_keys": [

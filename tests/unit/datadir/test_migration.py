@@ -278,7 +278,8 @@ def test_comments_and_changes_by_hand_stay(
     directory = tmp_path / "node"
     prepare(directory)
     with_metadata(directory)
-    source, target = directory / "server.properties", directory / "raftlog.properties"
+    source = directory / "server.properties"
+    target = directory / "raftlog.properties"
     for count in (5, 6):
         source.write_text(f"{source.read_text()}# For the shop.\nnum.partitions={count}\n")
         assert run(["migrate", "from-kafka", str(directory)]) == 0
@@ -413,7 +414,8 @@ def test_tiered_storage_that_raftlog_cannot_continue(
 def test_the_topic_of_remote_segments_counts(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    directory, topic_id = tmp_path / "node", UUID(int=8)
+    directory = tmp_path / "node"
+    topic_id = UUID(int=8)
     prepare(directory, **AIVEN)
     placed = {
         "replicas": (1,),
@@ -494,7 +496,8 @@ def with_deleted_segment(
     """Give a node the partition t-0, whose offsets below 10 were tiered and deleted, and whose
     offsets below `again_end` are tiered again.
     """
-    name, news = ArchiveName("t", UUID(int=7), 0), []
+    name = ArchiveName("t", UUID(int=7), 0)
+    news = []
     for end_offset, last in [
         (10, SegmentState.DELETE_FINISHED),
         *([(again_end, SegmentState.COPY_FINISHED)] if again_end else []),

@@ -674,7 +674,8 @@ def test_no_advice_starts_one_broker_of_a_machine(name: str) -> None:
 
 
 def test_the_archive_is_mentioned_only_if_there_is_one_or_must_be() -> None:
-    without, tiered = dict.fromkeys((1, 2, 3)), {"orders": topic(remote_storage_enable="true")}
+    without = dict.fromkeys((1, 2, 3))
+    tiered = {"orders": topic(remote_storage_enable="true")}
     assert (examine(changed(archives=without)), list(archive_notes(changed(archives=without)))) == (
         [],
         [],
@@ -817,7 +818,8 @@ def test_two_clocks_that_disagree_blame_neither() -> None:
 def test_an_unconfirmed_clock_is_compared_with_this_machine(
     is_confirmed: bool, clocks: list[Clock] | None
 ) -> None:
-    facts, report = Facts(), ClockReport(is_confirmed, {}, 40_000)
+    facts = Facts()
+    report = ClockReport(is_confirmed, {}, 40_000)
     config = SimpleNamespace(name=CLOCK_CONFIG_NAME, value=report.format())
     with mock.patch("raftlog.doctor.clocks.describe_configs", side_effect=[[config], []]):
         assert clock_reports(mock.Mock(node_ids=lambda: [1, 2]), facts, now_ms=lambda: 100_000) == {

@@ -32,7 +32,8 @@ NAMES = [
 
 def prepare(home: Path, voters: list[int]) -> Path:
     """Write the files of node 1, and return its log directory."""
-    files, data = OsFiles(), home / "data"
+    files = OsFiles()
+    data = home / "data"
     (data / LOG).mkdir(parents=True)
     listed = ",".join(f"{voter}@127.0.0.1:{voter}" for voter in voters)
     listeners = "PLAINTEXT://127.0.0.1:9,CONTROLLER://127.0.0.1:1"

@@ -37,7 +37,8 @@ def looks(
     """The reasons after the last look, and for which partitions the ends of what is committed were
     asked.
     """
-    now_s, asked = 0.0, []
+    now_s = 0.0
+    asked = []
     progress = GroupWatch(lambda: now_s)
 
     def stable_ends(partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:

@@ -65,7 +65,8 @@ def test_a_cluster_is_copied_or_moved(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: str, second: str, how: object
 ) -> None:
     monkeypatch.setattr("raftlog.local.up.cluster_files.check_port", lambda *_: None)
-    old, new = tmp_path / first, tmp_path / second
+    old = tmp_path / first
+    new = tmp_path / second
     prepare_cluster(UpOptions(directory=old, nodes=1, secure=True), warn=pytest.fail)
     (old / ".up.first").unlink()
     outside = tmp_path / f"{first}, more"
@@ -93,7 +94,8 @@ def test_a_cluster_is_copied_or_moved(
 
 @pytest.mark.parametrize("name", NAMES[1:])
 def test_a_single_node_is_copied(tmp_path: Path, name: str) -> None:
-    old, new = tmp_path / name / "old", tmp_path / name / "new"
+    old = tmp_path / name / "old"
+    new = tmp_path / name / "new"
     assert (
         run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:9093", "--dir", str(old)])
         == 0
@@ -129,7 +131,8 @@ def test_a_path_that_no_file_can_name_is_refused(
 
 
 def test_files_of_the_user_do_not_stop_a_moved_node(tmp_path: Path) -> None:
-    old, new = tmp_path / "old", tmp_path / "new"
+    old = tmp_path / "old"
+    new = tmp_path / "new"
     assert (
         run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:9093", "--dir", str(old)])
         == 0

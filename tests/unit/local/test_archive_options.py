@@ -250,7 +250,8 @@ def test_a_node_that_joins_asks_for_the_keys(is_protected: bool) -> None:
 
 
 def test_the_other_machines_get_the_archive_and_do_not_create_it(tmp_path: Path) -> None:
-    place, voters = tmp_path / "backup", "1@127.0.0.1:1,2@127.0.0.1:2"
+    place = tmp_path / "backup"
+    voters = "1@127.0.0.1:1,2@127.0.0.1:2"
     options = (
         "--node-id",
         "1",

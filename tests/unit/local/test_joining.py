@@ -57,7 +57,8 @@ def test_nodes_that_have_not_started_get_different_ids_and_ports(
 def test_the_id_of_a_prepared_node_is_refused_until_it_is_deleted(
     brokers: Brokers, tmp_path: Path
 ) -> None:
-    first, second = tmp_path / "a/node", tmp_path / "b/node"
+    first = tmp_path / "a/node"
+    second = tmp_path / "b/node"
     add_node(brokers, first, node_id=7)
     with pytest.raises(ClientError, match=f"node 7 is already prepared in {first}"):
         add_node(brokers, second, node_id=7)

@@ -382,7 +382,8 @@ def test_a_broker_whose_file_can_not_be_read_does_not_stop_the_others(
 
 
 def test_preparing_a_machine_again_keeps_its_further_brokers(tmp_path: Path) -> None:
-    cluster_id, further = prepare(tmp_path).cluster_id, tmp_path / "node-2001"
+    cluster_id = prepare(tmp_path).cluster_id
+    further = tmp_path / "node-2001"
     (further / "data").rename(tmp_path / "big")
     edit_properties(further / "server.properties", {"log.dirs": str(tmp_path / "big")})
     (tmp_path / "server.properties").unlink()
@@ -461,7 +462,8 @@ def test_only_a_node_that_has_crashed_starts_again(scripted: Scripted) -> None:
     nodes = scripted.start(REPORTS, "raise SystemExit(1)", "raise SystemExit(2)", "pass")
     scripted.wait_for("node 2: restarting; node 3: failed; node 4: stopped")
     assert scripted.machine.has_started and not scripted.machine.is_over
-    first, nodes[1].command = nodes[0].process, nodes[0].command
+    first = nodes[0].process
+    nodes[1].command = nodes[0].command
     scripted.now_s += RESTART_PAUSE_S
     scripted.wait_for("node 3: failed; node 4: stopped")
     assert nodes[0].process is first

@@ -36,7 +36,8 @@ def write(path: Path, text: str) -> None:
 
 def make_cluster(directory: Path) -> None:
     """Write the files of a protected cluster of one node, as c3a7cdd writes them."""
-    node, security = directory / "node-1", directory / "security"
+    node = directory / "node-1"
+    security = directory / "security"
     write(
         node / "server.properties",
         f"# Created by `raftlog up` in {directory}.\n"
@@ -65,7 +66,8 @@ def make_cluster(directory: Path) -> None:
 
 
 def check_paths(directory: Path, original: Path) -> None:
-    node, authority = directory / "node-1", f"{directory}/security/ca.pem"
+    node = directory / "node-1"
+    authority = f"{directory}/security/ca.pem"
     settings = read_properties(node / "server.properties")
     assert settings["log.dirs"] == f"{node}/data"
     assert settings["ssl.keystore.location"] == f"{node}/node.pem"
@@ -85,7 +87,8 @@ def check_paths(directory: Path, original: Path) -> None:
 def test_a_copied_or_moved_cluster_uses_its_own_files(
     tmp_path: Path, *, is_kept: bool, is_node_started: bool
 ) -> None:
-    original, copy = tmp_path / "first", tmp_path / "first copy"
+    original = tmp_path / "first"
+    copy = tmp_path / "first copy"
     make_cluster(original)
     shutil.copytree(original, copy) if is_kept else original.rename(copy)
     if is_kept:
@@ -108,7 +111,8 @@ def test_a_copied_or_moved_cluster_uses_its_own_files(
 
 @pytest.mark.parametrize("encoding", ["latin-1", "utf-16"])
 def test_settings_in_another_encoding_are_corrected_too(tmp_path: Path, encoding: str) -> None:
-    original, copy = tmp_path / "first", tmp_path / "second"
+    original = tmp_path / "first"
+    copy = tmp_path / "second"
     make_cluster(original)
     config = original / "node-1" / "server.properties"
     config.write_text(f"# Büro\n{config.read_text()}", encoding=encoding)
@@ -120,7 +124,8 @@ def test_settings_in_another_encoding_are_corrected_too(tmp_path: Path, encoding
 def test_a_copy_that_an_earlier_version_started_with_the_data_of_the_original(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    original, copy = tmp_path / "first", tmp_path / "second"
+    original = tmp_path / "first"
+    copy = tmp_path / "second"
     make_cluster(original)
     shutil.copytree(original, copy)
     for name in ("prometheus.yml", "admin.properties", "admin.conf"):  # Written by each start.
@@ -204,7 +209,9 @@ def test_more_nodes_are_brokers_with_ports_of_their_own(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("shared", ["log.dirs", "metadata.log.dir", "link"])
 def test_a_copy_does_not_use_a_disk_of_the_original(tmp_path: Path, shared: str) -> None:
-    original, copy, disk = tmp_path / "first", tmp_path / "second", tmp_path / "disk"
+    original = tmp_path / "first"
+    copy = tmp_path / "second"
+    disk = tmp_path / "disk"
     make_cluster(original)
     data = original / "node-1" / "data"
     changes = {

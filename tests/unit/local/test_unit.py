@@ -51,7 +51,9 @@ def prepare(directory: Path, host: str = "127.0.0.1") -> None:
     ],
 )
 def test_systemd_accepts_the_unit_and_reads_its_paths(tmp_path: Path, name: str) -> None:
-    home, python, unit = tmp_path / name, tmp_path / name / "python", tmp_path / "raftlog.service"
+    home = tmp_path / name
+    python = tmp_path / name / "python"
+    unit = tmp_path / "raftlog.service"
     prepare(home)
     python.symlink_to(sys.executable)
     unit.write_text(unit_of(home, user="raftlog", python=str(python)), encoding="utf-8")

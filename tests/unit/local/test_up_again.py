@@ -74,7 +74,8 @@ def test_what_a_person_wrote_stays(tmp_path: Path, up: Up) -> None:
         "localhost",
     ]
     assert up(*first) == 0
-    config, security = config_of(tmp_path, 1), tmp_path / "security"
+    config = config_of(tmp_path, 1)
+    security = tmp_path / "security"
     edit(config, "node-1/data\n", f"node-1/data,{tmp_path}/disk2\n# The new disk.\n")
     edit(config, "\nlisteners=", "\nlisteners = SECOND://127.0.0.1:7005,")
     edit(config, "super.users=", "min.insync.replicas=1\nsuper.users=User:anna;")
@@ -151,7 +152,8 @@ def test_a_port_and_a_directory_that_were_changed_stay(
 def test_a_vanished_node_is_prepared_only_on_request(
     tmp_path: Path, up: Up, capsys: pytest.CaptureFixture[str], lost: str, *, is_noted: bool
 ) -> None:
-    first, number = ["--nodes", "3", "--base-port", "7000"], int(lost[5])
+    first = ["--nodes", "3", "--base-port", "7000"]
+    number = int(lost[5])
     assert up(*first) == 0
     settings = read_properties(config_of(tmp_path, number))
     shutil.rmtree(tmp_path / lost) if (tmp_path / lost).is_dir() else (tmp_path / lost).unlink()

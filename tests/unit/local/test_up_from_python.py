@@ -22,7 +22,8 @@ TOOLS = ("admin", "api", "chaos", "console", "datadir", "doctor", "records", "re
 def test_a_program_runs_a_cluster_and_an_error_leaves_no_node(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    port, stop = free_ports(3)[0], Stop()
+    port = free_ports(3)[0]
+    stop = Stop()
     options = UpOptions(directory=tmp_path, nodes=1, base_port=port)
     seen: list[ClusterStatus] = []
     kinds: list[str] = []

@@ -34,7 +34,9 @@ from tests.waiting import until
 pytestmark = pytest.mark.skipif(not CAN_SEND_FILES, reason="this system always copies")
 
 CONTENT = random.Random(1).randbytes(3 << 20)  # Far more than the buffers of the sockets take.
-RANGE, COPY, SMALL = b"range", b"copy", b"small"
+RANGE = b"range"
+COPY = b"copy"
+SMALL = b"small"
 EXPECTED = {RANGE: CONTENT + b"end", COPY: CONTENT, SMALL: b"small"}
 
 

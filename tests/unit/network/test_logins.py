@@ -142,7 +142,8 @@ class RawClient:
     """A client that sends what it wants."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader, self.writer = reader, writer
+        self._reader = reader
+        self.writer = writer
 
     def send(self, frame: bytes) -> None:
         self.writer.write(struct.pack(">i", len(frame)) + frame)
@@ -259,7 +260,8 @@ def test_names_and_passwords_are_used_as_they_are(run: Any, mechanism: str) -> N
 
 def test_a_client_may_only_act_for_itself() -> None:
     for wanted, is_allowed in (("alice", True), ("", False), ("bob", False)):
-        scram_login, plain = Scram("SCRAM-SHA-256", lambda: USERS), Plain({"alice": "x"})
+        scram_login = Scram("SCRAM-SHA-256", lambda: USERS)
+        plain = Plain({"alice": "x"})
         for exchange, message in (
             (scram_login, f"n,a={wanted},n=alice,r=abc"),
             (plain, f"{wanted}\0alice\0x"),
@@ -286,7 +288,9 @@ def test_strangers_do_not_learn_who_exists(mechanism: str) -> None:
         )
         return len(answer[1]), answer[1:]
 
-    known, unknown, other = challenge("alice"), challenge("mallory"), challenge("eve")
+    known = challenge("alice")
+    unknown = challenge("mallory")
+    other = challenge("eve")
     assert (challenge("alice"), challenge("mallory")) == (known, unknown)
     assert (
         known[0] == unknown[0]

@@ -419,7 +419,8 @@ def test_nothing_more_is_received_before_a_handshake_has_its_turn(run: Any) -> N
 
 
 def test_a_large_response_is_encrypted_in_parts(run: Any, tmp_path: Path) -> None:
-    received, to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
+    received = ssl.MemoryBIO()
+    to_send = ssl.MemoryBIO()
     peer = ssl.create_default_context(cadata=AUTHORITY.certificate).wrap_bio(
         received, to_send, server_hostname="127.0.0.1"
     )
@@ -429,7 +430,8 @@ def test_a_large_response_is_encrypted_in_parts(run: Any, tmp_path: Path) -> Non
     response = [os.urandom(3 * PART_BYTES), b"", os.urandom(1000), os.urandom(PART_BYTES)]
 
     async def main() -> None:
-        socket, connection = Socket(), Connection()
+        socket = Socket()
+        connection = Connection()
         tls = TlsTransport(cast(asyncio.Transport, socket), connection, LoginTurns())
         shaken = asyncio.ensure_future(tls.shake_hands(context, None))
         while not shaken.done():

@@ -225,7 +225,8 @@ def test_sequences_wrap_around() -> None:
 
 
 def test_iteration_skips_an_incomplete_batch() -> None:
-    first, second = batch_of(b"a"), batch_of(b"b", base_offset=1)
+    first = batch_of(b"a")
+    second = batch_of(b"b", base_offset=1)
     assert [header.base_offset for _, header in batches.iterate_headers(first + second[:-1])] == [0]
     assert [header.base_offset for header, _ in batches.iterate_batches(first + second)] == [0, 1]
 

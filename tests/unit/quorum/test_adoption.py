@@ -33,7 +33,9 @@ class PowerCut(Exception):
 
 def kafkas_batches(*, by_kafka_from: int = 0) -> list[tuple[int, bytes]]:
     """Return each batch with its offset. Epochs before `by_kafka_from` are raftlog's."""
-    batches, offset, epochs = [], 0, set()
+    batches = []
+    offset = 0
+    epochs = set()
     for epoch, count in SIZES:
         is_first = epoch not in epochs
         epochs.add(epoch)

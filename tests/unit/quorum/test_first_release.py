@@ -101,7 +101,8 @@ def handshake(node_id: int) -> Handshake:
 
 
 def test_all_messages_of_the_first_release_have_the_same_bytes() -> None:
-    sender, receiver = FrameSender(5), FrameReceiver(5)
+    sender = FrameSender(5)
+    receiver = FrameReceiver(5)
     for message, frame in FRAMES:
         assert sender.encode(message).hex() == frame
         assert receiver.decode(bytes.fromhex(frame)) == message
@@ -127,7 +128,8 @@ def test_connecting_to_the_first_release() -> None:
 @pytest.mark.parametrize("later", [0, 1])
 def test_two_voters_use_the_lower_version(later: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """`later` is how many versions the accepting voter is ahead."""
-    dialling, accepting = handshake(3), handshake(1)
+    dialling = handshake(3)
+    accepting = handshake(1)
     monkeypatch.setattr("raftlog.quorum.peers.handshake.VERSION", VERSION + later)
     _, welcome = accepting.admit(dialling.hello(1, 5), is_connected=False)
     monkeypatch.undo()
@@ -138,7 +140,8 @@ def test_two_voters_use_the_lower_version(later: int, monkeypatch: pytest.Monkey
 
 
 def test_the_ids_of_directories_are_exchanged() -> None:
-    dialling, accepting = handshake(3), handshake(1)
+    dialling = handshake(3)
+    accepting = handshake(1)
     _, welcome = accepting.admit(dialling.hello(1, 5), is_connected=False)
     dialling.check_welcome(1, welcome)
     for one, other, node_id in ((dialling, accepting, 1), (accepting, dialling, 3)):

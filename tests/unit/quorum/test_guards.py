@@ -82,7 +82,9 @@ def test_snapshot_newer_only(guarded: bool) -> None:
     bench.propose(1, b"a")
     bench.run()
     journal = bench.voters[1].journal
-    index, end_offset, epoch = journal.last_index, journal.end_offset, journal.entries[-1][2]
+    index = journal.last_index
+    end_offset = journal.end_offset
+    epoch = journal.entries[-1][2]
     answers = bench.propose(1, b"b", b"c")
     bench.run()
     assert len(answers) == 2
@@ -340,7 +342,8 @@ def test_fifo_a_vote_counts_once(guarded: bool) -> None:
     bench.run(keep=lambda sent: sent.message["type"] == "request_vote")
     bench.run({1, 2}, keep=lambda sent: sent.message["type"] == "response_vote")
     (vote,) = bench.sent
-    sender, receiver = FrameSender(7), FrameReceiver(7, in_order=guarded)
+    sender = FrameSender(7)
+    receiver = FrameReceiver(7, in_order=guarded)
     frame = sender.encode(vote.message)
     for message in (receiver.decode(frame), receiver.decode(frame)):
         if message is not None:
@@ -349,7 +352,8 @@ def test_fifo_a_vote_counts_once(guarded: bool) -> None:
 
 
 def test_frames_are_accepted_in_order_and_once() -> None:
-    sender, receiver = FrameSender(1), FrameReceiver(1)
+    sender = FrameSender(1)
+    receiver = FrameReceiver(1)
     frames = [sender.encode({"type": "response_vote", "term": term}) for term in range(4)]
     assert receiver.decode(frames[0]) == {"type": "response_vote", "term": 0}
     assert receiver.decode(frames[0]) is None

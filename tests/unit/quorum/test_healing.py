@@ -178,7 +178,8 @@ def test_a_power_loss_at_each_step_of_setting_a_log_aside() -> None:
     damaged = killed()
     damaged.replace(SEGMENT, damaged.read(SEGMENT)[:200])
     for last in itertools.count():
-        files, steps = copy.deepcopy(damaged), itertools.count()
+        files = copy.deepcopy(damaged)
+        steps = itertools.count()
 
         def fail(
             operation: str, path: str, steps: itertools.count[int] = steps, last: int = last
@@ -206,7 +207,8 @@ def test_a_power_loss_at_each_step_of_setting_a_log_aside() -> None:
 def test_only_a_torn_mark_excuses_a_hole_in_the_log(fate: str) -> None:
     files = killed()
     path = f"{DIRECTORY}/raftlog-sync-mark"
-    mark, content = files.read(path), files.read(SEGMENT)
+    mark = files.read(path)
+    content = files.read(SEGMENT)
     torn = mark.replace(b'"end_offset":13', b'"end_offset":21')
     files.replace(path, {"zeroed": bytes(len(mark)), "cut": mark[:100], "torn": torn}[fate])
     position = [position for position, _ in iterate_headers(content)][-2]

@@ -143,7 +143,8 @@ def test_a_decided_election_is_not_stored_as_an_open_one(end: str) -> None:
 
 
 def test_the_vote_of_an_earlier_release_for_itself_is_dropped_if_the_log_has_that_term() -> None:
-    files, path = MemoryFiles(), f"{DIRECTORY}/quorum-state"
+    files = MemoryFiles()
+    path = f"{DIRECTORY}/quorum-state"
     fill(opened(files), 1, term=7)
     state = json.loads(files.read(path)) | {"votedId": 1}
     del state["crc32c"]

@@ -29,7 +29,8 @@ def test_a_deposed_leader_is_notified_before_it_gets_the_next_leaders_entries() 
 
     events: list[object] = []
     values = bench.values[1]
-    show, tell = values.apply, values.leadership_changed
+    show = values.apply
+    tell = values.leadership_changed
 
     def apply(batch: CommittedBatch) -> None:
         events.append(batch.epoch)
@@ -59,7 +60,8 @@ def test_a_deposed_leader_is_notified_before_it_gets_the_next_leaders_entries() 
 def test_a_long_entry_counts_only_when_all_of_it_is_applied() -> None:
     bench = Bench(1)
     voter = bench.elect(1)
-    values, apply = bench.values[1], bench.values[1].apply
+    values = bench.values[1]
+    apply = bench.values[1].apply
     before = voter.applier.high_watermark
 
     def in_slices(batch: CommittedBatch) -> Iterator[None]:

@@ -447,7 +447,8 @@ def test_a_directory_that_was_replaced_is_refused(
     """
 
     async def test(voters: Voters) -> None:
-        node, place = voters.nodes[node_id], directory / str(node_id)
+        node = voters.nodes[node_id]
+        place = directory / str(node_id)
         await voters.commit(b"a")
         await until(lambda: all(each.values.records for each in voters.nodes.values()))
         for former in ("first", "second"):
@@ -608,7 +609,8 @@ def test_an_unexpected_error_does_not_end_the_attempts_to_connect(
 ) -> None:
     """Without this connection there would be no leader until a restart."""
     monkeypatch.setattr(quorum, "REPORT_MS", 20)
-    connect, attempts = transport.Links.connect, []
+    connect = transport.Links.connect
+    attempts = []
 
     async def fail_at_first(self: transport.Links, address: Address) -> PeerConnection:
         attempts.append(address)

@@ -21,7 +21,8 @@ INT64 = st.integers(0, 2**62)
 
 @st.composite
 def appends(draw: st.DrawFn) -> dict[str, object]:
-    previous, previous_term = draw(INT64), draw(st.integers(0, 100))
+    previous = draw(INT64)
+    previous_term = draw(st.integers(0, 100))
     terms = sorted(draw(st.lists(st.integers(previous_term, 200), max_size=5)))
     entries = [
         (draw(st.binary(min_size=1, max_size=50)), previous + 1 + position, term)
@@ -40,7 +41,8 @@ def appends(draw: st.DrawFn) -> dict[str, object]:
 @st.composite
 def parts(draw: st.DrawFn) -> dict[str, object]:
     previous_term, entry_term, term = sorted(draw(st.tuples(INT64, INT64, INT64)))
-    data, position = draw(st.binary(min_size=1, max_size=50)), draw(st.integers(0, 1000))
+    data = draw(st.binary(min_size=1, max_size=50))
+    position = draw(st.integers(0, 1000))
     return {
         "type": "entry_part",
         "term": term,

@@ -14,7 +14,8 @@ def test_the_installed_version_is_accepted() -> None:
 
 
 def test_copies_share_no_globals() -> None:
-    one, other = syncobj.own_copy(), syncobj.own_copy()
+    one = syncobj.own_copy()
+    other = syncobj.own_copy()
     one.monotonicTime = lambda: 0.0
     assert other.monotonicTime is not one.monotonicTime
 

@@ -58,9 +58,11 @@ def is_refused(codec: Any, data: bytes) -> bool:
 
 @pytest.mark.parametrize("seed", seeds(100, short=1, long=30))
 def test_avro(seed: int) -> None:
-    rng, refused = Random(seed), 0
+    rng = Random(seed)
+    refused = 0
     for _ in range(20):
-        schema, part = AvroSchema(rng), rng.choice(("key", "value"))
+        schema = AvroSchema(rng)
+        part = rng.choice(("key", "value"))
         serialize, codec = (
             AvroSerializer(client(), Stored(schema.text, "AVRO"), conf=BY_TOPIC),
             codec_of("AVRO", schema.text),
@@ -83,10 +85,12 @@ def is_counted_alike(message: Any) -> bool:
 
 @pytest.mark.parametrize("seed", seeds(60, short=1, long=20))
 def test_protobuf(seed: int) -> None:
-    rng, refused = Random(seed), 0
+    rng = Random(seed)
+    refused = 0
     for _ in range(5):
         text = protobuf_schema(rng)
-        pool, codec = Protobuf(text, {}).pool(), codec_of("PROTOBUF", text)
+        pool = Protobuf(text, {}).pool()
+        codec = codec_of("PROTOBUF", text)
         for name in (f"shop.M{index}{inner}" for index in range(3) for inner in ("", ".Inner")):
             kind, part = (
                 GetMessageClass(pool.FindMessageTypeByName(name)),
@@ -122,10 +126,12 @@ def test_protobuf(seed: int) -> None:
 @pytest.mark.parametrize("seed", seeds(20, short=1, long=10))
 def test_protobuf_is_shown_in_its_own_mapping(seed: int) -> None:
     """Wherever the library's JSON keeps the message, ours is the same."""
-    rng, compared = Random(seed), 0
+    rng = Random(seed)
+    compared = 0
     for _ in range(10):
         text = protobuf_schema(rng)
-        pool, codec = Protobuf(text, {}).pool(), codec_of("PROTOBUF", text)
+        pool = Protobuf(text, {}).pool()
+        codec = codec_of("PROTOBUF", text)
         kind = GetMessageClass(pool.FindMessageTypeByName("shop.M0"))
         for message in (fill(rng, kind()) for _ in range(10)):
             shown = codec.decode(b"\0\0\0\0\1\0" + message.SerializeToString())
@@ -149,7 +155,8 @@ def test_protobuf_is_shown_in_its_own_mapping(seed: int) -> None:
 def test_json_schema(seed: int) -> None:
     rng = Random(seed)
     for _ in range(20):
-        schema, part = json_schema(rng) | {"title": "T"}, rng.choice(("key", "value"))
+        schema = json_schema(rng) | {"title": "T"}
+        part = rng.choice(("key", "value"))
         serialize, codec = (
             JSONSerializer(json.dumps(schema), client(), conf=BY_TOPIC),
             codec_of("JSON", json.dumps(schema)),

@@ -20,7 +20,8 @@ from raftlog.records.fetching.broker_threads import Request
 from raftlog.records.reading import reader
 from raftlog.records.reading.reader import Events, Reader, Selection
 
-KEY, OTHER = TopicPartition("t", 0), TopicPartition("t", 1)
+KEY = TopicPartition("t", 0)
+OTHER = TopicPartition("t", 1)
 SESSION: Any = Fields(servers=[], reach=lambda: ("host", 9))
 BROKER = r"broker 7 \(host:9\)"
 BATCH_COUNT = 8
@@ -102,7 +103,8 @@ class Broker:
             high_watermark=self.end_offset,
         )
         if partition == OTHER.partition:
-            item.records, item.high_watermark = batch_at(offset), offset + 1
+            item.records = batch_at(offset)
+            item.high_watermark = offset + 1
         elif self.error_codes:
             item.error_code = self.error_codes.pop(0)
         elif offset > self.end_offset:

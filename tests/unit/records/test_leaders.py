@@ -20,7 +20,8 @@ from raftlog.records.fetching.broker_threads import Request
 from raftlog.records.fetching.fetcher import Fetcher, Lost, Recreated, SuspectedTruncation
 
 KEY = TopicPartition("t", 0)
-OLD, NEW = UUID(int=1), UUID(int=2)
+OLD = UUID(int=1)
+NEW = UUID(int=2)
 SESSION: Any = Fields(servers=[], reach=lambda: ("broker", 1))
 
 

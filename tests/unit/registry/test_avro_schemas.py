@@ -46,7 +46,8 @@ def avro(schema: Any, *references: dict[str, Any], is_new: bool = True) -> Parse
 def test_an_alias_without_a_dot_is_in_the_namespace_of_its_type(
     alias: str, is_compatible: bool
 ) -> None:
-    old, new = record("Buyer", id="int"), record("Customer", {"aliases": [alias]}, id="int")
+    old = record("Buyer", id="int")
+    new = record("Customer", {"aliases": [alias]}, id="int")
     assert (not avro(new).problems_reading(avro(old))) == is_compatible
     assert (not avro(["null", new]).problems_reading(avro(["null", old]))) == is_compatible
 

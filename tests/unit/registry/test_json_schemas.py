@@ -144,7 +144,8 @@ def test_random_patterns_match_as_in_python() -> None:
         return form.format(pattern(depth - 1), pattern(depth - 1))
 
     for _ in range(300):
-        source, text = pattern(3), "".join(rng.choices("ab ", k=rng.randint(1, 6)))
+        source = pattern(3)
+        text = "".join(rng.choices("ab ", k=rng.randint(1, 6)))
         assert Matcher(Work("", 0)).search(source, text) == bool(re.search(source, text)), (
             source,
             text,

@@ -81,7 +81,8 @@ def places(file: FileDescriptorProto) -> list[tuple[str, list[str]]]:
     "text", [EVERYTHING, EDITION, SECRET, HIDDEN], ids=["everything", "edition", "secret", "hidden"]
 )
 def test_a_schema_has_one_text_however_it_is_sent(text: str, tmp_path: Path) -> None:
-    parsed, compiled = Protobuf(text, {}), by_protoc(text, tmp_path)
+    parsed = Protobuf(text, {})
+    compiled = by_protoc(text, tmp_path)
     again = by_protoc(parsed.text, tmp_path)
     assert str(parsed.files[-1]) == str(compiled)
     assert places(again) == places(compiled)
@@ -145,7 +146,8 @@ def test_normalization_sorts_all_but_messages() -> None:
             f"{' '.join(['X = -1;', 'Y = 1;'][::order])} }}"
         )
 
-    first, second = Protobuf(text(1), {}), Protobuf(text(-1), {})
+    first = Protobuf(text(1), {})
+    second = Protobuf(text(-1), {})
     assert first.fingerprint() != second.fingerprint() and first.normalized() == second.normalized()
     assert (
         Protobuf(PROTO3 + "message B {} message A {}", {}).normalized().endswith("message A {\n}\n")

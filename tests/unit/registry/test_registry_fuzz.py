@@ -287,7 +287,8 @@ def everything(url: str) -> Any:
 
 def fuzz(cluster: Cluster, seed: int, count: int) -> Counter[int]:
     """Return how often each status was answered."""
-    generator, statuses = Generator(seed), Counter[int]()
+    generator = Generator(seed)
+    statuses = Counter[int]()
     with connected(cluster.schema_registry_url) as connection:
         for _ in range(count):
             method, path, body = generator.request()

@@ -106,7 +106,8 @@ def test_each_version_of_a_history_is_parsed_once(
         )
     )
     state.replay(encode_key(Key(CONFIG, "p")), b'{"compatibilityLevel":"BACKWARD_TRANSITIVE"}')
-    calls, parser = counted(monkeypatch, "parse"), Parser()
+    calls = counted(monkeypatch, "parse")
+    parser = Parser()
     for _ in range(2):
         new = Candidate(parser, state, "p", NewSchema(text(count + 1), "PROTOBUF"), normalize=False)
         assert new.registered() is None and new.problems(new.living) == []
@@ -168,7 +169,8 @@ def test_others_write_while_a_schema_is_compared(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The slow schema is then judged again, because its subject has changed."""
-    began, may_end = threading.Event(), threading.Event()
+    began = threading.Event()
+    may_end = threading.Event()
 
     def slowly(kind: str, text: str, *arguments: Any, **options: Any) -> Any:
         if text == '"string"':

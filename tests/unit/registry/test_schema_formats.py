@@ -137,7 +137,8 @@ CASES = [
 
 @pytest.mark.parametrize(("kind", "old", "new", "is_compatible"), CASES)
 def test_a_schema_reads_older_data(kind: str, old: str, new: str, is_compatible: bool) -> None:
-    before, after = parse(kind, old, {}), parse(kind, new, {})
+    before = parse(kind, old, {})
+    after = parse(kind, new, {})
     assert (not after.problems_reading(before)) == is_compatible
     assert not before.problems_reading(before) and not after.problems_reading(after)
 

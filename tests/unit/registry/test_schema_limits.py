@@ -95,7 +95,8 @@ def test_long_chains_of_types_need_no_recursion() -> None:
             },
         }
 
-    old, new = chains("string"), chains("double")
+    old = chains("string")
+    new = chains("double")
     for kind in KINDS:
         found = compared(kind, old[kind], new[kind])
         assert found and max(map(len, found)) < 1000

@@ -635,7 +635,8 @@ def test_an_id_means_one_place_for_each_protobuf_message(ask: Client) -> None:
     def messages(schema_id: int) -> list[str]:
         return re.findall(r"message (\w+)", ask("GET", f"/schemas/ids/{schema_id}")["schema"])[1:]
 
-    field, nested = "map<string, string> m = 1;", "message A {} message B {}"
+    field = "map<string, string> m = 1;"
+    nested = "message A {} message B {}"
     entry = (
         "repeated .M.MEntry m = 1; message MEntry { option map_entry = true; string key = 1; "
         "string value = 2; }"

@@ -19,7 +19,8 @@ from raftlog.protocol.control_records import encode_end_marker
 from raftlog.restore.groups import GroupLog, MovedGroup, RestoredGroups, restore_groups
 
 NOW_MS = 10**12
-ORDERS, GONE = UUID(int=7), UUID(int=8)
+ORDERS = UUID(int=7)
+GONE = UUID(int=8)
 ENDS = {ArchiveName("orders", ORDERS, number): range(100) for number in range(2)}
 
 

@@ -39,7 +39,8 @@ from raftlog.restore.transactions import (
 )
 from tests.seeds import seeds
 
-OFFSETS, STATE = TopicPartition(GROUP_METADATA_TOPIC, 0), TopicPartition(TRANSACTION_STATE_TOPIC, 0)
+OFFSETS = TopicPartition(GROUP_METADATA_TOPIC, 0)
+STATE = TopicPartition(TRANSACTION_STATE_TOPIC, 0)
 OUTPUTS = [TopicPartition("out", number) for number in range(3)]
 START_MS = 1_000_000
 
@@ -163,7 +164,9 @@ class Model:
                 )
 
     def cut(self, partition: TopicPartition, *, is_whole: bool) -> tuple[list[bytes], ArchivedEnd]:
-        log, rng, skew_ms = self.logs[partition], self.rng, self.skews_ms[partition]
+        log = self.logs[partition]
+        rng = self.rng
+        skew_ms = self.skews_ms[partition]
         count = len(log) if is_whole or rng.random() < 0.3 else rng.randint(0, len(log))
         complete_ms = log[count][0] - 1 if count < len(log) else self.now_ms
         cut_ms = max(complete_ms + 1 + rng.choice((0, 5000)), START_MS)
@@ -176,7 +179,8 @@ class Model:
         that it lacks.
         """
         start, end = sorted(self.rng.randrange(len(self.logs[STATE])) for _ in range(2))
-        start, end = self.rng.choice((0, start)), min(end, len(batches))
+        start = self.rng.choice((0, start))
+        end = min(end, len(batches))
         newest = {decode_batch(batch)[0].key: batch for batch in batches[:end]}
         return [
             batch
@@ -198,7 +202,8 @@ def restored(
     is_compacted: bool = False,
     has_all_states: bool = False,
 ):
-    logs, ends = {}, {}
+    logs = {}
+    ends = {}
     for one in model.logs:
         logs[one], ends[one] = model.cut(
             one, is_whole=is_whole or (has_all_states and one == STATE)

@@ -44,7 +44,8 @@ class Parts:
 
 def test_all_steps_run_within_the_time_limit(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
-        parts, loop = Parts(), asyncio.get_running_loop()
+        parts = Parts()
+        loop = asyncio.get_running_loop()
         began_s = loop.time()
         closing = Closing(timeout_ms=TIMEOUT_MS)
         await closing.take(("a", parts.failing), ("b", parts.stubborn), ("c", parts.hanging))

@@ -56,7 +56,8 @@ def test_a_short_stop_of_a_single_machine_delays_nothing():
 
 @pytest.mark.parametrize("run_minutes", [1, 20, 60])
 def test_a_long_stop_is_trusted_after_one_to_two_hours_of_running(run_minutes: int):
-    machine, saved = Machine(), None
+    machine = Machine()
+    saved = None
     machine.ahead_ms = MONTH_MS
     early_ms = {}
     for minute in range(run_minutes, 121, run_minutes):
@@ -86,7 +87,8 @@ def test_a_node_that_hears_no_other_machine_waits_for_days():
 
 @pytest.mark.parametrize("ahead_ms", [MONTH_MS, -MONTH_MS])
 def test_a_confirmed_time_outlasts_any_jump_and_silence(ahead_ms: int):
-    machine, jumps = Machine(), []
+    machine = Machine()
+    jumps = []
     clock = started(machine, machine_count=3)
     clock.on_jump = lambda: jumps.append(machine.now_ms)
     clock.follow(earliest_ms=machine.right_ms(), latest_ms=machine.right_ms(), voter_count=3)

@@ -225,7 +225,8 @@ def test_a_broker_corrects_only_errors_of_repeated_requests(
     image: MetadataImage, is_repeat: bool
 ) -> None:
     """The controller refuses the request, and the broker's image already has the topic."""
-    fields, version = creation(topic("new")), VERSIONS[ApiKey.CREATE_TOPICS]
+    fields = creation(topic("new"))
+    version = VERSIONS[ApiKey.CREATE_TOPICS]
     frame = encode_request(ApiKey.CREATE_TOPICS, version, 1, "me", fields)
     body = memoryview(frame)[parse_request_header(frame).body_offset :]
     request = request_of(ApiKey.CREATE_TOPICS, fields)

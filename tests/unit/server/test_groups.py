@@ -444,7 +444,8 @@ def _unknown(version: int) -> ErrorCode:
 def test_commit_with_a_generation_to_an_unknown_group(key: ApiKey, version: int):
     async def scenario(client: Client) -> None:
         stranger = Fields()
-        stranger.generation_id, stranger.member_id = 3, "x"
+        stranger.generation_id = 3
+        stranger.member_id = "x"
         code = (await client.commit(version, joined=stranger)).topics[0].partitions[0].error_code
         assert code == (
             ErrorCode.group_id_not_found if version >= 9 else ErrorCode.illegal_generation

@@ -12,7 +12,8 @@ import pytest
 from raftlog.errors import InvalidConfig, InvalidRequest
 from raftlog.server import log_levels
 
-PARENT, CHILD = "raftlog_test_levels", "raftlog_test_levels.child"
+PARENT = "raftlog_test_levels"
+CHILD = "raftlog_test_levels.child"
 SET, DELETE, APPEND = range(3)
 
 

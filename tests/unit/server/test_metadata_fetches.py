@@ -27,7 +27,8 @@ class Leader:
 
     def __init__(self) -> None:
         self.leadership = SimpleNamespace(leader_id=1, epoch=5)
-        self.high_watermark, self.log_start_offset = 1, 0
+        self.high_watermark = 1
+        self.log_start_offset = 0
         self.voters: dict[int, Any] = {}
         self.read_count = 0
         clock: Any = SimpleNamespace(wall_ms=lambda: 0)

@@ -170,7 +170,8 @@ def test_observers_can_fetch_the_metadata_log(tmp_path: Path) -> None:
             refused = await fetch_metadata(node, leader_epoch=0)
             answer = refused.responses[0].partitions[0]
             assert answer.error_code == ErrorCode.fenced_leader_epoch
-            leader_id, epoch = answer.current_leader.leader_id, answer.current_leader.leader_epoch
+            leader_id = answer.current_leader.leader_id
+            epoch = answer.current_leader.leader_epoch
             assert (leader_id, epoch >= 1) == (1, True)
             assert [(each.node_id, each.host, each.port) for each in refused.node_endpoints] == [
                 (1, "127.0.0.1", node.ports["CONTROLLER"])

@@ -33,7 +33,8 @@ def test_a_node_goes_on_without_a_failed_directory_and_uses_it_again_after_a_res
     tmp_path: Path,
 ) -> None:
     """The directory is moved away, and a file takes its place."""
-    disk, away = tmp_path / "b", tmp_path / "away"
+    disk = tmp_path / "b"
+    away = tmp_path / "away"
     node_settings = settings(
         tmp_path,
         log_dirs=f"{tmp_path}/a,{disk}",
@@ -96,7 +97,8 @@ def test_the_only_copy_waits_for_its_disk_and_needs_no_consent_when_it_is_back(
 @pytest.mark.parametrize("is_back", [True, False])
 def test_the_source_of_a_move_does_not_lead_without_consent(tmp_path: Path, is_back: bool) -> None:
     """The source is put back, as if a backup had held it until the stop."""
-    source, disk = tmp_path / "a" / "t-0", tmp_path / "b"
+    source = tmp_path / "a" / "t-0"
+    disk = tmp_path / "b"
     both = settings(tmp_path, log_dirs=f"{tmp_path}/a,{disk}", log_flush_interval_messages="1")
 
     async def main() -> None:
@@ -243,7 +245,8 @@ def test_the_only_replica_leads_after_a_crash_and_closes_its_lost_end(tmp_path: 
 def test_a_log_that_has_lost_records_does_not_lead_without_consent(
     tmp_path: Path, damage: str
 ) -> None:
-    both, disk = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b"), tmp_path / "b"
+    both = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b")
+    disk = tmp_path / "b"
 
     async def main() -> None:
         async with running(both) as node:
@@ -276,7 +279,8 @@ def test_a_log_that_has_lost_records_does_not_lead_without_consent(
 def test_an_acceptance_on_a_bare_mount_point_does_not_outlast_the_next_start(
     tmp_path: Path,
 ) -> None:
-    both, disk = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b"), tmp_path / "b"
+    both = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b")
+    disk = tmp_path / "b"
 
     async def main() -> None:
         async with running(both):

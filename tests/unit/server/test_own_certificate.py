@@ -162,7 +162,8 @@ def test_an_authority_that_expires_is_renewed(
             )
             == 0
         )
-    config, trusted = tmp_path / "server.properties", tmp_path / "security" / "ca.pem"
+    config = tmp_path / "server.properties"
+    trusted = tmp_path / "security" / "ca.pem"
     foreign, old = (
         Authority.create("another").certificate,
         config.with_name("node.pem").read_bytes(),
@@ -191,7 +192,8 @@ def test_an_authority_that_expires_is_renewed(
 def test_what_the_command_keeps_and_refuses(
     config: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    issue, certificate = ["certificates", "issue", "-c", str(config)], config.with_name("node.pem")
+    issue = ["certificates", "issue", "-c", str(config)]
+    certificate = config.with_name("node.pem")
     assert run([*issue, "--host", "old", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["hosts"] == ["127.0.0.1", "old", "localhost"]
     key = (config.parent / "security" / "ca.key").rename(tmp_path / "safe.key")

@@ -106,7 +106,8 @@ def test_a_client_that_sends_or_reads_too_much_has_to_wait(
     async def main() -> None:
         await produce(await connected(cluster, "filling"))
         await limit(cluster, "client-id", "greedy", key, 10_000)
-        greedy, other = await connected(cluster, "greedy"), await connected(cluster, "other")
+        greedy = await connected(cluster, "greedy")
+        other = await connected(cluster, "other")
         # A response is never larger than the quota allows at once, so the first may be within it.
         for _ in range(11):
             began_s = asyncio.get_running_loop().time()
@@ -201,7 +202,8 @@ def test_connections_beyond_the_quota_do_not_use_it_up() -> None:
             "quota.window.num": "1",
         }
     )
-    clock, quotas = mock.Mock(), {((IP, "10.0.0.1"),): {QuotaKey.CONNECTION: 2.0}}
+    clock = mock.Mock()
+    quotas = {((IP, "10.0.0.1"),): {QuotaKey.CONNECTION: 2.0}}
     meter = QuotaMeter(settings, clock)
     meter.follow(MetadataImage(quotas=quotas), mock.Mock())
     accepted = 0

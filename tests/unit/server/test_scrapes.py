@@ -16,7 +16,8 @@ from raftlog.local.security.authority import Authority
 from raftlog.network.listener import OsNetwork
 from raftlog.server.metrics.scrapes import REQUEST_BYTES_MAX, ScrapeListener
 
-OK, UNAUTHORIZED = "HTTP/1.1 200 OK", "HTTP/1.1 401 Unauthorized"
+OK = "HTTP/1.1 200 OK"
+UNAUTHORIZED = "HTTP/1.1 401 Unauthorized"
 USER = 'Module required user_prometheus="a:b";'
 
 

@@ -304,7 +304,8 @@ def test_a_node_with_a_metadata_snapshot_outwaits_the_other_machines(manager: Ma
 
 def test_ready_waits_once_for_replicas_that_can_catch_up() -> None:
     partition = SimpleNamespace(replicas=(1, 2), isr=(2,), adding=(), leader=2)
-    registration, offline = SimpleNamespace(fenced=False), set[Any]()
+    registration = SimpleNamespace(fenced=False)
+    offline = set[Any]()
     image = SimpleNamespace(
         topics={"t": SimpleNamespace(name="t", partitions={0: partition})},
         brokers={1: registration},

@@ -83,7 +83,8 @@ class Client:
         self.broker = Broker1(
             start_image=replace(self.image_of("in"), features={"streams.version": streams_version})
         )
-        coordinators, metadata = self.broker.groups, self.broker.metadata
+        coordinators = self.broker.groups
+        metadata = self.broker.metadata
         self.topics = AutoTopics(
             self.broker.settings,
             metadata=metadata,

@@ -123,10 +123,12 @@ def test_a_state_has_the_metadata_without_passwords_and_tokens() -> None:
 def test_an_older_state_is_used_only_for_a_damaged_one_and_with_a_notice(
     bucket: MemoryStore,
 ) -> None:
-    store, notices = bucket.client(), []
+    store = bucket.client()
+    notices = []
     with pytest.raises(StoreError, match="there is no state"):
         run(read_state(store, notice=notices.append))
-    older, newer = state_key(Stamp(1, 1, 9)), state_key(Stamp(2, 2, 3))
+    older = state_key(Stamp(1, 1, 9))
+    newer = state_key(Stamp(2, 2, 3))
     bucket.objects = {older: encoded(image_of(*topic(1))), newer: encoded(image_of(*topic(2)))}
     assert (list((run(read_state(store, notice=notices.append))).image.topics), notices) == (
         ["t2"],

@@ -60,7 +60,8 @@ def offsets_in(files: MemoryFiles, path: str) -> list[int]:
 def test_a_power_loss_at_any_step_leaves_one_whole_copy_after_the_next_attempt() -> None:
     for steps in range(1000):
         files = MemoryFiles()
-        log, left = filled(files), iter(range(steps))
+        log = filled(files)
+        left = iter(range(steps))
 
         def fail(_operation: str, _path: str, left: object = left) -> None:
             if next(left, None) is None:
@@ -152,7 +153,8 @@ def test_records_have_one_path_if_the_log_directory_ends_with_a_slash(tmp_path: 
             settings_for(f"{tmp_path}/"),
         )
         await manager.open("cluster", 1)
-        directory, log = manager.directories[0], manager.create(NAME, TOPIC_ID, config_of())
+        directory = manager.directories[0]
+        log = manager.create(NAME, TOPIC_ID, config_of())
         directory.keep_as(log, path := set_aside_logs.path_for(log, b""))
         await manager.close()
         assert set_aside_logs.find(OsFiles(), directory.path) == [path]

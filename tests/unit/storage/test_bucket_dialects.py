@@ -94,7 +94,9 @@ class Server(ThreadingHTTPServer):
 @pytest.fixture
 def server() -> Iterator[Any]:
     running: Any = Server(("127.0.0.1", 0), Handler)
-    running.requests, running.objects, running.refuses = [], {}, lambda *_: None
+    running.requests = []
+    running.objects = {}
+    running.refuses = lambda *_: None
     threading.Thread(target=running.serve_forever, args=(0.01,), daemon=True).start()
     with running:
         yield running

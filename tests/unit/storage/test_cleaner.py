@@ -107,7 +107,8 @@ def test_the_dirtiest_log_is_first_and_clean_offsets_are_remembered(tmp_path: Pa
             world.logs.create(TopicPartition("empty", 0), TOPIC_ID, COMPACT)
             world.fill("short", count=1)  # All records are in the active segment.
             assert not await world.cleaner.clean_dirtiest()
-            first, second = world.fill("first", keys=60), world.fill("second", count=30)
+            first = world.fill("first", keys=60)
+            second = world.fill("second", count=30)
             assert await world.cleaner.clean_dirtiest() and await world.cleaner.clean_dirtiest()
             assert not await world.cleaner.clean_dirtiest()
             assert len(await offsets(kept)) == 60
@@ -214,7 +215,8 @@ def test_a_damaged_log_does_not_stop_the_cleaning_of_others(
 ) -> None:
     async def main() -> None:
         async with opened(tmp_path) as world:
-            damaged, whole = world.fill("damaged", count=90), world.fill("whole")
+            damaged = world.fill("damaged", count=90)
+            whole = world.fill("whole")
             path = tmp_path / "damaged-0" / f"{0:020d}.log"
             content = bytearray(path.read_bytes())
             content[80] ^= 1

@@ -154,7 +154,8 @@ def names(files: MemoryFiles) -> list[str]:
 def test_the_last_record_of_each_key_stays() -> None:
     files = MemoryFiles()
     log = filled(files)
-    before, whole = records(log), table(log)
+    before = records(log)
+    whole = table(log)
     dirt = dirt_of(log)
     assert (dirt.first_dirty_offset, dirt.end_offset, dirt.clean_bytes) == (
         0,
@@ -259,7 +260,8 @@ def test_timestamps_epochs_and_producers_are_still_found() -> None:
 
 
 def test_a_follower_copies_a_compacted_log() -> None:
-    files, other = MemoryFiles(), MemoryFiles()
+    files = MemoryFiles()
+    other = MemoryFiles()
     log = filled(files)
     clean(log, files)
     follower = new_log(other, segment_bytes=SEGMENT_BYTES)
@@ -302,7 +304,9 @@ def test_a_crash_at_any_operation_loses_nothing(seed: int) -> None:
         files = MemoryFiles()
         log = filled(files, count=40)
         run(log.flush())
-        whole, before, end_offset = table(log), records(log), log.log_end_offset
+        whole = table(log)
+        before = records(log)
+        end_offset = log.log_end_offset
         countdown = operations
 
         def strike(operation: str, path: str) -> None:
@@ -444,7 +448,8 @@ def test_swap_files_are_completed_or_removed() -> None:
     """A `.swap` file without its log, or at or above a `.cleaned` file, is removed."""
     files = MemoryFiles()
     log = filled(files)
-    whole, before = table(log), names(files)
+    whole = table(log)
+    before = names(files)
     run(log.close())
     base = log.segments.bases[2]
     for name in (
@@ -471,7 +476,8 @@ def test_a_damaged_segment_is_not_changed() -> None:
 
 
 def test_which_segments_a_round_takes() -> None:
-    files, clock = MemoryFiles(), ManualClock()
+    files = MemoryFiles()
+    clock = ManualClock()
     log = filled(files, clock=clock)
     bases = log.segments.bases.copy()
     # The segment that holds it is not stable yet.
@@ -500,11 +506,14 @@ def test_which_segments_a_round_takes() -> None:
 def test_a_map_that_is_too_small_cleans_in_several_rounds() -> None:
     files = MemoryFiles()
     log = filled(files)
-    whole, offset, rounds = table(log), 0, 0
+    whole = table(log)
+    offset = 0
+    rounds = 0
     while (dirt := dirt_of(log, cleaned_offset=offset)).dirty_bytes:
         reached = clean(log, files, dirt=dirt, map_bytes_max=3 * 216)
         assert reached > offset
-        offset, rounds = reached, rounds + 1
+        offset = reached
+        rounds = rounds + 1
         assert table(log) == whole
     assert rounds > 2
 

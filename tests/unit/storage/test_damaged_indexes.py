@@ -55,7 +55,8 @@ TIMES = ANY | {
 
 
 def damaged(suffix: str, damage: Damage, *, is_rolled: bool = True) -> Log:
-    files, config = MemoryFiles(), {"index_interval_bytes": 0, "retention_ms": 1000}
+    files = MemoryFiles()
+    config = {"index_interval_bytes": 0, "retention_ms": 1000}
     log = new_log(files, **config)
     for offset in range(COUNT):
         append(log, batch(b"x" * 100, timestamp_ms=T0 + offset))
@@ -153,7 +154,8 @@ def test_a_search_by_time_skips_no_records(
     for offset in range(COUNT):
         assert run(offset_for_timestamp(log, T0 + offset)) == (T0 + offset, offset, 0)
     assert len(caplog.records) == (name != "intact")
-    log, last = damaged(".timeindex", TIMES[name], is_rolled=is_rolled), COUNT - 1 + is_rolled
+    log = damaged(".timeindex", TIMES[name], is_rolled=is_rolled)
+    last = COUNT - 1 + is_rolled
     assert run(offset_of_max_timestamp(log)) == (T0 + last, last, 0)
 
 
@@ -165,7 +167,8 @@ def test_an_inspection_finds_a_last_entry_behind_the_segment() -> None:
 
 
 def test_a_long_search_is_left_to_a_cold_read() -> None:
-    files, one = MemoryFiles(), batch(b"x" * 20_000)
+    files = MemoryFiles()
+    one = batch(b"x" * 20_000)
     log = new_log(files)
     for _ in range(100):
         append(log, one)
@@ -186,7 +189,8 @@ def test_entries_that_name_an_offset_inside_their_batch_are_no_damage(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Kafka's cleaner writes such entries."""
-    files, config = MemoryFiles(), {"index_interval_bytes": 0}
+    files = MemoryFiles()
+    config = {"index_interval_bytes": 0}
     log = new_log(files, **config)
     for _ in range(10):
         append(log, batch(b"a", b"b", b"c"))

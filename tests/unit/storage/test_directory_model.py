@@ -151,7 +151,8 @@ class DirectoryModel:
         await self.files.pause()
 
     async def check(self, log: Log) -> None:
-        start, end = log.log_start_offset, log.log_end_offset
+        start = log.log_start_offset
+        end = log.log_end_offset
         assert self.deleted_end <= start
         assert self.kept_end <= end <= len(self.records)
         batches = list(iterate_batches(await read_whole(log)))

@@ -111,8 +111,10 @@ def test_names(tmp_path: Path) -> None:
 def test_a_cancelled_write_ends_before_the_next_begins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    files, path = OsFiles(), str(tmp_path / "checkpoint")
-    has_begun, may_go_on = threading.Event(), threading.Event()
+    files = OsFiles()
+    path = str(tmp_path / "checkpoint")
+    has_begun = threading.Event()
+    may_go_on = threading.Event()
     fsync = os.fsync
 
     def slow_fsync(fd: int) -> None:

@@ -189,7 +189,9 @@ def test_a_mark_does_not_replace_the_producer_snapshot_of_a_roll() -> None:
 def test_a_cut_below_the_mark_does_not_read_the_whole_segment(
     cut: int, read_from: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    files, batches_from, starts = MemoryFiles(), Segment.batches_from, []
+    files = MemoryFiles()
+    batches_from = Segment.batches_from
+    starts = []
     log = new_log(files)
     for sequence in range(300):
         append(log, idempotent(sequence))
@@ -250,7 +252,9 @@ def test_a_cut_below_the_mark_is_prepared_in_slices(
 
 @pytest.mark.parametrize("fails", [False, True])
 def test_many_recovered_logs_are_synced_together_or_else_one_by_one(fails: bool) -> None:
-    files, synced, count = MemoryFiles(), [], LOGS_SYNCED_EACH_MAX + 1
+    files = MemoryFiles()
+    synced = []
+    count = LOGS_SYNCED_EACH_MAX + 1
 
     def note(operation: str, path: str) -> None:
         if operation == "sync":

@@ -41,7 +41,8 @@ def first_hang(delay_s: Callable[[str], float], *, until_s: float) -> tuple[str,
     """Begin one sync in /a2, and return which directory hangs first, and when."""
 
     async def main() -> tuple[str, float] | None:
-        loop, files = asyncio.get_running_loop(), MemoryFiles()
+        loop = asyncio.get_running_loop()
+        files = MemoryFiles()
         files.sync_delay = lambda path: asyncio.sleep(delay_s(path))
         watch = watch_of(files, VirtualClock(loop), "/a", "/a2")
         began_s = loop.time()
@@ -70,7 +71,8 @@ def test_a_long_sync_is_no_hang_while_probes_arrive_but_an_endless_one_is() -> N
 
 def test_advancing_the_clock_of_the_test_kit_is_no_hang() -> None:
     async def main() -> None:
-        files, clock = MemoryFiles(), AdvancedClock()
+        files = MemoryFiles()
+        clock = AdvancedClock()
         files.sync_delay = lambda _path: asyncio.Event().wait()
         watch = watch_of(files, clock, "/a")
         sync = asyncio.create_task(files.replace_later("/a/checkpoint", b""))
@@ -93,7 +95,8 @@ def test_real_syncs_are_listed_until_they_end(
         monkeypatch.setattr(os_files, name, lambda _target: works.wait())
 
     async def main() -> None:
-        files, path = os_files.OsFiles(), os.fspath(tmp_path / "file")
+        files = os_files.OsFiles()
+        path = os.fspath(tmp_path / "file")
         file = files.open(path, create=True)
         operations: dict[str, Callable[[], Awaitable[None]]] = {
             "sync": file.sync_later,

@@ -146,7 +146,8 @@ async def test_a_stop_is_not_clean_while_a_former_log_has_its_name(files: Window
 
 @on_windows
 async def test_a_former_log_keeps_its_checkpoints_until_it_is_renamed(files: WindowsMounts) -> None:
-    manager, other = await opened(files), TopicPartition("other", 0)
+    manager = await opened(files)
+    other = TopicPartition("other", 0)
     log = filled(manager.create(NAME, TOPIC_ID, CONFIG))
     manager.create(other, TOPIC_ID, CONFIG)
     await log.flush()
@@ -180,7 +181,8 @@ async def test_a_log_with_a_hole_stays_whole_if_a_stop_comes_before_it_is_set_as
     files.remove(second)
     for _ in range(2):
         manager = await opened(files)
-        directory, log = manager.directories[0], manager.logs[NAME]
+        directory = manager.directories[0]
+        log = manager.logs[NAME]
         assert list(log.segments.bases) == [0, 2, 3] and directory.logs_missing_segments.pop(NAME)
         hold(files, log.segments.active.path())
         directory.keep_as(log, set_aside_logs.path_for(log, b""))
@@ -237,7 +239,8 @@ async def test_compaction_gives_up_a_round_if_an_old_segment_stays_held(
     files: WindowsMounts,
 ) -> None:
     log = filled(new_log(files, segment_bytes=100))
-    records, old = await read_whole(log), log.segments.from_offset(0)[:2]
+    records = await read_whole(log)
+    old = log.segments.from_offset(0)[:2]
     hold(files, old[1].path())
     assert not await log.replace_segments(log.segments.begin_cleaned(0), old)
     assert await read_whole(log) == records and not [

@@ -16,7 +16,8 @@ from raftlog.testing.simulation.memory_files import MemoryFiles
 
 
 def test_a_range_begins_with_the_wanted_batch_if_an_index_entry_covers_several() -> None:
-    files, one = MemoryFiles(), batch(b"x" * 200_000)
+    files = MemoryFiles()
+    one = batch(b"x" * 200_000)
     log = new_log(files)
     for _ in range(9):
         append(log, one)

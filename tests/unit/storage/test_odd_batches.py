@@ -39,7 +39,8 @@ def claiming(
 
 @pytest.mark.parametrize("compression", Compression)
 def test_more_records_than_a_batch_can_have_are_refused(compression: Compression) -> None:
-    log, false = new_log(MemoryFiles()), claiming(2**31 - 1, compression=compression)
+    log = new_log(MemoryFiles())
+    false = claiming(2**31 - 1, compression=compression)
     assert sole_batch(bytes(false), 0, len(false)) is None
     with pytest.raises(InvalidRecord, match="can't have 2147483647 records"):
         append(log, false)

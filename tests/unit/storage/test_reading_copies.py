@@ -29,7 +29,8 @@ FIRST, SECOND = (backup_key(NAME, Stamp(1, 0, counter)) for counter in (0, 1))
 
 def store_with(*contents: bytes) -> MemoryStore:
     """Return a store with a piece and a head for each content."""
-    store, pieces = MemoryStore(), list[Piece]()
+    store = MemoryStore()
+    pieces = list[Piece]()
     for number, content in enumerate(contents):
         stamp = Stamp(1, 0, number)
         pieces.append(Piece(stamp, number, number + 1, len(content)))
@@ -81,7 +82,8 @@ def test_batches_come_whole_although_they_are_read_in_blocks() -> None:
 
 @pytest.mark.parametrize("suffix", [LOG, MANIFEST, HEAD])
 def test_an_older_head_is_used_if_the_newest_is_of_no_use(suffix: str) -> None:
-    store, notices = store_with(SMALL, SMALL), list[str]()
+    store = store_with(SMALL, SMALL)
+    notices = list[str]()
     store.objects[SECOND + suffix] = store.objects[FIRST + suffix][:-1]
     store.objects.pop(SECOND + MANIFEST if suffix == MANIFEST else "", None)
     assert read(store, notices) == [SMALL]
@@ -102,18 +104,22 @@ def test_damage_and_newer_formats_are_clear_errors() -> None:
 
 
 def test_a_trickle_makes_few_pieces_and_is_uploaded_only_a_few_times() -> None:
-    pieces, uploaded, most = list[Piece](), 0, 0
+    pieces = list[Piece]()
+    uploaded = 0
+    most = 0
     for _ in range(5000):
         count = unmerged_count(pieces, size_bytes_max=2**26)
         pieces[count:] = [
             Piece(Stamp(1, 0, 0), 0, 0, 1 + sum(piece.size_bytes for piece in pieces[count:]))
         ]
-        uploaded, most = uploaded + pieces[-1].size_bytes, max(most, len(pieces))
+        uploaded = uploaded + pieces[-1].size_bytes
+        most = max(most, len(pieces))
     assert most < 50 and uploaded < 5 * 5000
 
 
 def test_the_latest_leader_says_where_a_partition_begins() -> None:
-    store, notices = MemoryStore(), list[str]()
+    store = MemoryStore()
+    notices = list[str]()
     for node_id, written_ms, entry in [(1, 90, (4, 0, 20, 15, 70)), (2, 80, (5, 8, 30, 8, 0))]:
         found = Progress(
             generation=1,

@@ -249,7 +249,8 @@ def test_only_a_start_that_no_deletion_explains_is_suspicious(tmp_path, cause):
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
         await fill(manager)
-        log, directory = manager.logs[NAME], manager.directories[0]
+        log = manager.logs[NAME]
+        directory = manager.directories[0]
         await log.flush()
         (tmp_path / LOG_STARTS).write_text("0\n0\n")
         if cause.startswith("deleted"):

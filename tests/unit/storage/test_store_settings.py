@@ -87,7 +87,9 @@ class Handler(BaseHTTPRequestHandler):
 @contextlib.contextmanager
 def serving(tls: Any = None) -> Iterator[Any]:
     server: Any = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    server.requests, server.objects, server.refusal = [], {}, 0
+    server.requests = []
+    server.objects = {}
+    server.refusal = 0
     server.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}"
     if tls:
         server.socket = tls.wrap_socket(server.socket, server_side=True)
@@ -342,7 +344,8 @@ def test_a_server_that_ignores_conditions_is_noticed(caplog: pytest.LogCaptureFi
 
 
 def test_an_own_authority_is_trusted_only_if_it_is_set(tmp_path: Path) -> None:
-    authority, tls = Authority.create("test"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority = Authority.create("test")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     (tmp_path / "ca.pem").write_text(authority.certificate)
     (tmp_path / "server.pem").write_text(authority.issue("server", ("127.0.0.1",)))
     tls.load_cert_chain(tmp_path / "server.pem")

@@ -74,7 +74,8 @@ def test_a_segment_may_be_deleted_while_its_indexes_are_synced() -> None:
 def test_all_syncs_of_a_file_learn_of_the_error_that_one_gets(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
 ) -> None:
-    begun, may_end = threading.Event(), threading.Event()
+    begun = threading.Event()
+    may_end = threading.Event()
 
     def fail_once(_: int) -> None:
         if not begun.is_set():

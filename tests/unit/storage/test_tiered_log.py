@@ -70,8 +70,10 @@ async def after_each_power_loss(
     for count in itertools.count():
         for seed in range(CRASHES):
             files = MemoryFiles()
-            log, left = await prepare(files), iter(range(count))
-            recovery_point, is_done = log.flusher.recovery_point, False
+            log = await prepare(files)
+            left = iter(range(count))
+            recovery_point = log.flusher.recovery_point
+            is_done = False
 
             def fail(operation: str, path: str, left=left) -> None:
                 if next(left, None) is None:
@@ -138,7 +140,8 @@ def test_after_a_power_loss_a_log_has_continued_wholly_or_not_at_all() -> None:
 
 def test_segments_without_a_copy_stay_until_the_next_check_after_the_start_has_moved() -> None:
     """A start takes all records between the checkpointed start and the first segment for archived."""
-    log, steps = run(filled(MemoryFiles())), []
+    log = run(filled(MemoryFiles()))
+    steps = []
     for size_bytes in (2700, 1800, 0, 0):
         log.reconfigure(
             config_of(**CONFIG, remote_log_copy_disable=True, retention_bytes=size_bytes)
@@ -179,7 +182,8 @@ def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(
         assert b"".join(
             [block async for block in content_of(log, found, is_valid=lambda: True)]
         ) == b"".join(batches)
-        content, block_bytes = b"".join(batches), upload_ranges.BLOCK_BYTES
+        content = b"".join(batches)
+        block_bytes = upload_ranges.BLOCK_BYTES
         assert found.blocks == tuple(
             crc32c(content[at : at + block_bytes]) for at in range(0, len(content), block_bytes)
         )

@@ -160,7 +160,8 @@ class TransactionMachine(RuleBasedStateMachine):
     def truncate(self, data: st.DataObject, deep: bool) -> None:
         """Usually only what is not committed is cut, but not after an unclean election."""
         start = self.log.segments.bases[0] if deep else self.high_watermark
-        first, end = self.log.segments.bases[0], self.log.log_end_offset
+        first = self.log.segments.bases[0]
+        end = self.log.log_end_offset
         left = {
             header.base_offset
             for segment, _ in self.log.segments.with_ends(end)
@@ -199,7 +200,8 @@ class TransactionMachine(RuleBasedStateMachine):
         self._reopen()
         # What is above the recovery point may be lost, and what was truncated may be back.
         self.history = [written for written in self.history if written.end_offset <= durable_end]
-        bases, end_offset = self.log.segments.bases, self.log.log_end_offset
+        bases = self.log.segments.bases
+        end_offset = self.log.log_end_offset
         for segment, _ in self.log.segments.with_ends(end_offset):
             for header, batch in segment.batches_from(bases[0]):
                 if header.base_offset >= (
@@ -318,7 +320,8 @@ class TransactionMachine(RuleBasedStateMachine):
         )
         aborted = sorted(self.log.aborted_in(data), key=lambda item: item[1]) if len(data) else []
         ignored: set[int] = set()
-        offsets, records = [], []
+        offsets = []
+        records = []
         for header, batch in iterate_batches(data):
             start_offset = header.end_offset
             while aborted and aborted[0][1] <= header.last_offset:
@@ -338,7 +341,8 @@ class TransactionMachine(RuleBasedStateMachine):
 
     def _table(self) -> dict[bytes | None, int]:
         """Return the offset of the last committed record of each key."""
-        offset, found = self.log.log_start_offset, {}
+        offset = self.log.log_start_offset
+        found = {}
         while offset < self._stable_offset(self.high_watermark):
             _, records, following = self._consume(offset, 1 << 20)
             found |= {record.key: record.offset for record in records}

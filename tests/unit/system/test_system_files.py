@@ -53,7 +53,8 @@ def test_every_name_of_a_log_works(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    disk, content = OsFiles(), b"a\r\nb\n\x1a\x00c"
+    disk = OsFiles()
+    content = b"a\r\nb\n\x1a\x00c"
     disk.make_directory(f"data/{name}")
     file = disk.open(f"data/{name}/0.log", create=True)
     file.write_at(2, [memoryview(content)[2:], bytearray(b"rest")])
@@ -142,7 +143,8 @@ def test_a_busy_file_is_tried_again_for_a_limited_time(monkeypatch: pytest.Monke
 def test_a_file_that_another_program_reads_is_held(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    disk, path = OsFiles(), f"{tmp_path}/0.log"
+    disk = OsFiles()
+    path = f"{tmp_path}/0.log"
     own = disk.open(path, create=True)
     assert not disk.is_held(path) and not disk.is_held(f"{path}.missing")
     own.close()

@@ -125,7 +125,8 @@ def test_settings_and_size_are_chosen(raftlog_cluster_factory: Callable[..., Clu
 
 
 def test_several_clusters_can_run_at_once() -> None:
-    threads, loops = threading.active_count(), open_files(EVENT_LOOP)
+    threads = threading.active_count()
+    loops = open_files(EVENT_LOOP)
     with Cluster(1) as one, Cluster(1) as other:
         directories = [one.directory, other.directory]
         one.create_topic("events")

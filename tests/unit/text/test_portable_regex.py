@@ -20,7 +20,8 @@ CHARACTERS = "aaabbAkK\u212aé1٣_-. \n\v]{}&~#*<"
 
 
 def test_both_engines_accept_and_match_the_same() -> None:
-    rng, matched = random.Random(SEED), 0
+    rng = random.Random(SEED)
+    matched = 0
     for _ in range(6000):
         source = "".join(rng.choices(PIECES, k=rng.randint(0, 6)))
         try:

@@ -135,7 +135,8 @@ class DirectoryMoves(OccasionalWork):
 
         The running one removes its copy itself: it may be using the files.
         """
-        move, running = self._moves.pop(name, None), self._running
+        move = self._moves.pop(name, None)
+        running = self._running
         if move is not None and (
             running is None or (running.name, running.target) != (name, move.target)
         ):
@@ -169,7 +170,8 @@ class DirectoryMoves(OccasionalWork):
 
     def _stays(self, name: TopicPartition) -> None:
         """Tell the controller that a replica is still where it was: it may have heard of the move."""
-        partition, source = self._hosted.by_name.get(name), self._logs.directory_of(name)
+        partition = self._hosted.by_name.get(name)
+        source = self._logs.directory_of(name)
         if partition is not None and source is not None:
             self._assignments.submit((partition.topic_id, name.partition), source.id)
 
@@ -178,8 +180,10 @@ class DirectoryMoves(OccasionalWork):
 
         Errors of the source fail the source.
         """
-        name, target = move.name, move.target
-        partition, source = self._hosted.by_name.get(name), self._logs.directory_of(name)
+        name = move.name
+        target = move.target
+        partition = self._hosted.by_name.get(name)
+        source = self._logs.directory_of(name)
         if partition is None or source is None or source is target:
             raise _Ended("there is nothing to move")
         log = partition.log
@@ -282,7 +286,8 @@ class DirectoryMoves(OccasionalWork):
 
         Raises FilesHeld, _Ended.
         """
-        changes, offset = log.segments.changes, log.log_start_offset
+        changes = log.segments.changes
+        offset = log.log_start_offset
         copy.require_free()
         copy.truncate_fully_and_start_at(log.earliest_offset)
         try:

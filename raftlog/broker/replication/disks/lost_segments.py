@@ -200,7 +200,8 @@ class LostSegments:
         end as a follower instead, after a crash, or if some offsets were not committed: no replica
         may send these.
         """
-        log, name = self.log, self.log.topic_partition
+        log = self.log
+        name = self.log.topic_partition
         end_offset = self.directory.former_ends.get(name)
         if end_offset is None or end_offset - log.log_end_offset > RELATIVE_OFFSET_MAX:
             return False

@@ -215,7 +215,8 @@ class MissingLogs(OccasionalWork):
         self, image: MetadataImage, copies: Sequence[LogDirectory], gone: list[TopicPartition]
     ) -> Generator[None]:
         for number, (name, state) in enumerate(self._replicas(image), 1):
-            holder, assigned = self._logs.directory_of(name), state.directory_of(self._node_id)
+            holder = self._logs.directory_of(name)
+            assigned = state.directory_of(self._node_id)
             if holder is None:
                 is_trusted = self._node_id in (*state.isr, *state.elr, *state.last_known_elr)
                 for directory in (*copies, *(self._log_trust.ahead if is_trusted else ())):
@@ -248,7 +249,8 @@ class MissingLogs(OccasionalWork):
 
         One that was blocked may still have a former log in its place.
         """
-        log, state = self._logs.get(name), image.partition(name)
+        log = self._logs.get(name)
+        state = image.partition(name)
         if state is None or self._node_id not in state.replicas:
             return False
         is_reported = state.directory_of(self._node_id) == DIRECTORY_LOST

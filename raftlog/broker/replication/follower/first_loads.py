@@ -71,7 +71,8 @@ class FirstLoads:
 
         So no replica waits then.
         """
-        state, node_id = self._hosted.image.partition(partition.name), self._hosted.node_id
+        state = self._hosted.image.partition(partition.name)
+        node_id = self._hosted.node_id
         if (
             state is None
             or state.leader == NO_NODE

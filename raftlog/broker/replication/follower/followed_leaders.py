@@ -60,7 +60,8 @@ class FollowedLeaders:
         """Follow the new leaders of the changed partitions, at their endpoints in `image`."""
         if self._closed:
             return
-        changed, self._changed = self._changed, {}
+        changed = self._changed
+        self._changed = {}
         changed.update(dict.fromkeys(self.first_loads.take_needed()))
         own = image.brokers.get(self._hosted.node_id)
         is_stopping = (

@@ -60,7 +60,8 @@ class FollowedPartition:
         """Raises NotLeaderOrFollower or UnknownLeaderEpoch if the leader epoch is over,
         KafkaStorageError if the disk has failed.
         """
-        partition, following = self.partition, self.partition.following
+        partition = self.partition
+        following = self.partition.following
         if partition.offline:
             raise KafkaStorageError(f"the log directory of {partition.name} failed")
         if following is None:
@@ -78,7 +79,8 @@ class FollowedPartition:
 
         Raises CorruptMessage, KafkaStorageError, StartsInBatch, UnverifiedBatch.
         """
-        partition, following = self.partition, self.partition.following
+        partition = self.partition
+        following = self.partition.following
         assert following is not None
         log = partition.log
         if len(records):
@@ -136,7 +138,8 @@ class FollowedPartition:
         )
 
     def truncate_to(self, offset: Offset) -> None:
-        log, following = self.partition.log, self.partition.following
+        log = self.partition.log
+        following = self.partition.following
         assert following is not None
         log.require_free(offset)
         log.check_cut(offset)
@@ -161,7 +164,8 @@ class FollowedPartition:
 
         Raises KafkaStorageError, ValueError.
         """
-        following, log = self.partition.following, self.partition.log
+        following = self.partition.following
+        log = self.partition.log
         assert following is not None
         if await log.continue_at(
             end.offset,

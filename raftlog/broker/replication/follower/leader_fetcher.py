@@ -336,7 +336,8 @@ class LeaderFetcher:
         """
         async with self._settling:
             while self._unsettled:
-                unsettled, self._unsettled = self._unsettled, {}
+                unsettled = self._unsettled
+                self._unsettled = {}
                 await asyncio.gather(
                     *(self._settle_one(followed.partition) for followed in unsettled)
                 )

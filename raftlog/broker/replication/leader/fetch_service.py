@@ -443,14 +443,16 @@ class FetchService:
 
         Return those that are only in the archive. A segment can also go there while it is read.
         """
-        limits, results = fetch.limits, fetch.results
+        limits = fetch.limits
+        results = fetch.results
         archived: dict[int, tuple[Partition, FetchTarget]] = {}
         size_bytes = sum(len(result.records) for result in results)
         first_index = next(
             (index for index, result in enumerate(results) if len(result.records)), len(results)
         )
         for index in cold:
-            target, partition = fetch.targets[index], fetch.partitions[index]
+            target = fetch.targets[index]
+            partition = fetch.partitions[index]
             assert partition is not None
             if fetch.future is None or fetch.future.done():
                 return {}
@@ -507,7 +509,8 @@ class FetchService:
 
         If it `is_first` in the response, it gets at least one batch.
         """
-        log, leading = partition.log, self._require(partition, limits, target)
+        log = partition.log
+        leading = self._require(partition, limits, target)
         if limits.takes_ranges:
             mark = min(partition.high_watermark, partition.readable_end(limits))
             await zero_copy.load(
@@ -693,7 +696,8 @@ class FetchService:
             if partition is not None:
                 self._on_storage_error(partition, error)
             return Fetched(KafkaStorageError.code)
-        leader_id, leader_epoch = NO_NODE, NO_LEADER_EPOCH
+        leader_id = NO_NODE
+        leader_epoch = NO_LEADER_EPOCH
         if error.code == OffsetOutOfRange.code and self._may_exist_elsewhere(target):
             # After OFFSET_OUT_OF_RANGE a client would jump to the start or the end of the log.
             return Fetched(NotLeaderOrFollower.code)
@@ -738,7 +742,8 @@ def _read_zero_copy(
 
     Return nothing if they must be copied, and None if they are cold.
     """
-    offset, end_offset = target.fetch_offset, partition.readable_end(limits)
+    offset = target.fetch_offset
+    end_offset = partition.readable_end(limits)
     if limits.replica_id < 0 and (
         _is_checked(partition, limits) or _may_have_empty_batches(partition, offset)
     ):
@@ -762,7 +767,8 @@ def _may_have_empty_batches(partition: Partition, offset: Offset) -> bool:
 
     Apache Kafka and earlier releases do not note them, so all that may be compacted counts, too.
     """
-    log, leading = partition.log, partition.leading
+    log = partition.log
+    leading = partition.leading
     segment = log.segments.active
     if offset < segment.base_offset:
         segment = log.segments.holding(offset)

@@ -297,7 +297,8 @@ class Partition:
     def _lead(
         self, image: PartitionImage, *, node_id: NodeId, lag_ms_max: int, now_ms: int
     ) -> None:
-        mark, end_offset = self.high_watermark, self.log.log_end_offset
+        mark = self.high_watermark
+        end_offset = self.log.log_end_offset
         self.log.epochs.assign(image.leader_epoch, end_offset)
         self.leading = LeaderState(
             node_id=node_id,
@@ -495,7 +496,8 @@ class Partition:
 
         Return True if it moved.
         """
-        leading, log = self.leading, self.log
+        leading = self.leading
+        log = self.log
         if leading is None:
             return False
         settled_offset = log.log_end_offset
@@ -610,7 +612,9 @@ class Partition:
 
         Raises OffsetOutOfRange. Source: KIP-595.
         """
-        log, offset, last_epoch = self.log, target.fetch_offset, target.last_fetched_epoch
+        log = self.log
+        offset = target.fetch_offset
+        last_epoch = target.last_fetched_epoch
         if last_epoch != NO_LEADER_EPOCH:
             epoch, end_offset = log.end_offset_for_epoch(last_epoch)
             if epoch == NO_LEADER_EPOCH:
@@ -654,7 +658,8 @@ class Partition:
         )
 
     def fetched(self, records: Records, diverging: EpochEnd | None = None) -> Fetched:
-        log, role = self.log, self.leading or self.following
+        log = self.log
+        role = self.leading or self.following
         assert role is not None
         mark, log_start_offset, transactions = (
             role.high_watermark,
@@ -688,7 +693,8 @@ class Partition:
 
         `search` finds a time in a tiered log. Raises OffsetNotAvailable, NotLeaderOrFollower.
         """
-        log, leading = self.log, self.require_leader()
+        log = self.log
+        leading = self.require_leader()
         if timestamp_ms in (EARLIEST_TIMESTAMP_MS, EARLIEST_LOCAL_TIMESTAMP_MS):
             offset = (
                 log.earliest_offset

@@ -76,7 +76,8 @@ class MarkWaits(Generic[Result]):
 
     def fail(self, error: ApiError) -> None:
         """Answer all requests with an error."""
-        waiting, self._heap = self._heap, []
+        waiting = self._heap
+        self._heap = []
         for _, _, future, _, timer in waiting:
             timer.cancel()
             if not future.done():
@@ -287,7 +288,8 @@ class FetchPurgatory:
 
     def _answer_ready(self) -> None:
         self._scheduled = False
-        ready, self._ready = self._ready, {}
+        ready = self._ready
+        self._ready = {}
         for waiter in ready:
             self.release(waiter)
 

@@ -60,7 +60,8 @@ class CancelledMoves:
             if address
             else set()
         )
-        needless, kept = [], {}
+        needless = []
+        kept = {}
         for path in paths:
             end, found = self.waiting.pop(path)
             if end in held or parse_uuid(found.topic_id) in self._hosted.image.deletions:

@@ -249,7 +249,8 @@ class SetAside(OccasionalWork):
     ) -> bool:
         """As `copy`, for a truncation of records that may have been lent, but need not be kept."""
         async with self._copying:
-            log, epoch = partition.log, partition.leader_epoch
+            log = partition.log
+            epoch = partition.leader_epoch
             if not is_wanted():
                 return False
             try:
@@ -424,7 +425,8 @@ class SetAside(OccasionalWork):
         """True if another broker certainly has the committed records of a future log, or if its
         topic was deleted.
         """
-        name, state = future.topic_partition, image.partition(future.topic_partition)
+        name = future.topic_partition
+        state = image.partition(future.topic_partition)
         if (
             reason_at_removal(image, name, future.topic_id, agreed_epoch=_last_epoch(future))
             is not None

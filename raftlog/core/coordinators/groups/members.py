@@ -160,7 +160,8 @@ class MemberGroup(Struct, Generic[M]):
 
     def tombstones(self) -> list[CoordinatorRecord]:
         """The group itself is last, so that a truncated log has no records without it."""
-        group_id, kinds = self.group_id, self.KEYS
+        group_id = self.group_id
+        kinds = self.KEYS
         keys = [kinds.current(group_id, member_id) for member_id in self.members]
         keys += (kinds.target(group_id, member_id) for member_id in self.targets)
         keys.append(kinds.target_epoch(group_id))
@@ -296,7 +297,8 @@ class MemberUpdate(Generic[G]):
 
     def _time_revocation(self, member_id: str) -> None:
         """A member that must give up what it has gets its rebalance timeout for that."""
-        member, memory = self.group.members[member_id], self.group.memory
+        member = self.group.members[member_id]
+        memory = self.group.memory
         if member.is_revoking:
             memory.set(
                 Deadline.REBALANCE, member_id, self.due_ms(member.metadata.rebalance_timeout_ms)

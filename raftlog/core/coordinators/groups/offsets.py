@@ -179,7 +179,8 @@ class Offsets:
         Source: KIP-211.
         """
         retention_ms = context.settings.offsets_retention_minutes * 60_000
-        places, pending = [], self.pending.of_group(group.group_id)
+        places = []
+        pending = self.pending.of_group(group.group_id)
         for place, value in self.of_group(group.group_id).items():
             since_ms = group.offset_expiry_base_ms(value.commit_timestamp_ms)
             if since_ms is None or place in pending or group.is_subscribed(place[0]):

@@ -96,7 +96,8 @@ class GroupShard:
             assert value is None or isinstance(value, OffsetValue)
             self.offsets.apply(key, value, offset)
             return
-        group_type, group = _TYPES_BY_KEY[type(key)], self.groups.get(key.group_id)
+        group_type = _TYPES_BY_KEY[type(key)]
+        group = self.groups.get(key.group_id)
         if group is None or type(group) is not group_type:
             if value is None:
                 return  # The group has been replaced by one of another type.
@@ -119,7 +120,8 @@ class GroupShard:
         return self.offsets.end_transaction(producer_id, committed=committed)
 
     def loaded(self, context: TurnContext) -> Iterator[GroupId]:
-        self._topics, self.topics_version = context.image.topics, context.image.offset
+        self._topics = context.image.topics
+        self.topics_version = context.image.offset
         for group_id in self.group_ids:
             group = self.groups.get(group_id)
             if group is not None:

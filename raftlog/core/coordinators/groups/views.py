@@ -163,7 +163,8 @@ def describe_streams(shard: GroupShard, group_id: GroupId) -> dict[str, Any]:
     group = shard.require_type(group_id, StreamsGroup)
     members = []
     for member_id, member in group.members.items():
-        metadata, offsets = member.metadata, group.memory.task_offsets.get(member_id, TaskOffsets())
+        metadata = member.metadata
+        offsets = group.memory.task_offsets.get(member_id, TaskOffsets())
         members.append(
             {
                 **_member(member_id, member),

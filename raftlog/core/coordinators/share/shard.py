@@ -186,7 +186,8 @@ class ShareShard:
         return Outcome("")
 
     def hand_over(self, successor: ShareShard) -> Iterator[str]:
-        successor.states, self.states = self.states, {}
+        successor.states = self.states
+        self.states = {}
         successor._end_offset = self._end_offset
         for partition, state in successor.states.items():
             state.snapshot_tried_count = 0
@@ -257,7 +258,8 @@ class ShareShard:
                 f"state epoch {write.state_epoch} of {partition} is older than {state.state_epoch}"
             )
         _check_exists(partition, context)
-        start_offset, complete_count = write.start_offset, write.delivery_complete_count
+        start_offset = write.start_offset
+        complete_count = write.delivery_complete_count
         if start_offset <= state.start_offset:
             is_same = start_offset == state.start_offset
             start_offset = state.start_offset

@@ -144,9 +144,12 @@ class TransactionShard:
         return Outcome("", [TransactionRecord(transactional_id, None)])
 
     def hand_over(self, successor: TransactionShard) -> Iterator[str]:
-        successor.transactions, self.transactions = self.transactions, {}
-        successor.open_count, self.open_count = self.open_count, 0
-        successor.committing_count, self.committing_count = self.committing_count, 0
+        successor.transactions = self.transactions
+        self.transactions = {}
+        successor.open_count = self.open_count
+        self.open_count = 0
+        successor.committing_count = self.committing_count
+        self.committing_count = 0
         while self._since_ms:
             yield self._since_ms.popitem()[0]
 

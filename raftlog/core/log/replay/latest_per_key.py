@@ -100,7 +100,9 @@ class LatestPerKey:
     def _read(
         self, batches: bytes, repeats: SameKeyBatches | None, content_bytes_max: int
     ) -> Generator[None]:
-        position, size_bytes, left = 0, len(batches), RECORDS_PER_STEP
+        position = 0
+        size_bytes = len(batches)
+        left = RECORDS_PER_STEP
         unpack_header = READING_HEADER.unpack_from
         while size_bytes - position >= HEADER_BYTES:
             base_offset, length, attributes, last_offset_delta, record_count = unpack_header(
@@ -117,12 +119,16 @@ class LatestPerKey:
                         left += RECORDS_PER_STEP
                         yield
                     continue
-            content, at, end = batches, position + HEADER_BYTES, position + PREFIX_BYTES + length
+            content = batches
+            at = position + HEADER_BYTES
+            end = position + PREFIX_BYTES + length
             if not at <= end <= size_bytes:
                 raise CorruptMessage(
                     f"the record batch at offset {base_offset} has length {length}, which is wrong"
                 )
-            start, position, records = position, end, self._records
+            start = position
+            position = end
+            records = self._records
             if attributes:
                 if attributes & CONTROL:
                     self._read_marker(memoryview(batches)[start:end])
@@ -137,21 +143,26 @@ class LatestPerKey:
                             size_bytes_max=content_bytes_max,
                         )
                     )
-                    at, end = 0, len(content)
+                    at = 0
+                    end = len(content)
                     yield
-            unread, former = record_count, None
+            unread = record_count
+            former = None
             ends: list[int] = []
             try:
                 while unread > 0:
                     # Nearly all of these numbers have one or two bytes. Reading those here, without
                     # a call, is much faster.
                     if (byte := content[at]) < 0x80:
-                        record_end, at = at + 1 + (byte >> 1), at + 3
+                        record_end = at + 1 + (byte >> 1)
+                        at = at + 3
                     elif (second := content[at + 1]) < 0x80:
-                        record_end, at = at + 2 + (second << 6 | byte >> 1 & 0x3F), at + 4
+                        record_end = at + 2 + (second << 6 | byte >> 1 & 0x3F)
+                        at = at + 4
                     else:
                         record_bytes, at = read_varint(content, at)
-                        record_end, at = at + record_bytes, at + 2
+                        record_end = at + record_bytes
+                        at = at + 2
                     while content[at - 1] > 0x7F:  # The timestamp, after the attributes.
                         at += 1
                     if (delta := content[at]) < 0x80:
@@ -160,11 +171,14 @@ class LatestPerKey:
                     else:
                         delta, at = read_varint(content, at)
                     if not (byte := content[at]) & 0x81:
-                        key_bytes, at = byte >> 1, at + 1
+                        key_bytes = byte >> 1
+                        at = at + 1
                     elif not byte & 1 and (second := content[at + 1]) < 0x80:
-                        key_bytes, at = second << 6 | byte >> 1 & 0x3F, at + 2
+                        key_bytes = second << 6 | byte >> 1 & 0x3F
+                        at = at + 2
                     elif byte == 1:  # The length -1: the record has no key.
-                        key_bytes, at = 0, at + 1
+                        key_bytes = 0
+                        at = at + 1
                     else:
                         key_bytes, at = read_varint(content, at)
                     key_end = at + key_bytes

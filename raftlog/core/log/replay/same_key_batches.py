@@ -52,7 +52,8 @@ class SameKeyBatches:
         if not _HEAD.size <= ends[-1] - start <= LEARNED_BYTES_MAX - self._learned_bytes:
             return
         self._learned_bytes += ends[-1] - start
-        head, places = _HEAD.unpack_from(batches, start), [end - start for end in ends]
+        head = _HEAD.unpack_from(batches, start)
+        places = [end - start for end in ends]
         if head not in self._shapes:
             fields = (
                 "%ds%dx"
@@ -76,8 +77,11 @@ class SameKeyBatches:
 
         Return the last batch that was taken, the position after it, and the number of records.
         """
-        shapes, batch, count = self._shapes, b"", 0
-        previous, same_count = None, 0
+        shapes = self._shapes
+        batch = b""
+        count = 0
+        previous = None
+        same_count = 0
         try:
             while (
                 count < records_min

@@ -48,7 +48,8 @@ async def read_backup(
 ) -> Backup:
     """Return what a restore would give now. It reads a copy of the store, which has no faults."""
     frozen = MemoryStore()
-    frozen.objects, frozen.delay_s = dict(store.objects), 0
+    frozen.objects = dict(store.objects)
+    frozen.delay_s = 0
     with tempfile.TemporaryDirectory() as folder:
         selection = Selection(deleted=deleted)
         survey = await Surveyor(

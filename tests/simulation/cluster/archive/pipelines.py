@@ -133,7 +133,8 @@ async def _process(
 
     With `finishes`, return at the end of the source.
     """
-    program, producer = Program(scene), scene.transactional(stage.group, is_old=is_old)
+    program = Program(scene)
+    producer = scene.transactional(stage.group, is_old=is_old)
     position = None
     while True:
         if position is None:

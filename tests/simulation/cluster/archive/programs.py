@@ -133,7 +133,8 @@ class Program(Client):
         return committed_in(bytes(found.records or b""), aborted, offset)
 
     async def read_all(self, topic: str) -> list[Seen]:
-        offset, end_offset = await self.offset(topic, EARLIEST), await self.offset(topic, LATEST)
+        offset = await self.offset(topic, EARLIEST)
+        end_offset = await self.offset(topic, LATEST)
         records: list[Seen] = []
         async with asyncio.timeout(RETRY_S * ATTEMPTS_MAX):
             while offset < end_offset:

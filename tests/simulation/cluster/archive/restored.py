@@ -79,7 +79,9 @@ async def restore(store: MemoryStore, selection: Selection, *, read_only: bool =
 async def _write(
     cluster: RestoredCluster, selection: Selection, folder: Path, *, takes_over: bool
 ) -> Findings:
-    settings, store, clock = cluster._settings_of(1), cluster.store.client(), cluster.clocks[1]
+    settings = cluster._settings_of(1)
+    store = cluster.store.client()
+    clock = cluster.clocks[1]
     environment = Environment(clock, random.Random(1), cluster.disks[1], cluster.network.view(1))
     claim = []
     if takes_over:
@@ -91,7 +93,8 @@ async def _write(
     survey = await Surveyor(
         store, folder, selection, settings, node_count=1, keeps_all=True, on_progress=lambda _: None
     ).survey()
-    topics, image = dict(survey.chosen.topics), survey.state.image
+    topics = dict(survey.chosen.topics)
+    image = survey.state.image
     if not selection.downloads_all:
         topics[REMOTE_METADATA_TOPIC] = own_topic(
             REMOTE_METADATA_TOPIC, uuid.UUID(int=99), settings, node_count=1

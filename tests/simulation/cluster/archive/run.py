@@ -81,7 +81,8 @@ class Rereader(CommittedConsumer):
 
     def __init__(self, *args: Any, place: TopicPartition, tiers: TierWatch) -> None:
         super().__init__(*args, topic=place.topic, partition=place.partition)
-        self._place, self._tiers = place, tiers
+        self._place = place
+        self._tiers = tiers
         # The checker of histories would take deleted records for lost ones.
         if place.topic != ORDERS:
             self.recorder = Recorder(asyncio.get_running_loop())
@@ -181,7 +182,8 @@ class TieredRun(Run):
     settings = tuple(SETTINGS.items())
 
     async def _run_cluster(self, watch: Watch) -> None:
-        loop, cluster = asyncio.get_running_loop(), self._cluster
+        loop = asyncio.get_running_loop()
+        cluster = self._cluster
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()

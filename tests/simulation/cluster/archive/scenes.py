@@ -38,7 +38,9 @@ CONFIGS: Final = {
     "local_retention_bytes": 0,
 }
 WAIT_S_MAX: Final = 40.0
-TOPIC_CONFIGS, BROKER_CONFIGS, GROUP_CONFIGS = 2, 4, 32
+TOPIC_CONFIGS = 2
+BROKER_CONFIGS = 4
+GROUP_CONFIGS = 32
 
 
 class _Steady(random.Random):
@@ -60,7 +62,8 @@ class Scene(Client):
             None,
         )
         super().__init__("test", *self._args)
-        self.cluster, self.store = cluster, cluster.store
+        self.cluster = cluster
+        self.store = cluster.store
         self.written: list[tuple[int, bytes]] = []
 
     # --- what is there ----------------------------------------------------------------------------

@@ -92,7 +92,8 @@ class Switching:
             playing = asyncio.create_task(self._play())
             await self._watch(playing)
             await playing
-        start_offset, restored = scene.log().earliest_offset, await self._check_restore()
+        start_offset = scene.log().earliest_offset
+        restored = await self._check_restore()
         assert await scene.read(start_offset) == scene.written[start_offset:]
         assert (restored.start, restored.end) == (start_offset, len(scene.written))
         assert not self._is_off or scene.store.late_writes.issuperset(scene.keys("")), (
@@ -113,7 +114,8 @@ class Switching:
         await asyncio.sleep(SETTLED_S)
 
     async def _step(self, step: str) -> None:
-        scene, leader = self._scene, self._scene.leader()
+        scene = self._scene
+        leader = self._scene.leader()
         self.story.append(f"{scene.cluster.loop.time():.1f} {step}")
         if step in MODES:
             if step == "off":
@@ -226,7 +228,8 @@ class Switching:
         scene = self._scene
         backup = await read_backup(scene.store, scene.cluster.nodes[1].settings)
         self._check_starts()
-        log, written = backup.logs[TOPIC, 0], dict(scene.written)
+        log = backup.logs[TOPIC, 0]
+        written = dict(scene.written)
         records = {
             record.offset: record.value
             for batch in log.batches

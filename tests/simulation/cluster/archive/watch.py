@@ -370,7 +370,8 @@ class TierWatch:
         for name in [
             name for name in self.committed if name != METADATA and name not in self._untiered
         ]:
-            archived, start = self._archived(name), self._starts[name]
+            archived = self._archived(name)
+            start = self._starts[name]
             if missing := [
                 batch.start
                 for batch in self.committed[name]

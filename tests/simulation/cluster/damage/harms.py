@@ -59,7 +59,8 @@ class Harm:
     def do(self, disk: MemoryFiles, path: str) -> None:
         """Damage the file, in the page cache and on the disk."""
         inode = disk._names[path]
-        start, stop = self.positions.start, self.positions.stop
+        start = self.positions.start
+        stop = self.positions.stop
         if self.kind == MISSING:
             disk._set_name(path, None)
         elif self.kind == FLIP:
@@ -81,7 +82,8 @@ def write_back(disk: MemoryFiles, directory: str, *, only_names: bool = False) -
 
     No fault of the node strikes here.
     """
-    hook, disk.on_operation = disk.on_operation, None
+    hook = disk.on_operation
+    disk.on_operation = None
     if only_names:
         disk.sync_directory(directory)
     else:

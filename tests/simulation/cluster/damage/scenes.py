@@ -635,7 +635,8 @@ class OldCopy(DeletedKeyScene):
     """
 
     async def _play(self) -> None:
-        cluster, disk = self._cluster, self._cluster.disks[THIRD]
+        cluster = self._cluster
+        disk = self._cluster.disks[THIRD]
         await self._put(DELETED_KEY, b"value")
         await self._fill_segment()
         await cluster.stop(THIRD)

@@ -237,7 +237,8 @@ class Wounds:
         self, node_id: int, name: TopicPartition, path: str, struck: list[Batch]
     ) -> range:
         """After a crash, a node cuts its log at damage that a torn write would explain."""
-        disk, directory = self._cluster.disks[node_id], stored.directory_of(path)
+        disk = self._cluster.disks[node_id]
+        directory = stored.directory_of(path)
         flushed_offset = min(
             stored.checkpointed(disk, f"{directory}/{file}", *name)
             for file in (RECOVERY_POINTS, HIGH_WATERMARKS)

@@ -144,7 +144,9 @@ class Operator(Nemesis):
 
         If it has a reason to complain, follow its advice.
         """
-        cluster, has_accepted, was_stale = self._cluster, False, False
+        cluster = self._cluster
+        has_accepted = False
+        was_stale = False
         self._held.add(machine)
         while not (
             cluster.has_its_vote(machine) and cluster.is_current(machine)
@@ -235,7 +237,8 @@ class Operator(Nemesis):
 
     async def _miss_disk(self, fault: Fault, rng: random.Random) -> None:
         """A disk is not mounted for one start."""
-        cluster, machine = self._cluster, fault.nodes[0]
+        cluster = self._cluster
+        machine = fault.nodes[0]
         if not self._is_free(machine):
             return
         mount = rng.choice(MOUNTS)
@@ -248,7 +251,8 @@ class Operator(Nemesis):
 
     async def _drop_directory(self, fault: Fault, rng: random.Random) -> None:
         """A directory is not in `log.dirs` for one start."""
-        cluster, machine = self._cluster, fault.nodes[0]
+        cluster = self._cluster
+        machine = fault.nodes[0]
         if not self._is_free(machine):
             return
         dropped = self._choose_disk(machine, rng)
@@ -313,7 +317,8 @@ class Operator(Nemesis):
         """Copies of disks, taken from the stopped or the running node, are put back some seconds
         later.
         """
-        cluster, machine = self._cluster, fault.nodes[0]
+        cluster = self._cluster
+        machine = fault.nodes[0]
         if not self._is_free(machine):
             return
         mounts = (
@@ -388,7 +393,8 @@ class Operator(Nemesis):
 
         Then it wakes up, its successor pauses for a moment, and a leader dies.
         """
-        cluster, machine = self._cluster, fault.nodes[0]
+        cluster = self._cluster
+        machine = fault.nodes[0]
         if not (
             self._is_free(machine) and cluster.is_ready(machine) and self._may_lose_all(machine)
         ):
@@ -464,7 +470,8 @@ class Operator(Nemesis):
 
         It is replaced only after all faults.
         """
-        cluster, machine = self._cluster, fault.nodes[0]
+        cluster = self._cluster
+        machine = fault.nodes[0]
         if self.dead is not None or not self._is_free(machine) or not self._may_lose_all(machine):
             return
         self._begin(replace(fault, nodes=(machine,)))

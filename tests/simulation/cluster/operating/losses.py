@@ -99,7 +99,8 @@ class Losses:
 
         What is left on a former replica does not count.
         """
-        in_logs, aside = Counter[bytes](), set[bytes]()
+        in_logs = Counter[bytes]()
+        aside = set[bytes]()
         for node_id, content in self._disks():
             in_logs.update(
                 value

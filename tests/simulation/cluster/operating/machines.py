@@ -143,7 +143,8 @@ class Machines(FragileCluster):
         ]
 
     def is_current(self, machine: int) -> bool:
-        node, broker = self.nodes.get(machine), self.newest.brokers.get(node_of(machine))
+        node = self.nodes.get(machine)
+        broker = self.newest.brokers.get(node_of(machine))
         lifecycle = None if node is None or node.broker is None else node.broker.lifecycle
         return (
             broker is not None
@@ -293,13 +294,15 @@ class Machines(FragileCluster):
         """Cut the power of a machine on which no node runs, if the body gets to its n-th file
         operation.
         """
-        files, counted = self.disks[machine], count(1)
+        files = self.disks[machine]
+        counted = count(1)
 
         def look(operation: str, path: str) -> None:
             if next(counted) >= operations:
                 raise StorageError(f"can't {operation} {path}: the power is gone")
 
-        hook, files.on_operation = files.on_operation, look
+        hook = files.on_operation
+        files.on_operation = look
         yield
         files.on_operation = hook
         if next(counted) > operations:
@@ -315,7 +318,8 @@ class Machines(FragileCluster):
 
     def pause(self, machine: int) -> Callable[[], None]:
         """Freeze a process until all faults that froze it are over."""
-        owner, resume = self._owner(machine), super().pause(machine)
+        owner = self._owner(machine)
+        resume = super().pause(machine)
         self._pauses[owner] += 1
 
         def resume_if_last() -> None:

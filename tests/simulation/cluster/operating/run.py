@@ -189,7 +189,8 @@ class Run:
 
         A durable cluster gets its leaders back, also without one of its machines.
         """
-        cluster, operator = self._cluster, self._operator
+        cluster = self._cluster
+        operator = self._operator
         has_stopped = await until(
             lambda: not set(operator.woken) & set(cluster.running), seconds_max=BY_ITSELF_S_MAX
         )
@@ -270,7 +271,8 @@ class Run:
             )
         if image.offset <= cluster.newest.offset:
             return
-        before, known = cluster.places(), cluster.newest.brokers
+        before = cluster.places()
+        known = cluster.newest.brokers
         restarted = {
             node_id
             for node_id, broker in image.brokers.items()

@@ -93,6 +93,7 @@ def _varint(data: bytes, position: int) -> tuple[int, int]:
     number = shift = 0
     while True:
         number |= (data[position] & 0x7F) << shift
-        position, shift = position + 1, shift + 7
+        position = position + 1
+        shift = shift + 7
         if data[position - 1] < 0x80:
             return (number >> 1) ^ -(number & 1), position

@@ -62,7 +62,8 @@ class Writer(Visitor):
 
     async def write(self) -> bool:
         """Send one batch. Return whether it was acknowledged."""
-        place, losses = self._place, self.cluster.losses
+        place = self._place
+        losses = self.cluster.losses
         values = [losses.new_value(place) for _ in range(self.rng.randint(1, BATCH_RECORDS_MAX))]
         batch = encode_batch(
             [

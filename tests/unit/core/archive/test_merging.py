@@ -39,7 +39,8 @@ class Partition:
 
     def upload(self, count: int, *, size_bytes: int = 1000) -> None:
         for number in range(self.count, self.count + count):
-            start_offset, now_ms = 10 * number, number * UPLOAD_MS
+            start_offset = 10 * number
+            now_ms = number * UPLOAD_MS
             segment = RemoteSegment(
                 id=self._random.randbytes(16),
                 start_offset=start_offset,

@@ -73,7 +73,8 @@ def random_segments(rng: random.Random) -> tuple[list[int], dict[RemoteSegment, 
     lost = history[:fork] + [history[fork - 1] + 1] * (END - fork)
     segments = {}
     for number in range(25):
-        start, own = rng.randrange(END) if number else 0, rng.choice((history, history, lost))
+        start = rng.randrange(END) if number else 0
+        own = rng.choice((history, history, lost))
         segments[segment_of(own, start, min(END, start + rng.randint(1, 12)), number)] = own
     return history, segments
 
@@ -81,7 +82,8 @@ def random_segments(rng: random.Random) -> tuple[list[int], dict[RemoteSegment, 
 @each_seed
 def test_an_offset_is_found_exactly_if_a_segment_has_it_in_the_same_epoch(seed: int) -> None:
     history, segments = random_segments(random.Random(seed))
-    remote, epochs = holding(*segments), epochs_of(history)
+    remote = holding(*segments)
+    epochs = epochs_of(history)
     for offset in range(END):
         holders = [
             one
@@ -119,7 +121,8 @@ def test_the_retention_never_takes_what_it_should_keep(seed: int) -> None:
 
 def test_only_a_deletion_moves_the_start_over_a_gap() -> None:
     history = [0] * END
-    first, second = segment_of(history, 0, 10), segment_of(history, 10, 20)
+    first = segment_of(history, 0, 10)
+    second = segment_of(history, 10, 20)
 
     def start_with(remote: RemotePartition) -> int:
         return start_after_deletions(
@@ -137,9 +140,12 @@ def test_only_a_deletion_moves_the_start_over_a_gap() -> None:
 def test_a_catalog_continues_from_any_snapshot_as_if_it_had_read_all(seed: int) -> None:
     rng = random.Random(seed)
     segments = list(random_segments(rng)[1])
-    whole, resumed, states = Catalog(NAME.topic_id), Catalog(NAME.topic_id), dict[bytes, int]()
+    whole = Catalog(NAME.topic_id)
+    resumed = Catalog(NAME.topic_id)
+    states = dict[bytes, int]()
     for number in range(200):
-        segment, state = rng.choice(segments), rng.choice(list(SegmentState))
+        segment = rng.choice(segments)
+        state = rng.choice(list(SegmentState))
         before = states.get(segment.id)
         if state is SegmentState.COPY_STARTED:
             record = records.added(NAME, segment, broker_id=1, has_aborted=False)
@@ -205,7 +211,10 @@ def test_each_wrong_bit_of_a_manifest_is_noticed() -> None:
 
 @each_seed
 def test_records_never_seem_to_have_waited_less_than_they_have(seed: int) -> None:
-    rng, waiting, ends, archived = random.Random(seed), Waiting(-1), [0], 0
+    rng = random.Random(seed)
+    waiting = Waiting(-1)
+    ends = [0]
+    archived = 0
     for now_ms in range(1, 300):
         ends.append(ends[-1] + rng.randrange(3))
         waiting.note(ends[-1], now_ms=now_ms)
@@ -253,7 +262,8 @@ def test_the_end_of_the_archive_is_found_without_a_search(monkeypatch: pytest.Mo
 
 
 def test_batches_that_the_catalog_has_passed_do_not_move_it_back() -> None:
-    catalog, batch = Catalog(), encode_batch([Record(0, 0, None, None)])
+    catalog = Catalog()
+    batch = encode_batch([Record(0, 0, None, None)])
     for offset in (5, 0):
         at_once(catalog.read(0, offset.to_bytes(8) + batch[8:], ignored=print))
     assert catalog.positions[0].offset == 6

@@ -34,7 +34,8 @@ NODE = {
     "listeners": "PLAINTEXT://h:3,CONTROLLER://h:1",
 }
 SETTINGS = load(overrides=NODE)
-TOPIC, BROKER = r.RESOURCE_TOPIC, r.RESOURCE_BROKER
+TOPIC = r.RESOURCE_TOPIC
+BROKER = r.RESOURCE_BROKER
 SET, DELETE, APPEND, SUBTRACT = range(4)
 
 
@@ -269,7 +270,8 @@ def test_invalid_changes_are_refused(asked: Any, code: ErrorCode, message: str) 
     assert after.configs.get((asked.resource_type, asked.resource_name)) is None
 
 
-SESSION, HEARTBEAT = "consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"
+SESSION = "consumer.session.timeout.ms"
+HEARTBEAT = "consumer.heartbeat.interval.ms"
 
 
 @pytest.mark.parametrize(
@@ -496,7 +498,8 @@ NAMES = {
 
 @st.composite
 def requests(draw: st.DrawFn) -> tuple[bool, bool, list[SimpleNamespace]]:
-    incremental, validate_only = draw(st.booleans()), draw(st.integers(0, 4)) == 0
+    incremental = draw(st.booleans())
+    validate_only = draw(st.integers(0, 4)) == 0
     resources = []
     for kind, name in draw(
         st.lists(
@@ -589,7 +592,8 @@ class Model:
 def test_random_requests_give_the_same_configs_as_the_model(
     sequence: list[tuple[bool, bool, list[SimpleNamespace]]],
 ) -> None:
-    image, model = with_topic(), Model()
+    image = with_topic()
+    model = Model()
     for incremental, validate_only, resources in sequence:
         names = [(asked.resource_type, asked.resource_name) for asked in resources]
         before = {key: dict(value) for key, value in model.configs.items()}
@@ -609,7 +613,8 @@ def test_random_requests_give_the_same_configs_as_the_model(
 
 def check_effective_configs(image: MetadataImage, model: Model) -> None:
     """Check the effective value and source of each setting and topic config."""
-    own, common = model.configs.get((BROKER, "1"), {}), model.configs.get((BROKER, ""), {})
+    own = model.configs.get((BROKER, "1"), {})
+    common = model.configs.get((BROKER, ""), {})
     configs = BrokerConfigs.of(SETTINGS, image, 1)
     in_force = configs.in_force()
     for name, key in KEYS.items():

@@ -29,7 +29,8 @@ UPGRADE, SAFE, UNSAFE = (
     UpgradeType.UNSAFE_DOWNGRADE,
 )
 KEY = 57
-METADATA, GROUPS = "metadata.version", "group.version"
+METADATA = "metadata.version"
+GROUPS = "group.version"
 PREFIX = "The update failed for all features since the following feature had an error: "
 
 

@@ -63,7 +63,8 @@ def image_of(machines: Mapping[int, str | None]) -> MetadataImage:
 def test_replicas_stay_eligible_while_a_move_within_a_machine_commits_nothing(
     machines: dict[int, str | None], isr: tuple[int, ...], elr: tuple[int, ...]
 ) -> None:
-    image, configs = image_of(machines), [fields(name="min.insync.replicas", value=str(len(isr)))]
+    image = image_of(machines)
+    configs = [fields(name="min.insync.replicas", value=str(len(isr)))]
     image = applied(
         image,
         create(
@@ -73,7 +74,8 @@ def test_replicas_stay_eligible_while_a_move_within_a_machine_commits_nothing(
             configs=configs,
         ).records,
     )
-    topic_id, replicas = image.topics["t"].topic_id, (4, 2, 3, 1)
+    topic_id = image.topics["t"].topic_id
+    replicas = (4, 2, 3, 1)
     move = {
         "replicas": replicas,
         "directories": tuple(map(directory, replicas)),

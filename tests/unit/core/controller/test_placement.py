@@ -188,7 +188,8 @@ def on_machines(*sizes: int, racks: int = 0, fenced: tuple[int, ...] = ()) -> Me
 def test_replicas_are_on_different_machines_and_in_as_many_racks_as_possible(
     sizes: list[int], racks: int, factor: int, rng: random.Random
 ) -> None:
-    image, factor = on_machines(2, *sizes, racks=racks, fenced=(10,)), min(factor, len(sizes) + 1)
+    image = on_machines(2, *sizes, racks=racks, fenced=(10,))
+    factor = min(factor, len(sizes) + 1)
     placed = at_once(place(image, partitions=30, replication_factor=factor, rng=rng))
     for replicas in placed:
         assert len({node // 10 for node in replicas}) == len(replicas) == factor
@@ -205,7 +206,8 @@ def test_replicas_are_on_different_machines_and_in_as_many_racks_as_possible(
 
 @pytest.mark.parametrize("sizes", [(4, 4, 4), (2, 2, 2, 2, 2), (3, 3, 2, 2, 1, 1)])
 def test_small_topics_together_are_even_on_machines(sizes: tuple[int, ...]) -> None:
-    image, rng = on_machines(*sizes), random.Random(1)
+    image = on_machines(*sizes)
+    rng = random.Random(1)
     for _ in range(60):
         image = with_topic(
             image, at_once(place(image, partitions=2, replication_factor=3, rng=rng))

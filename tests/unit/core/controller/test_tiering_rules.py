@@ -204,7 +204,8 @@ def test_removing_the_config_returns_to_a_default_that_was_ever_on(features, sto
 
 
 def test_a_broker_without_the_archive_is_refused_once_a_topic_is_tiered() -> None:
-    raftlog, kafka = {"metadata.version": (19, 33)}, {"metadata.version": (7, 33)}
+    raftlog = {"metadata.version": (19, 33)}
+    kafka = {"metadata.version": (7, 33)}
     archive.check_broker(cluster(BOTH), 2, raftlog)
     image, _ = create(cluster(BOTH), "orders", {})
     archive.check_broker(image, 2, kafka)

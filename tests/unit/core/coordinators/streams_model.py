@@ -109,7 +109,9 @@ class Bench:
     """The coordinator of one group, whose records are kept in their stored form."""
 
     def __init__(self, image: MetadataImage, settings: Settings = SETTINGS) -> None:
-        self.shard, self.image, self.settings = GroupShard(), image, settings
+        self.shard = GroupShard()
+        self.image = image
+        self.settings = settings
         self.log: dict[bytes, bytes | None] = {}
         self.now_ms = 0
         self.leader_epoch = 1
@@ -199,7 +201,9 @@ class Instance:
     """
 
     def __init__(self, member_id: str, process_id: str, topology: Topology) -> None:
-        self.member_id, self.process_id, self.topology = member_id, process_id, topology
+        self.member_id = member_id
+        self.process_id = process_id
+        self.topology = topology
         self.epoch = 0
         self.has = TaskSets()
         self.told = TaskSets()
@@ -208,7 +212,8 @@ class Instance:
 
     def work(self) -> None:
         if self.has != self.told:
-            self.has, self.must_tell = self.told, True
+            self.has = self.told
+            self.must_tell = True
 
     def beat(self, bench: Bench, *, loses_reply: bool) -> None:
         fields: dict[str, Any] = (
@@ -233,7 +238,8 @@ class Instance:
         if loses_reply and self.has == self.told:
             self.must_tell = True
             return
-        self.epoch, self.must_tell = reply.member_epoch, False
+        self.epoch = reply.member_epoch
+        self.must_tell = False
         if reply.tasks is not None:
             self.told = reply.tasks
 

@@ -125,7 +125,8 @@ def test_uniform_moves_as_few_partitions_as_possible(
     if not left:
         return
     after = assign_uniform(left, counts)
-    had, has = owners(before), owners(after)
+    had = owners(before)
+    has = owners(after)
     assert all(has[place] == owner for place, owner in had.items() if owner != name)
     back = assign_uniform(again(left, after) | {name: members[name]._replace(current={})}, counts)
     assert all(back_owner in (has[place], name) for place, back_owner in owners(back).items())

@@ -88,7 +88,8 @@ def test_another_member_leads_when_the_leader_leaves():
 
 def test_a_group_is_restored_from_its_record():
     group = group_of(member("a", "range", "x"), member("b", "range", instance="i"))
-    group.generation, group.protocol = 7, "range"
+    group.generation = 7
+    group.protocol = "range"
     value = group.to_value({"a": b"1"})
     loaded = ClassicGroup("g")
     loaded.apply(KEY, value)
@@ -102,7 +103,8 @@ def test_a_group_is_restored_from_its_record():
 
 def test_members_keep_fields_that_their_record_lacks():
     group = group_of(member("a", "range", "x"), member("b", "range", "x", instance="i"))
-    group.generation, group.protocol = 7, "range"
+    group.generation = 7
+    group.protocol = "range"
     value = group.to_value({})
     renamed = msgspec.structs.replace(value.members[1], member_id="b2", assignment=b"2")
     for one in group.members.values():

@@ -392,7 +392,8 @@ def test_deleted_topics_are_forgotten(world: World) -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_a_new_coordinator_goes_on_with_any_group(seed: int) -> None:
-    rng, world = random.Random(seed), World()
+    rng = random.Random(seed)
+    world = World()
     for number, name in enumerate("tuv", 1):
         world.create(name, number, rng.randint(1, 4))
     for _ in range(80):

@@ -286,7 +286,8 @@ def test_the_state_of_a_deleted_topic_is_deleted() -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_records_below_the_oldest_snapshot_are_not_needed(seed: int) -> None:
-    rng, world = random.Random(seed), World()
+    rng = random.Random(seed)
+    world = World()
     world.initialize()
     start_offset = 0
     for offset in range(60):
@@ -297,7 +298,8 @@ def test_records_below_the_oldest_snapshot_are_not_needed(seed: int) -> None:
             start=start_offset,
             count=rng.randint(0, 3),
         )
-    expected, needed = world.read(), world.shard.first_needed_offset
+    expected = world.read()
+    needed = world.shard.first_needed_offset
     assert needed > 50, "after 5 updates there is a snapshot"
     world.reload(needed)
     assert world.read() == expected

@@ -314,7 +314,8 @@ def test_only_members_commit_offsets():
     first = bench.beat(member_id="a", member_epoch=0).member_epoch
     bench.beat(member_id="b", member_epoch=0)
     settle(bench, "a", "b")
-    group, context = bench.group, bench.context
+    group = bench.group
+    context = bench.context
     newest = group.members["a"].current.epoch
     # The topic belongs to the subtopology that reads it last.
     active = {
@@ -322,7 +323,8 @@ def test_only_members_commit_offsets():
         for task in group.members["a"].current.active
         if task.subtopology_id == group.readers["in"]
     }
-    kept, other = next(iter(active), 0), next(iter({0, 1} - active), 1)
+    kept = next(iter(active), 0)
+    other = next(iter({0, 1} - active), 1)
     group.validate_commit(commit("a", newest, other), context)
     if active:
         group.validate_commit(commit("a", first, kept), context)

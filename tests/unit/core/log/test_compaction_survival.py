@@ -109,7 +109,8 @@ LOGS = st.lists(
 @given(LOGS, st.data())
 def test_rounds_of_compaction(log: Any, data: st.DataObject) -> None:
     batches: list[bytes] = []
-    epoch, offset = 0, 0
+    epoch = 0
+    offset = 0
     for pairs, compression, step in log:
         epoch += step
         batches.append(batch_of(offset, *pairs, compression=compression, leader_epoch=epoch))
@@ -117,7 +118,8 @@ def test_rounds_of_compaction(log: Any, data: st.DataObject) -> None:
     original = records_of(batches)
     by_offset = {record.offset: record for record in original}
     ends = [parse_header(batch).end_offset for batch in batches]
-    start_offset, now_ms = 0, 0
+    start_offset = 0
+    now_ms = 0
     known: set[int] = set()  # Offsets of tombstones that a round has seen, and kept.
     for _ in range(data.draw(st.integers(1, 3))):
         now_ms += data.draw(st.sampled_from((1, RETENTION_MS)))
@@ -276,7 +278,8 @@ def test_a_marker_stays_until_its_transaction_is_gone_and_then_for_the_retention
         left = [
             run(survival.filter(parse_header(batch), batch, is_last=False)) for batch in batches
         ]
-        batches, aborted = [batch for batch in left if batch is not None], survival.aborted
+        batches = [batch for batch in left if batch is not None]
+        aborted = survival.aborted
         return [parse_header(batch).base_offset for batch in batches]
 
     # The last batch of the producer is empty now.

@@ -151,7 +151,8 @@ def test_a_conversion_keeps_the_records(
 ) -> None:
     batch = encode_batch(records, compression=source, **producer)
     converted = admitted(intake_of(compression_type=target), batch)
-    old, new = parse_header(batch), verify(converted)
+    old = parse_header(batch)
+    new = verify(converted)
     assert new._replace(crc=0, length=0) == old._replace(crc=0, length=0, attributes=NAMES[target])
     assert new.size_bytes == len(converted)
     assert new.crc == portable_extend(0, converted[21:])

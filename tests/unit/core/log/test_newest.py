@@ -30,7 +30,8 @@ def read(newest: LatestPerKey, log: bytes) -> int:
 @pytest.mark.parametrize("seed", seeds(50, short=10))
 def test_the_survivors_are_the_last_committed_record_of_each_key(seed: int) -> None:
     rng = random.Random(seed)
-    log, offset = [], 0
+    log = []
+    offset = 0
     open_transactions: dict[int, list[KeyedRecord]] = {}
     committed: list[KeyedRecord] = []
     for _ in range(80):
@@ -110,7 +111,8 @@ def test_batches_that_repeat_keys_leave_the_same_records_in_the_same_order(
         [(rng.choice(words), rng.randrange(3)) for _ in range(rng.randrange(1, 4))]
         for _ in range(25)
     ]
-    newest, offset = LatestPerKey(), 0
+    newest = LatestPerKey()
+    offset = 0
     last: dict[bytes, KeyedRecord] = {}
     for _ in range(20):
         part = b""
@@ -211,7 +213,8 @@ def test_a_record_with_too_long_a_value_or_a_key_of_negative_length_is_refused()
     keyless = encode_batch([Record(0, 0, None, b"value")])
     with pytest.raises(CorruptMessage):
         read(LatestPerKey(), keyless[:65] + b"\x03" + keyless[66:])
-    newest, batch = LatestPerKey(), encode_batch([Record(0, 0, b"key", b"value")])
+    newest = LatestPerKey()
+    batch = encode_batch([Record(0, 0, b"key", b"value")])
     read(newest, batch[:69] + b"\x0c" + batch[70:])
     with pytest.raises(CorruptMessage):
         list(newest.survivors())

@@ -72,7 +72,8 @@ def is_sent_back(
 
 def test_a_forgotten_producer_goes_on_with_a_new_leader_after_it_has_repeated_its_batches() -> None:
     """It had five requests in flight. The leader does not know whether earlier ones will follow."""
-    states, unknown_producers = ProducerStates(), UnknownProducers()
+    states = ProducerStates()
+    unknown_producers = UnknownProducers()
     assert all(
         is_sent_back(states, unknown_producers, header(sequence)) for sequence in range(10, 15)
     )
@@ -87,7 +88,8 @@ def test_a_forgotten_producer_goes_on_with_a_new_leader_after_it_has_repeated_it
 
 def test_batches_that_were_lost_with_the_old_leader_come_before_later_ones() -> None:
     """Otherwise they would be refused, which clients take for a sign that they had been written."""
-    states, unknown_producers = ProducerStates(), UnknownProducers()
+    states = ProducerStates()
+    unknown_producers = UnknownProducers()
     assert is_sent_back(states, unknown_producers, header(2))
     for sequence in range(3):
         assert not is_sent_back(states, unknown_producers, header(sequence))
@@ -101,7 +103,8 @@ def test_a_new_leader_refuses_a_gap_only_when_the_producer_has_repeated_its_batc
     """After a refusal librdkafka raises its epoch, and the batches that the old leader has
     replicated exist twice.
     """
-    states, unknown_producers = ProducerStates(), UnknownProducers()
+    states = ProducerStates()
+    unknown_producers = UnknownProducers()
     appended(states, header(0), 0)
     assert is_sent_back(states, unknown_producers, header(2, epoch=epoch))
     assert not is_sent_back(states, unknown_producers, header(missing, epoch=epoch))
@@ -110,14 +113,16 @@ def test_a_new_leader_refuses_a_gap_only_when_the_producer_has_repeated_its_batc
 
 
 def test_a_closed_gap_does_not_count_against_the_next_one() -> None:
-    states, unknown_producers = ProducerStates(), UnknownProducers()
+    states = ProducerStates()
+    unknown_producers = UnknownProducers()
     for sequence in range(2 * REQUESTS_IN_FLIGHT_MAX):
         appended(states, header(sequence), sequence)
         assert is_sent_back(states, unknown_producers, header(sequence + 2))
 
 
 def test_a_producer_that_gives_up_its_first_batches_is_not_refused_for_ever() -> None:
-    states, unknown_producers = ProducerStates(), UnknownProducers()
+    states = ProducerStates()
+    unknown_producers = UnknownProducers()
     assert [
         is_sent_back(states, unknown_producers, header(sequence)) for sequence in range(10, 16)
     ] == [True] * REQUESTS_IN_FLIGHT_MAX + [False]
@@ -295,7 +300,8 @@ def test_damaged_snapshot_is_refused(damage: object) -> None:
 
 
 def test_producers_append_while_a_snapshot_is_made() -> None:
-    states, count = ProducerStates(), 3 * PRODUCERS_PER_SLICE
+    states = ProducerStates()
+    count = 3 * PRODUCERS_PER_SLICE
     for producer in range(count):
         appended(states, header(0, producer=producer), producer)
     expected = snapshot_of(states)

@@ -49,7 +49,8 @@ def test_a_rate_of_zero_blocks_and_a_new_rate_starts_again() -> None:
 @pytest.mark.parametrize("seed", range(50))
 def test_no_period_exceeds_the_rate(seed: int) -> None:
     rng = random.Random(seed)
-    rate, size_max = rng.choice((10, 1000, 10**6)), rng.choice((1, 500, 10**5))
+    rate = rng.choice((10, 1000, 10**6))
+    size_max = rng.choice((1, 500, 10**5))
     throttle = Throttle(rate, now_ms=0)
     sent: list[tuple[int, int]] = []
     now_ms = 0

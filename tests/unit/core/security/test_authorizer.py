@@ -20,8 +20,12 @@ from tests.seeds import SEED
 ALICE = Principal("User", "alice")
 BOB = Principal("User", "bob")
 HOST = "10.0.0.1"
-TOPIC, GROUP = ResourceType.TOPIC, ResourceType.GROUP
-READ, WRITE, DESCRIBE, ALL = Operation.READ, Operation.WRITE, Operation.DESCRIBE, Operation.ALL
+TOPIC = ResourceType.TOPIC
+GROUP = ResourceType.GROUP
+READ = Operation.READ
+WRITE = Operation.WRITE
+DESCRIBE = Operation.DESCRIBE
+ALL = Operation.ALL
 NUMBERS = count(1)
 
 

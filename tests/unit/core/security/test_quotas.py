@@ -19,8 +19,10 @@ from raftlog.protocol.quotas import QuotaKey
 from tests.seeds import SEED
 
 PRODUCE = QuotaKey.PRODUCE
-ALICE, ANYBODY = ("user", "alice"), ("user", None)
-APP, ANY_APP = ("client-id", "app"), ("client-id", None)
+ALICE = ("user", "alice")
+ANYBODY = ("user", None)
+APP = ("client-id", "app")
+ANY_APP = ("client-id", None)
 
 
 def limited(values: dict[QuotaEntity, float], *, burst_s: float = 1) -> ClientQuotas:

@@ -133,7 +133,8 @@ def test_locks_end_and_can_be_renewed() -> None:
 
 
 def test_a_record_is_given_up_after_its_last_delivery() -> None:
-    records, log = RecordsInFlight(0), batch(0, 1)
+    records = RecordsInFlight(0)
+    log = batch(0, 1)
     for count in range(1, 6):
         assert acquire(records, log).ranges == [(0, 0, count)]
         snapshot = settle(records, "a", (0, 1, RELEASE))
@@ -142,7 +143,8 @@ def test_a_record_is_given_up_after_its_last_delivery() -> None:
 
 
 def test_records_with_few_deliveries_left_come_in_small_portions() -> None:
-    records, log = RecordsInFlight(0, [StoredBatch(0, 7, 0, 3)]), batch(0, 8)
+    records = RecordsInFlight(0, [StoredBatch(0, 7, 0, 3)])
+    log = batch(0, 8)
     assert acquire(records, log).ranges == [(0, 3, 4)]
     settle(records, "a", (0, 4, RELEASE))
     assert acquire(records, log).ranges == [(0, 0, 5)]  # Its last delivery.
@@ -151,7 +153,8 @@ def test_records_with_few_deliveries_left_come_in_small_portions() -> None:
 
 def test_too_many_records_in_flight() -> None:
     rules = Rules(lock_ms=1000, deliveries_max=5, locks_max=10)
-    records, log = RecordsInFlight(0), batch(0, 6) + batch(6, 6) + batch(12, 6)
+    records = RecordsInFlight(0)
+    log = batch(0, 6) + batch(6, 6) + batch(12, 6)
     assert acquire(records, log, rules=rules).ranges == [(0, 11, 1)]
     assert records.next_offset(rules) is None
     settle(records, "a", (7, 8, RELEASE))
@@ -237,7 +240,8 @@ def test_an_acknowledgement_counts_when_it_is_stored() -> None:
 
 def test_dead_letters() -> None:
     rules = Rules(lock_ms=1000, deliveries_max=2, locks_max=100, has_dead_letters=True)
-    records, log = RecordsInFlight(0), batch(0, 4)
+    records = RecordsInFlight(0)
+    log = batch(0, 4)
     acquire(records, log, rules=rules)
     assert settle(records, "a", (0, 1, REJECT), (1, 4, RELEASE), rules=rules).batches == [
         StoredBatch(0, 0, 3, 1),
@@ -293,12 +297,16 @@ def test_every_record_is_finished_once(seed: int) -> None:
     rules = Rules(
         lock_ms=100, deliveries_max=rng.choice((2, 3, 5, 10)), locks_max=rng.choice((5, 20, 60))
     )
-    log, end = [], 0
+    log = []
+    end = 0
     while end < 120:
-        first, count = end + (rng.random() < 0.2) * rng.randint(1, 5), rng.randint(1, 12)
+        first = end + (rng.random() < 0.2) * rng.randint(1, 5)
+        count = rng.randint(1, 12)
         log.append((first, batch(first, count)))
         end = first + count
-    coordinator, records, now_ms = Coordinator(), RecordsInFlight(0), 0
+    coordinator = Coordinator()
+    records = RecordsInFlight(0)
+    now_ms = 0
     held: dict[int, tuple[str, int]] = {}  # Who has a record, and until when.
     finished: set[int] = set()
 

@@ -412,7 +412,9 @@ class ClassicGroup(Struct):
             if self.members
             else {}
         )
-        self.members, self.static_members, self.supported = {}, {}, {}
+        self.members = {}
+        self.static_members = {}
+        self.supported = {}
         self.state = State.STABLE if value.members else State.EMPTY
         self.state_timestamp_ms = value.state_timestamp_ms
         self.generation, self.protocol, self.protocol_type = (
@@ -424,8 +426,10 @@ class ClassicGroup(Struct):
             member = known.get(stored.group_instance_id or stored.member_id) or Member(
                 stored.member_id, stored.group_instance_id
             )
-            member.member_id, member.assignment = stored.member_id, stored.assignment
-            member.client_id, member.client_host = stored.client_id, stored.client_host
+            member.member_id = stored.member_id
+            member.assignment = stored.assignment
+            member.client_id = stored.client_id
+            member.client_host = stored.client_host
             member.session_timeout_ms = member.rebalance_timeout_ms = stored.session_timeout_ms
             if stored.rebalance_timeout_ms != -1:
                 member.rebalance_timeout_ms = stored.rebalance_timeout_ms
@@ -433,5 +437,6 @@ class ClassicGroup(Struct):
             if protocol not in member.protocols:
                 member.protocols = (protocol,)
             self.add(member, value.protocol_type)
-        self.leader, self.stored = value.leader, value
+        self.leader = value.leader
+        self.stored = value
         self.subscribed_topics = self.compute_subscribed_topics()

@@ -46,7 +46,8 @@ NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 300_000
 
 def check_join(request: JoinRequest, settings: Settings) -> None:
     """Raises InvalidSessionTimeout."""
-    low, high = settings.group_min_session_timeout_ms, settings.group_max_session_timeout_ms
+    low = settings.group_min_session_timeout_ms
+    high = settings.group_max_session_timeout_ms
     if not low <= request.session_timeout_ms <= high:
         raise InvalidSessionTimeout(
             f"session timeout {request.session_timeout_ms} ms is not within {low} to {high} ms"
@@ -107,7 +108,8 @@ class Rebalance:
 
         So the last ones to rejoin a group that is too large are refused.
         """
-        group, size_max = self.group, self.context.settings.group_max_size
+        group = self.group
+        size_max = self.context.settings.group_max_size
         if group.state is State.EMPTY or len(group.members) < size_max:
             return True
         member = group.members.get(member_id)
@@ -119,7 +121,8 @@ class Rebalance:
         return member is not None
 
     def _join_new(self, request: JoinRequest) -> None:
-        group, instance_id = self.group, request.group_instance_id
+        group = self.group
+        instance_id = request.group_instance_id
         member_id = request.new_member_id(self.context)
         if instance_id is not None and instance_id in group.static_members:
             self._replace_static_member(
@@ -303,7 +306,8 @@ class Rebalance:
             group.transition(State.COMPLETING_REBALANCE, self.context.now)
             group.sync_deadline_ms = self.now_ms + group.rebalance_timeout_ms
             for member in group.members.values():
-                member.must_sync, member.is_new = True, False
+                member.must_sync = True
+                member.is_new = False
                 self._answer_join(
                     member, self._joined(member, with_members=member.member_id == group.leader)
                 )

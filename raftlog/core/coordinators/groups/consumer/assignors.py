@@ -118,7 +118,8 @@ class _Span(NamedTuple):
 
     @classmethod
     def of(cls, topics: Sequence[TopicId], counts: PartitionCounts) -> _Span:
-        ranges, end = {}, 0
+        ranges = {}
+        end = 0
         for topic_id in topics:
             ranges[topic_id] = range(end, end + counts[topic_id])
             end += counts[topic_id]
@@ -134,7 +135,8 @@ class _Span(NamedTuple):
                 topic_id = next(
                     topic_id for topic_id in self.topics if place in self.ranges[topic_id]
                 )
-                start, end = self.ranges[topic_id].start, self.ranges[topic_id].stop
+                start = self.ranges[topic_id].start
+                end = self.ranges[topic_id].stop
                 found = numbers[topic_id] = set()
             found.add(place - start)
         return {topic_id: frozenset(found) for topic_id, found in numbers.items()}

@@ -69,7 +69,8 @@ def upgrade(group: ClassicGroup, update: GroupUpdate) -> None:
     update.records.append(CoordinatorRecord(GroupKey(group.group_id), None))
     if not group.members:
         return
-    group_id, epoch = group.group_id, group.generation
+    group_id = group.group_id
+    epoch = group.generation
     taken: set[Place] = set()
     update.write(r.ConsumerGroupKey(group_id), r.ConsumerGroupValue(epoch))
     update.write(r.TargetEpochKey(group_id), r.TargetEpochValue(epoch))

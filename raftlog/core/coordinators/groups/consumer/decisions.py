@@ -152,7 +152,8 @@ class ConsumerDecisions(GroupUpdate):
         """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration; RebalanceInProgress, which
         extends the session as well.
         """
-        group, member_id = self.group, identity.member_id
+        group = self.group
+        member_id = identity.member_id
         member, _ = _classic_member(group, *identity)
         current = member.current
         _check_generation(current, generation)
@@ -167,7 +168,8 @@ class ConsumerDecisions(GroupUpdate):
 
     def leave(self, members: Sequence[MemberIdentity]) -> Outcome[list[ErrorCode]]:
         """Remove members of either protocol. Returns a code for each, in order."""
-        group, leaving = self.group, list[str]()
+        group = self.group
+        leaving = list[str]()
         codes = []
         for one in members:
             try:
@@ -222,7 +224,8 @@ def _enter(update: GroupUpdate, request: JoinRequest, member_id: str) -> Consume
 
     A static member that has started again replaces the former one.
     """
-    group, instance_id = update.group, request.group_instance_id
+    group = update.group
+    instance_id = request.group_instance_id
     if instance_id is None:
         return group.members.get(member_id, ConsumerMember())
     if request.member_id != NO_MEMBER_ID:

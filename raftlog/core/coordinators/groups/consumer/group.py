@@ -127,7 +127,8 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
     def apply(self, key: r.ConsumerKey, value: r.ConsumerValue | None) -> None:
         if isinstance(key, r.ConsumerGroupKey):
             assert isinstance(value, r.ConsumerGroupValue)
-            self.epoch, self.metadata_hash = value.epoch, value.metadata_hash
+            self.epoch = value.epoch
+            self.metadata_hash = value.metadata_hash
         elif isinstance(key, r.PartitionMetadataKey):
             self.has_partition_metadata = value is not None
         elif isinstance(key, r.MemberMetadataKey):

@@ -104,7 +104,8 @@ def _create(
     context: TurnContext,
 ) -> Outcome[HeartbeatReply]:
     """Create a group with its first member, in place of a classic group if there is one."""
-    update, waiting = GroupUpdate(ConsumerGroup(group_id), context), list[Answer]()
+    update = GroupUpdate(ConsumerGroup(group_id), context)
+    waiting = list[Answer]()
     if former is not None:
         if not (isinstance(former, ClassicGroup) and can_upgrade(former, context.settings)):
             raise GroupIdNotFound(f"Group {group_id} is not a consumer group.")
@@ -188,7 +189,9 @@ def _enter(update: GroupUpdate, request: HeartbeatRequest) -> ConsumerMember:
 
     A new one is empty; one that replaces a static member has the assignment of that one.
     """
-    group, member_id, instance_id = update.group, request.member_id, request.instance_id
+    group = update.group
+    member_id = request.member_id
+    instance_id = request.instance_id
     is_joining = request.member_epoch == JOIN_EPOCH
     if instance_id is None or not is_joining:
         is_new = is_joining and member_id not in group.members
@@ -211,7 +214,8 @@ def _checked(member: ConsumerMember, request: HeartbeatRequest) -> ConsumerMembe
     """Raises FencedMemberEpoch unless the epoch is the member's, or the one before because the last
     reply was lost.
     """
-    epoch, current = request.member_epoch, member.current
+    epoch = request.member_epoch
+    current = member.current
     if epoch == current.epoch:
         return member
     is_retry = (

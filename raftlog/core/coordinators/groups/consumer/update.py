@@ -71,7 +71,8 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
         one, from epoch 0.
         """
         group_id = self.group.group_id
-        former, target = self.group.members[former_id], self.group.targets.get(former_id, {})
+        former = self.group.members[former_id]
+        target = self.group.targets.get(former_id, {})
         self._drop(former_id)
         current = replace(former.current, epoch=0, previous_epoch=0)
         self.write(r.MemberMetadataKey(group_id, member_id), former.metadata)
@@ -113,7 +114,8 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
 
     def follow_epoch(self) -> None:
         """Compute a new target assignment if the group's epoch is newer than the last one."""
-        group, image = self.group, self.context.image
+        group = self.group
+        image = self.context.image
         if group.epoch <= group.target_epoch:
             return
         assignors = self.context.settings.group_consumer_assignors

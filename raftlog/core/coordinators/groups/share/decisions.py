@@ -64,7 +64,8 @@ class ShareDecisions(MemberUpdate[ShareGroup]):
 
         Only partitions with a state are assigned.
         """
-        group, topics = self.group, self.context.image.topics
+        group = self.group
+        topics = self.context.image.topics
         if group.epoch <= group.target_epoch:
             return
         subscriptions = {
@@ -88,7 +89,8 @@ class ShareDecisions(MemberUpdate[ShareGroup]):
 
     def assign(self, member_id: str) -> r.ShareAssignment:
         """Give a member its target."""
-        group, current = self.group, self.group.members[member_id].current
+        group = self.group
+        current = self.group.members[member_id].current
         if current.epoch != group.target_epoch:
             current = r.ShareAssignment(
                 epoch=group.target_epoch,

@@ -83,7 +83,8 @@ class ShareGroup(MemberGroup[ShareMember]):
             self.memory.has_all_states = False
         if isinstance(key, r.ShareGroupKey):
             assert isinstance(value, r.ShareGroupValue)
-            self.epoch, self.metadata_hash = value.epoch, value.metadata_hash
+            self.epoch = value.epoch
+            self.metadata_hash = value.metadata_hash
         elif isinstance(key, r.ShareMemberKey):
             self._apply_metadata(key.member_id, value)
         elif isinstance(key, r.ShareTargetEpochKey):

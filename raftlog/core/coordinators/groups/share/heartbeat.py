@@ -108,7 +108,8 @@ def share_heartbeat(
 
 def _stay(update: ShareDecisions, request: ShareHeartbeat) -> ShareHeartbeatReply:
     """A member joins, or begins a new session and says what has changed."""
-    group, member_id = update.group, request.member_id
+    group = update.group
+    member_id = request.member_id
     update.check_room(update.context.settings.group_share_max_size, member_id)
     is_joining = request.member_epoch == JOIN_EPOCH
     former = group.members.get(member_id, ShareMember()) if is_joining else group.member(member_id)

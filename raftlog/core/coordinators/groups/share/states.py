@@ -48,7 +48,9 @@ def new_partitions(group: ShareGroup, context: TurnContext) -> Mapping[Place, Of
     """
     if group.memory.has_all_states:
         return {}
-    topics, found, is_complete = context.image.topics, {}, True
+    topics = context.image.topics
+    found = {}
+    is_complete = True
     tried_ms = context.now.monotonic_ms - context.settings.group_share_initialize_retry_interval_ms
     for name in sorted(group.subscribed_topics & topics.keys()):
         topic = topics[name]
@@ -159,7 +161,8 @@ def begin_deletion(
     """
     group = shard.require_type(group_id, ShareGroup)
     _check_empty(group)
-    states, image = group.states, context.image
+    states = group.states
+    image = context.image
     wanted = (
         image.topic_names.keys()
         if names is None

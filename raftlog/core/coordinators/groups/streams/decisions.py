@@ -18,7 +18,8 @@ class StreamsDecisions(StreamsUpdate):
     """One decision about a group: see `groups.group.Decisions`."""
 
     def expire(self) -> Outcome[str]:
-        now_ms, memory = self.context.now.monotonic_ms, self.group.memory
+        now_ms = self.context.now.monotonic_ms
+        memory = self.group.memory
         late = self.group.late_members(now_ms)
         if late:
             self.remove(late)

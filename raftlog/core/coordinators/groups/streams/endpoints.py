@@ -18,7 +18,9 @@ def endpoints_of(group: StreamsGroup, image: MetadataImage) -> list[Mapping[str,
 
     Entries are kept until their member changes.
     """
-    topology, kept, found = group.topology, group.memory.endpoints, list[Mapping[str, Any]]()
+    topology = group.topology
+    kept = group.memory.endpoints
+    found = list[Mapping[str, Any]]()
     if topology is None:
         return found
     for member_id, member in group.members.items():
@@ -30,7 +32,8 @@ def endpoints_of(group: StreamsGroup, image: MetadataImage) -> list[Mapping[str,
 
 
 def _entry(member: StreamsMember, topology: Topology, image: MetadataImage) -> Mapping[str, Any]:
-    current, endpoint = member.current, member.metadata.endpoint
+    current = member.current
+    endpoint = member.metadata.endpoint
     assert endpoint is not None
     return {
         "user_endpoint": {"host": endpoint.host, "port": endpoint.port},
@@ -46,7 +49,8 @@ def _partitions(
 
     A topic may have fewer partitions than its subtopology has tasks.
     """
-    numbers, found = by_subtopology(tasks), list[Mapping[str, Any]]()
+    numbers = by_subtopology(tasks)
+    found = list[Mapping[str, Any]]()
     for subtopology in topology.subtopologies if numbers else ():
         for name in (
             sorted(set(subtopology.sources())) if subtopology.subtopology_id in numbers else ()

@@ -156,7 +156,8 @@ class StreamsGroup(MemberGroup[StreamsMember]):
             target = (
                 value if isinstance(value, r.TargetEpochValue) else r.TargetEpochValue(r.NO_EPOCH)
             )
-            self.target_epoch, self.target_timestamp_ms = target.epoch, target.timestamp_ms
+            self.target_epoch = target.epoch
+            self.target_timestamp_ms = target.timestamp_ms
         elif isinstance(key, r.TargetMemberKey):
             set_or_delete(
                 self.targets, key.member_id, value if isinstance(value, TaskSets) else None
@@ -165,7 +166,8 @@ class StreamsGroup(MemberGroup[StreamsMember]):
             self._apply_current(key.member_id, value)
         else:
             assert value is None or isinstance(value, Topology)
-            self.topology, self._readers = value, None
+            self.topology = value
+            self._readers = None
 
     def as_stored(self) -> Self:
         return replace(self, memory=Memory(), _readers=None)
@@ -173,7 +175,8 @@ class StreamsGroup(MemberGroup[StreamsMember]):
     def _hold(
         self, member_id: str, former: r.CurrentAssignment, current: r.CurrentAssignment
     ) -> None:
-        before, after = _tasks_of(former), _tasks_of(current)
+        before = _tasks_of(former)
+        after = _tasks_of(current)
         for task in before - after:
             left = tuple(holder for holder in self.holders.get(task, ()) if holder != member_id)
             if left:

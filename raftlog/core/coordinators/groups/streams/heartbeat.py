@@ -71,7 +71,8 @@ def streams_heartbeat(
 
     Raises GroupIdNotFound, and what `heartbeat` does.
     """
-    group, tombstones = shard.groups.get(group_id), list[CoordinatorRecord]()
+    group = shard.groups.get(group_id)
+    tombstones = list[CoordinatorRecord]()
     if request.member_epoch == JOIN_EPOCH and (
         group is None or (isinstance(group, ClassicGroup) and group.is_empty)
     ):
@@ -96,7 +97,8 @@ def streams_heartbeat(
         )
     if update.group.epoch > update.group.target_epoch and update.assignment_delay() is None:
         return with_new_target(update, lambda later: _reply(later, request, former))
-    reply, memory = _reply(update, request, former), group.memory
+    reply = _reply(update, request, former)
+    memory = group.memory
 
     def keep_memory(shard: Groups, _: TurnContext) -> Outcome[None]:
         """The records of a new group have none."""
@@ -138,7 +140,8 @@ def _follow_member(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsM
     Raises GroupMaxSizeReached, UnknownMemberId, FencedMemberEpoch, FencedInstanceId,
     UnreleasedInstanceId, InvalidRequest, StreamsInvalidTopology.
     """
-    member_id, memory = request.member_id, update.group.memory
+    member_id = request.member_id
+    memory = update.group.memory
     if request.member_epoch == JOIN_EPOCH:
         update.check_room(
             update.context.settings.group_streams_max_size, member_id, request.instance_id
@@ -172,7 +175,8 @@ def _follow_topology(update: StreamsUpdate, request: HeartbeatRequest) -> bool:
     A group without members takes any topology, so that an application can be stopped, changed and
     started. (Kafka refuses both.) Raises InvalidRequest for another topology at the same epoch.
     """
-    group, topology = update.group, request.topology
+    group = update.group
+    topology = request.topology
     if topology is None:
         return False
     if group.topology is not None and not group.is_empty and topology.epoch <= group.topology.epoch:
@@ -194,7 +198,9 @@ def _enter(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsMember:
 
     A new one is empty; one that replaces a static member has the tasks of that one.
     """
-    group, member_id, instance_id = update.group, request.member_id, request.instance_id
+    group = update.group
+    member_id = request.member_id
+    instance_id = request.instance_id
     if request.member_epoch != JOIN_EPOCH:
         return _checked(group.member(member_id, instance_id), request)
     owner_id = None if instance_id is None else group.static_members.get(instance_id)
@@ -210,7 +216,9 @@ def _checked(member: StreamsMember, request: HeartbeatRequest) -> StreamsMember:
     """Raises FencedMemberEpoch unless the epoch is the member's, or the one before because the last
     reply was lost.
     """
-    epoch, current, owned = request.member_epoch, member.current, request.owned
+    epoch = request.member_epoch
+    current = member.current
+    owned = request.owned
     is_retry = (
         epoch == current.previous_epoch
         and epoch < current.epoch
@@ -287,9 +295,12 @@ def _reply(
 
     Raises FencedMemberEpoch.
     """
-    member_id, config, memory = request.member_id, update.config, update.group.memory
+    member_id = request.member_id
+    config = update.config
+    memory = update.group.memory
     current = update.reconcile(member_id, owned=request.owned)
-    metadata, assigned = update.group.members[member_id].metadata, current.assigned
+    metadata = update.group.members[member_id].metadata
+    assigned = current.assigned
     has_changed = assigned != former.current.assigned
     # After a lost response, a member says what it has. It may not have opened all tasks yet that it
     # was told before, so it is told again.
@@ -317,7 +328,9 @@ def _reply(
 
 
 def _statuses(update: StreamsUpdate, metadata: r.MemberMetadata, *, version: int) -> list[Status]:
-    configured, memory, found = update.configured, update.group.memory, list[Status]()
+    configured = update.configured
+    memory = update.group.memory
+    found = list[Status]()
     epoch = configured.topology.epoch
     if metadata.topology_epoch < epoch:
         text = (

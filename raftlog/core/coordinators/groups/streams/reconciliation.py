@@ -85,7 +85,8 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
 
     def _towards_target(self, epoch: int) -> CurrentAssignment:
         """Go towards the target. The member stays at `epoch` while it has tasks to give up."""
-        current, target = self.current, self.target
+        current = self.current
+        target = self.target
         # It has their state, and does not process them.
         replicas = current.standby | current.warmup
         wanted_replicas = target.standby | target.warmup

@@ -106,7 +106,9 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
 
         Raises StreamsInvalidTopology.
         """
-        value, topology, memory = self.group.value, self.group.topology, self.group.memory
+        value = self.group.value
+        topology = self.group.topology
+        memory = self.group.memory
         assert topology is not None
         topics_hash = value.metadata_hash
         if (
@@ -230,7 +232,9 @@ def with_new_target(update: StreamsUpdate, finish: Finish, *, reply: Any = LATER
     in parts. Its epoch comes last: until then, the group's epoch is ahead, and another coordinator
     would assign the tasks again.
     """
-    group, config, found = update.group, update.config, list[tuple[str, TaskSets]]()
+    group = update.group
+    config = update.config
+    found = list[tuple[str, TaskSets]]()
     configured = update.configured
 
     def store(shard: Groups, context: TurnContext) -> Outcome[Any]:
@@ -254,7 +258,8 @@ def _assign(
     for place, (member_id, member) in enumerate(group.members.items()):
         if place % TARGETS_PER_WRITE == 0:
             yield
-        target, current = group.targets.get(member_id, TaskSets()), member.current
+        target = group.targets.get(member_id, TaskSets())
+        current = member.current
         if member.metadata.topology_epoch >= configured.topology.epoch:
             offsets = group.memory.task_offsets.get(member_id)
             with_state = (target.standby | current.standby | current.warmup).union(

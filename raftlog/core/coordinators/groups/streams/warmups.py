@@ -77,7 +77,8 @@ def target_of(group: StreamsGroup, member_id: str, config: StreamsGroupConfig) -
     """Return what a member should have now: its target, but for tasks whose state is not restored
     yet.
     """
-    target, moves = group.targets.get(member_id, TaskSets()), group.memory.moves
+    target = group.targets.get(member_id, TaskSets())
+    moves = group.memory.moves
     staying = frozenset(task for task, move in moves.items() if move.old == member_id)
     coming = frozenset(task for task, move in moves.items() if move.new == member_id)
     if not staying and not coming:
@@ -89,7 +90,8 @@ def target_of(group: StreamsGroup, member_id: str, config: StreamsGroupConfig) -
 
 
 def _has_caught_up(offsets: TaskOffsets, task: Task, config: StreamsGroupConfig) -> bool:
-    offset, end_offset = offsets.offsets.get(task), offsets.end_offsets.get(task)
+    offset = offsets.offsets.get(task)
+    end_offset = offsets.end_offsets.get(task)
     return (
         offset is not None
         and end_offset is not None
