@@ -145,9 +145,8 @@ def test_a_change_does_not_fail_silently(cluster: Cluster, admin: Admin, group: 
     done = admin.alter_offsets(
         group, offsets={("missing", 0): 1, ("orders", 0): 4}, on_error=failed.__setitem__
     )
-    assert [change.partition for change in done.changes] == [("orders", 0)] and list(failed) == [
-        ("missing", 0)
-    ]
+    assert [change.partition for change in done.changes] == [("orders", 0)]
+    assert list(failed) == [("missing", 0)]
     with (
         cluster.fail("OffsetCommit", error="GROUP_AUTHORIZATION_FAILED"),
         pytest.raises(NotAuthorized),
@@ -258,7 +257,8 @@ def test_a_share_group(cluster: Cluster, admin: Admin) -> None:
         "share",
         cluster.lag("workers"),
         [2, 2],
-    ) and found.lag == 10
+    )
+    assert found.lag == 10
     with pytest.raises(InvalidArgument, match="whole topics"):
         admin.delete_offsets("workers", partitions="orders:0")
     assert len(admin.delete_offsets("workers", partitions="orders").changes) == 2

@@ -106,10 +106,8 @@ def test_a_hanging_transaction_is_diagnosed_found_and_aborted(
 
     (finding,) = (each for each in admin.diagnose() if each.check == "transactions")
     assert (finding.level, finding.subjects) == ("problem", ("ship-0",))
-    assert (
-        "--start-offset 1" in finding.fixes[0].command
-        and str(finding) == f"PROBLEM (transactions): {finding.text}"
-    )
+    assert "--start-offset 1" in finding.fixes[0].command
+    assert str(finding) == f"PROBLEM (transactions): {finding.text}"
     assert "transactions" not in [each.check for each in admin.diagnose(ignore="transactions")]
 
     with pytest.raises(ClientError, match="belongs to the transactional id ship"):

@@ -89,7 +89,8 @@ def test_wrong_arguments_change_nothing(admin: Admin, call: Callable[[Admin], ob
     with pytest.raises(InvalidArgument) as raised:
         call(admin)
     assert "hunter2" not in str(raised.value)
-    assert [topic.name for topic in admin.list_topics()] == ["orders"] and admin.list_groups() == []
+    assert [topic.name for topic in admin.list_topics()] == ["orders"]
+    assert admin.list_groups() == []
 
 
 def test_integers_of_other_types_work(admin: Admin) -> None:

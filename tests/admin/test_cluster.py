@@ -38,7 +38,8 @@ def test_the_cluster_is_described(cluster: Cluster, admin: Admin) -> None:
         node: broker.port for node, broker in witness.brokers.items()
     }
     assert [broker.rack for broker in admin.list_brokers()] == ["a", "b", "c"]
-    assert admin.list_apis(2)[0].name == "Produce" and admin.list_apis() == admin.list_apis(2)
+    assert admin.list_apis(2)[0].name == "Produce"
+    assert admin.list_apis() == admin.list_apis(2)
 
 
 def test_log_directories_are_described_for_each_broker(admin: Admin) -> None:
@@ -51,7 +52,9 @@ def test_log_directories_are_described_for_each_broker(admin: Admin) -> None:
     assert replicas(admin.describe_log_dirs(partitions=[])) == []
     failed: dict[int, ClientError] = {}
     found = admin.describe_log_dirs([1, 77], on_error=failed.__setitem__)
-    assert found[1][0].broker == 1 and list(found) == [1] and list(failed) == [77]
+    assert found[1][0].broker == 1
+    assert list(found) == [1]
+    assert list(failed) == [77]
     with pytest.raises(ClientError, match="broker 77"):
         admin.describe_log_dirs([1, 77])
     with pytest.raises(NotFound):
@@ -66,10 +69,10 @@ def test_features_are_lowered_and_raised(cluster: Cluster, admin: Admin) -> None
             feature.level for feature in admin.list_features() if feature.name == "group.version"
         )
 
-    assert (
-        admin.downgrade_features({"group.version": 0}, validate_only=True) == {"group.version": 0}
-        and level() == 1
-    )
+    assert admin.downgrade_features({"group.version": 0}, validate_only=True) == {
+        "group.version": 0
+    }
+    assert level() == 1
     admin.downgrade_features({"group.version": 0})
     cluster.wait_until(lambda: level() is None)
     assert admin.upgrade_features({}) == {}

@@ -94,11 +94,9 @@ def test_a_cluster_is_rebalanced_and_a_broker_leaves(
         (0, 1),
         (0, 1),
     ]
-    assert (
-        plan.copy_bytes > 6_000_000
-        and plan.duration_s == 1
-        and witness.replicas() == [[1], [1], [1]]
-    )
+    assert plan.copy_bytes > 6_000_000
+    assert plan.duration_s == 1
+    assert witness.replicas() == [[1], [1], [1]]
     assert admin.rebalance(throttle="20MiB", progress=print).moves == plan.moves
     assert capsys.readouterr().out.splitlines()[-1].startswith("2 of 2 partitions")
     witness.cluster.wait_until(lambda: sorted(witness.replicas()) == [[1], [2], [3]])
@@ -153,7 +151,8 @@ def test_moves_are_started_listed_cancelled_and_awaited(admin: Admin, witness: W
         (0, (1,), (2,)),
         (1, (1,), (2,)),
     ]
-    assert admin.list_reassignments() == started and admin.list_reassignments(("t", 2)) == []
+    assert admin.list_reassignments() == started
+    assert admin.list_reassignments(("t", 2)) == []
     assert [each.state for each in admin.verify_reassignments().partitions] == ["moving", "moving"]
     assert admin.cancel_reassignments([]) == []
     assert admin.cancel_reassignments([("t", 0)]) == started[:1]
@@ -181,7 +180,8 @@ def test_moves_that_have_ended_or_vanished_do_not_spoil_a_cancellation(
         admin.cancel_reassignments([("deleted", 0), ("t", 0)], on_error=failed.__setitem__)
         == started
     )
-    assert list(failed) == [("deleted", 0)] and isinstance(failed["deleted", 0], NotFound)
+    assert list(failed) == [("deleted", 0)]
+    assert isinstance(failed["deleted", 0], NotFound)
     witness.wait_until_unthrottled()
 
     for node, partitions in ((2, [("t", 1)]), (3, None)):
@@ -250,9 +250,8 @@ def test_mistakes_change_nothing(admin: Admin, witness: Witness) -> None:
         with pytest.raises(NotFound, match="missing-0"):
             admin.reassign({("missing", 0): [2]}, dry_run=dry_run)
     failed = {}
-    assert admin.reassign(
-        {("t", 0): [9]}, throttle=SLOWLY, on_error=failed.__setitem__
-    ) == [] and list(failed) == [("t", 0)]
+    assert admin.reassign({("t", 0): [9]}, throttle=SLOWLY, on_error=failed.__setitem__) == []
+    assert list(failed) == [("t", 0)]
     witness.wait_until_unthrottled()
     assert witness.replicas() == [[1], [1], [1]]
 

@@ -178,7 +178,9 @@ def test_each_committed_record_arrives_once(
             ask_to_stop(sink.process.pid)
         assert [sink.process.wait(WAIT_S) for sink in sinks] == [0, 0]
         logged = sorted(record.key.decode() for record in admin.consume(TOPIC, read_committed=True))
-    assert committed and committed <= set(logged) and aborted.isdisjoint(logged)
+    assert committed
+    assert committed <= set(logged)
+    assert aborted.isdisjoint(logged)
     for lake in lakes:
         good = lake.column("_key")
         bad = [key.decode() for key in lake.errors.column("_raw_key")]

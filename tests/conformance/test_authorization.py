@@ -210,9 +210,8 @@ def test_a_consumer_that_loses_its_permission_reads_nothing_more(cluster: Cluste
         await admin.request(ApiKey.DELETE_ACLS, {"filters": [everything]}, timeout_ms=60_000)
         await admin.request(ApiKey.PRODUCE, produce(name="private"), version=12, timeout_ms=60_000)
         (partition,) = (await waiting).responses[0].partitions
-        assert (
-            partition.error_code is ErrorCode.topic_authorization_failed and not partition.records
-        )
+        assert partition.error_code is ErrorCode.topic_authorization_failed
+        assert not partition.records
 
     asyncio.run(main())
 

@@ -51,7 +51,8 @@ def consumer_of(cluster: Cluster, group: str, **settings: Any) -> Consumer:
 
 def receive(consumer: Consumer) -> Any:
     messages = consumer.consume(1, TIMEOUT_S)
-    assert messages and messages[0].error() is None
+    assert messages
+    assert messages[0].error() is None
     return messages[0]
 
 

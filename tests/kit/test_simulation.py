@@ -76,7 +76,8 @@ def test_an_ordinary_test_misses_the_bug_of_the_example() -> None:
 def test_the_simulation_finds_it_and_shows_the_crash_that_leads_to_it() -> None:
     failure = failure_of(run_example)
     lines = str(failure).splitlines()
-    assert lines[0].startswith("at_least_once: 'order ") and lines[0].endswith("was never handled")
+    assert lines[0].startswith("at_least_once: 'order ")
+    assert lines[0].endswith("was never handled")
     assert "The faults that lead to this: program crashes" in lines
     crash = next(
         number for number, line in enumerate(lines) if line.endswith("the program crashes")

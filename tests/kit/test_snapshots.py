@@ -117,7 +117,8 @@ def test_a_new_controller_does_not_create_the_topics_again(
             ),
         )
         cluster.load(snapshot)
-        assert is_replaced and cluster.snapshot().content.topics.keys() == {"orders", "audit-a"}
+        assert is_replaced
+        assert cluster.snapshot().content.topics.keys() == {"orders", "audit-a"}
 
 
 @pytest.mark.parametrize("nodes", [1, 3])

@@ -78,5 +78,6 @@ def test_an_acknowledgement_that_fails(cluster: Cluster) -> None:
         "ShareAcknowledge", topic="jobs", error="INVALID_RECORD_STATE", times=1
     ) as fault:
         (problem,) = worker.commit_sync(TIMEOUT_S).values()
-    assert fault.hits == 1 and problem is not None
+    assert fault.hits == 1
+    assert problem is not None
     assert [record.value for record in cluster.records_in_flight("jobs")] == [b"tea"]

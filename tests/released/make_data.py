@@ -122,7 +122,8 @@ def joined(cluster: StoredCluster, group: str, **settings: Any) -> Consumer:
     )
     consumer.subscribe(["codecs"])
     message = consumer.poll(TIMEOUT_S)
-    assert message is not None and not message.error()
+    assert message is not None
+    assert not message.error()
     return consumer
 
 

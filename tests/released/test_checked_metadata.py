@@ -23,7 +23,8 @@ def test_the_sample_is_intact():
         3,
         5,
     )
-    assert found.state.has_checksum and found.identity is not None
+    assert found.state.has_checksum
+    assert found.identity is not None
 
 
 def test_its_checksums_are_used(tmp_path):

@@ -258,7 +258,8 @@ def test_the_archive_is_restored(directory: Path, tmp_path: Path) -> None:
         } == running.expected["deleted"]
         running.send("tiered", range(2000, 2001))
         status, answer = running.http("/subjects/after/versions", {"schema": '"float"'})
-        assert status == 200 and answer["id"] > 10_000
+        assert status == 200
+        assert answer["id"] > 10_000
 
 
 def test_everything_is_as_it_was(cluster: Running) -> None:

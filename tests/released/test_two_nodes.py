@@ -216,7 +216,8 @@ def test_schemas_keep_their_ids_and_rules(cluster: TwoNodes) -> None:
         cluster.http(f"/subjects/{subject}/versions", {"schema": '"boolean"'})
         for subject in ("avro-value", "address", "new")
     ]
-    assert [status for status, _ in answers] == [409, 422, 200] and answers[-1][1]["id"] >= 10
+    assert [status for status, _ in answers] == [409, 422, 200]
+    assert answers[-1][1]["id"] >= 10
 
 
 def test_the_share_group_continues(cluster: TwoNodes) -> None:

@@ -122,7 +122,8 @@ def test_nodes_are_replaced_one_by_one(former_python: Path, tmp_path: Path) -> N
         for operation in operations
         if operation.f == "send" and operation.process.startswith("rd-idempotent")
     ]
-    assert len(sent) > 200 and {operation.outcome for operation in sent} == {"ok"}
+    assert len(sent) > 200
+    assert {operation.outcome for operation in sent} == {"ok"}
     assert {operation.process for operation in sent} == {sent[0].process}, (
         "the producer had a fatal error and was replaced"
     )

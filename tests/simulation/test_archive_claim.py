@@ -151,7 +151,9 @@ def test_an_old_copy_takes_the_archive_only_on_request_and_deletes_no_topic_that
         await create(original, "later")
         await asyncio.sleep(PERIOD_S * (2 * LINKS_KEPT + 2))
         numbers = await link_numbers(store)
-        assert numbers[0] == 0 and numbers[1] > 2 and len(tokens_of(original.newest)) <= 3
+        assert numbers[0] == 0
+        assert numbers[1] > 2
+        assert len(tokens_of(original.newest)) <= 3
         assert len(await state_keys(store)) <= 3  # Renewals cause none.
         await original.kill(1)
         before = dict(original.store.objects)

@@ -234,7 +234,8 @@ async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(
     await scene.until_uploaded()
     whole = scene.store.objects.pop(key := scene.keys(".log")[1])
     await asyncio.sleep(2 * GRACE_S)
-    assert keys(scene, HEAD) and any(
+    assert keys(scene, HEAD)
+    assert any(
         "lacks objects" in each for each in scene.archive_manager().archive.problems.values()
     )
     if fix == "take":
@@ -472,7 +473,8 @@ async def test_segments_that_the_store_has_lost_in_silence_are_a_problem(scene: 
     await asyncio.sleep(CHECK_INTERVALS * INTERVAL_S)
     await scene.until(lambda: any(lost[0].rpartition(".")[0] in each for each in problems.values()))
     await take(scene)
-    assert not problems and records_of(await backup_of(scene)) == scene.written
+    assert not problems
+    assert records_of(await backup_of(scene)) == scene.written
 
 
 @on_stage()
@@ -499,7 +501,8 @@ async def test_a_new_leader_with_a_lower_high_watermark_writes_no_shorter_head(
     await scene.cluster.kill(2)
     await scene.start(3)
     await asyncio.sleep(2 * GRACE_S)
-    assert scene.leader() == 3 and newest(scene).end_offset == 12
+    assert scene.leader() == 3
+    assert newest(scene).end_offset == 12
 
 
 @pytest.mark.parametrize("seed", seeds(100, short=1, long=6))

@@ -76,7 +76,8 @@ async def test_a_restart_does_not_make_waiting_records_younger(
     await scene.cluster.stop(1)
     await scene.start(1)
     for _ in range(20):
-        assert figure_ms(scene) == math.inf and "is unknown" in next(archive_notes(facts(scene)))
+        assert figure_ms(scene) == math.inf
+        assert "is unknown" in next(archive_notes(facts(scene)))
         await asyncio.sleep(0.5)
     assert any(
         "may lack more than the last" in finding.text for finding in check_archive(facts(scene))
@@ -119,7 +120,8 @@ async def test_an_archive_that_refuses_the_cluster_is_not_up_to_date(
         scene.store.objects.clear()
         scene.store.objects.update(older if change == "older" else {})
     await asyncio.sleep(30)
-    assert figure_ms(scene) == math.inf and "is unknown" in next(archive_notes(facts(scene)))
+    assert figure_ms(scene) == math.inf
+    assert "is unknown" in next(archive_notes(facts(scene)))
     (finding,) = [each for each in check_archive(facts(scene)) if each.is_cause]
     assert ("catch up by themselves" in finding.meaning) == (change == "empty")
 

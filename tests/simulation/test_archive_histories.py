@@ -95,7 +95,8 @@ async def test_a_restore_has_only_the_records_of_the_copy_that_took_the_archive_
         assert (records_of(backup), backup.losses) == (
             scene.written,
             [],
-        ) and await scene.read() == scene.written
+        )
+        assert await scene.read() == scene.written
         if state is not None:
             await scene.cluster.stop(1)
             await run_from(scene, state, count=1)
@@ -161,7 +162,8 @@ async def test_records_that_an_exchanged_archive_lacks_stay_on_the_disk_and_are_
     )
     await scene.configure(local_retention_bytes=0)
     await asyncio.sleep(SETTLED_S)
-    assert scene.log().log_start_offset <= 3 and any(
+    assert scene.log().log_start_offset <= 3
+    assert any(
         "archive.claim=take" in each for each in scene.archive_manager().archive.problems.values()
     )
     await take(scene)
@@ -171,7 +173,8 @@ async def test_records_that_an_exchanged_archive_lacks_stay_on_the_disk_and_are_
         scene.written,
         [],
         {},
-    ) and await scene.read() == scene.written
+    )
+    assert await scene.read() == scene.written
 
 
 @on_stage()
@@ -276,10 +279,8 @@ async def test_the_state_of_the_other_cluster_is_not_restored_in_silence(scene: 
     await take(scene)
     await scene.until_remote()
     backup = await backup_of(scene)
-    assert (
-        "state is from before archive.claim=take" in backup.losses[0]
-        and records_of(backup) == scene.written
-    )
+    assert "state is from before archive.claim=take" in backup.losses[0]
+    assert records_of(backup) == scene.written
     scene.store.set_fault(None)
     await asyncio.sleep(SETTLED_S)
     assert not (await backup_of(scene)).losses

@@ -47,7 +47,8 @@ async def restore(scene: Scene, cluster_id: str = "restored") -> None:
 async def assert_unmounting_is_an_outage(scene: Scene) -> None:
     scene.store.set_fault(StoreFault.EMPTY)
     await asyncio.sleep(SETTLED_S)
-    assert link_key(0) not in scene.store.mount_point and scene.log().earliest_offset == 0
+    assert link_key(0) not in scene.store.mount_point
+    assert scene.log().earliest_offset == 0
     assert "archive.claim" not in scene.cluster.newest.broker_configs(1)
     scene.store.set_fault(None)
     assert await scene.read() == scene.written
@@ -103,7 +104,8 @@ async def test_a_request_that_is_given_twice_begins_one_archive(scene: Scene) ->
     await scene.write(2)
     await scene.until_remote()
     scene.store.set_fault(StoreFault.EMPTY)
-    assert "is missing or empty" in await refusal(scene) and scene.log().earliest_offset == 4
+    assert "is missing or empty" in await refusal(scene)
+    assert scene.log().earliest_offset == 4
     scene.store.set_fault(None)
     assert (await read_owner(scene.store.client())).generation == 2
 
@@ -153,7 +155,8 @@ async def test_an_archive_is_taken_back_from_restores_whose_clusters_never_ran(
         scene.written,
         [],
         {},
-    ) and await scene.read() == scene.written
+    )
+    assert await scene.read() == scene.written
 
 
 @pytest.mark.parametrize("is_restored_again", [False, True])
@@ -171,7 +174,5 @@ async def test_an_archive_is_not_taken_back_after_a_restored_cluster_has_used_it
     owner = await read_owner(store)
     assert "can't be taken back" in await refusal(scene)
     await request(scene, "take")
-    assert (
-        "archive.claim=take was removed without an effect" in await refusal(scene)
-        and await read_owner(store) == owner
-    )
+    assert "archive.claim=take was removed without an effect" in await refusal(scene)
+    assert await read_owner(store) == owner

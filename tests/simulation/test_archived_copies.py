@@ -166,16 +166,15 @@ async def test_a_copy_is_continued_by_the_next_leader_and_costs_nothing_while_id
     await scene.move_to(2, 1)
     await scene.write(1)
     second = await until_copied(scene)
-    assert second.pieces[:-1] == first.pieces and second.pieces[-1].size_bytes == BATCH_BYTES
+    assert second.pieces[:-1] == first.pieces
+    assert second.pieces[-1].size_bytes == BATCH_BYTES
     assert await restored(scene) == scene.written
     await scene.until(lambda: len(keys(scene)) == 1 + 3 * len(second.pieces))
     await asyncio.sleep(GRACE_S + 1)
     requests = requests_for(scene, BACKUPS)
     await asyncio.sleep(GRACE_S + 1)
-    assert (
-        not requests
-        and len([key for key in scene.store.objects if key.startswith(PROGRESS)]) <= 3 * 4
-    )
+    assert not requests
+    assert len([key for key in scene.store.objects if key.startswith(PROGRESS)]) <= 3 * 4
     assert (status(scene).unarchived_ms, status(scene).remote[:2]) == (
         0,
         (len(second.pieces), 9 * BATCH_BYTES),
@@ -192,17 +191,14 @@ async def test_deleted_records_are_reported_soon_and_a_clean_stop_uploads_the_re
     await scene.delete_records(2)
     await asyncio.sleep(5)
     found = await position(scene)
-    assert (found.start_offset, found.archived_end, found.high_watermark) == (2, 2, 6) and not keys(
-        scene
-    )
+    assert (found.start_offset, found.archived_end, found.high_watermark) == (2, 2, 6)
+    assert not keys(scene)
     written_ms = scene.archive_manager().archive.clock.wall_ms()
     await scene.cluster.stop(1)
     found = await position(scene)
-    assert (
-        await restored(scene) == scene.written[2:]
-        and found.archived_end == 6
-        and found.complete_ms >= written_ms
-    )
+    assert await restored(scene) == scene.written[2:]
+    assert found.archived_end == 6
+    assert found.complete_ms >= written_ms
 
 
 @on_stage(archive_interval_ms=60_000)
@@ -211,7 +207,8 @@ async def test_a_clean_stop_uploads_the_rest_of_a_tiered_partition(scene: Scene)
     await asyncio.sleep(5)
     await scene.write(1)
     await scene.cluster.stop(1)
-    assert len(scene.keys("manifest")) == 1 and (await position(scene)).archived_end == 1
+    assert len(scene.keys("manifest")) == 1
+    assert (await position(scene)).archived_end == 1
 
 
 @on_stage()
@@ -240,11 +237,9 @@ async def test_small_pieces_are_merged_and_large_ranges_are_cut(scene: Scene) ->
         for _ in range(17):
             await scene.write(1)
             head = await until_copied(scene)
-    assert (
-        2 <= len(large) <= 3
-        and head.pieces[: len(large)] == large
-        and len(head.pieces) == len(large) + 1
-    )
+    assert 2 <= len(large) <= 3
+    assert head.pieces[: len(large)] == large
+    assert len(head.pieces) == len(large) + 1
     assert await restored(scene) == scene.written
 
 
@@ -281,7 +276,8 @@ async def test_records_that_an_unclean_election_has_lost_stay_for_a_time(scene: 
     await until_copied(scene)
     await asyncio.sleep(2 * GRACE_S)
     assert await restored(scene) == scene.written
-    assert set(lost) <= set(keys(scene)) and status(scene).strays == (
+    assert set(lost) <= set(keys(scene))
+    assert status(scene).strays == (
         len(lost),
         8 * BATCH_BYTES,
         lost[0],
@@ -310,7 +306,8 @@ async def test_a_former_leader_that_is_cut_off_deletes_nothing(scene: Scene) -> 
     assert not [
         key for call in delete.call_args_list for key in call.args[0] if key.startswith(BACKUPS)
     ]
-    assert newest(scene) == head and await restored(scene) == scene.written
+    assert newest(scene) == head
+    assert await restored(scene) == scene.written
     assert (await position(scene)).leader_epoch == head.stamp.leader_epoch
 
 
@@ -515,7 +512,8 @@ async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(
         await work
         await until_copied(scene)
         check_heads()
-    assert len(checked) > 2 and scene.log().purge_count
+    assert len(checked) > 2
+    assert scene.log().purge_count
 
 
 # --- Schemas and transactions ---
@@ -550,7 +548,8 @@ async def test_schemas_are_archived_at_once_and_before_records(
             for error in scene.archive_manager().archive.problems.values()
         )
     )
-    assert not keys(scene) and not scene.keys("")
+    assert not keys(scene)
+    assert not scene.keys("")
     scene.store.set_fault(None)
     await scene.until(lambda: not status(scene).unarchived_ms)
     assert newest(scene, SCHEMAS).end_offset == 2
@@ -614,9 +613,8 @@ async def test_the_state_of_transactions_is_copied_promptly_but_not_at_each_chan
         if name.topic == TRANSACTION_STATE_TOPIC
     )
     head = newest(scene, TRANSACTION_STATE_TOPIC)
-    assert (
-        head.end_offset == end_offset > 30 and len(keys(scene, HEAD, TRANSACTION_STATE_TOPIC)) <= 7
-    )
+    assert head.end_offset == end_offset > 30
+    assert len(keys(scene, HEAD, TRANSACTION_STATE_TOPIC)) <= 7
 
 
 # --- The status ---
@@ -633,10 +631,8 @@ async def test_the_status_counts_an_outage_also_on_a_new_leader(
     scene.store.set_fault(StoreFault.DOWN)
     await scene.write(2)
     await asyncio.sleep(10)
-    assert (
-        10_000 <= status(scene).unarchived_ms < 11_000
-        and status(scene).unarchived_bytes == 2 * BATCH_BYTES
-    )
+    assert 10_000 <= status(scene).unarchived_ms < 11_000
+    assert status(scene).unarchived_bytes == 2 * BATCH_BYTES
     await scene.move_to(2, 1)
     await asyncio.sleep(0.1)
     assert 10_000 <= status(scene).unarchived_ms < 15_000
@@ -663,4 +659,5 @@ async def test_copies_and_the_status_work_while_the_catalog_cannot_be_read(scene
         await scene.configure(remote_storage_enable="true")
         await scene.write(1)
         await asyncio.sleep(10)
-        assert status(scene).is_tiered and 10_000 <= status(scene).unarchived_ms < 11_000
+        assert status(scene).is_tiered
+        assert 10_000 <= status(scene).unarchived_ms < 11_000

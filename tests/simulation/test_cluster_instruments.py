@@ -151,7 +151,8 @@ def test_a_turn_of_the_event_loop_that_handles_many_records_is_a_problem() -> No
                 replay.add(NoOpRecord())
             assert not problems
             replay.add(NoOpRecord())
-        assert len(problems) == 1 and problems[0].startswith(turns.CHECKER)
+        assert len(problems) == 1
+        assert problems[0].startswith(turns.CHECKER)
 
     virtual_time.run(main())
 
@@ -165,7 +166,8 @@ def test_an_endless_loop_is_a_problem() -> None:
     problems: list[str] = []
     with hangs.watching(lambda: 7.0, problems.append, after_s=0.02):
         virtual_time.run(spin())
-    assert len(problems) == 1 and problems[0].startswith("node hangs: at 7.000 s")
+    assert len(problems) == 1
+    assert problems[0].startswith("node hangs: at 7.000 s")
 
 
 @pytest.mark.soak

@@ -90,15 +90,14 @@ async def test_deleted_records_leave_a_full_store_on_request(
             await scene.start(1)
         await asyncio.sleep(5 * SETTLED_S)
         (cause,) = [each for each in check_archive(facts(scene)) if each.is_cause]
-        assert (
-            "is full" in cause.text and cause.fixes[0].command == "raftlog cluster archive --free"
-        )
+        assert "is full" in cause.text
+        assert cause.fixes[0].command == "raftlog cluster archive --free"
         objects = dict(scene.store.objects)
         preview = await answer(scene, FREEABLE)
         moments, deleted, newest = preview.lines
-        assert (
-            " moment" in moments and "records of events-0" in deleted and "newest moment" in newest
-        )
+        assert " moment" in moments
+        assert "records of events-0" in deleted
+        assert "newest moment" in newest
         assert scene.store.objects == objects
         assert await free(scene, f"{FREE} {preview.preview_id}") == (moments, deleted)
         await until_archived(scene)

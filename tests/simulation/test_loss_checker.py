@@ -137,4 +137,5 @@ def test_a_disk_that_ignores_case_keeps_the_first_spelling() -> None:
     files.replace("/a/Orders-0/file", b"coffee")
     assert files.list("/a") == ["Orders-0"]
     files.exchange("/a", disk)
-    assert files.list("/a") == ["orders-0"] and files.read("/a/ORDERS-0/file") == b"tea"
+    assert files.list("/a") == ["orders-0"]
+    assert files.read("/a/ORDERS-0/file") == b"tea"

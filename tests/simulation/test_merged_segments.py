@@ -70,7 +70,8 @@ async def test_merged_segments_serve_consumers_restores_and_new_replicas(scene: 
     await scene.move_to(2, 1)  # So the first merged segment has two leader epochs.
     await trickle(scene, 9)
     await until_tidy(scene, [(0, 1), (1, 6), (6, 11), (11, 12)])
-    assert len(merged_of(scene)[0].epochs) == 2 and scene.log().log_start_offset >= 6
+    assert len(merged_of(scene)[0].epochs) == 2
+    assert scene.log().log_start_offset >= 6
     await check_records(scene)
     await scene.move_to(3)
     await check_records(scene)
@@ -143,7 +144,8 @@ async def test_the_sources_stay_until_a_whole_merged_segment_has_their_records(
     key = key_of(remote_of(scene).name, first) + LOG
     scene.store.objects[key] = bytes(first.size_bytes)
     await until_tidy(scene, [(0, 1), (1, 6), (6, 7)])
-    assert key not in scene.store.objects and not scene.archive_manager().archive.problems
+    assert key not in scene.store.objects
+    assert not scene.archive_manager().archive.problems
     await check_records(scene)
     scene.cluster.failures[:] = [each for each in scene.cluster.failures if key not in each]
 

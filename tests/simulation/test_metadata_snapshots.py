@@ -109,10 +109,8 @@ def test_a_former_leader_sets_nothing_aside(voters: int, end: str) -> None:
         cluster.start(3)
         await cluster.wait_until_ready()
         await asyncio.sleep(3)
-        assert (
-            3 in cluster.newest.partition(led).isr
-            and cluster.nodes[3].logs.get(led).log_end_offset == 0
-        )
+        assert 3 in cluster.newest.partition(led).isr
+        assert cluster.nodes[3].logs.get(led).log_end_offset == 0
         assert [
             name for name in cluster.disks[3].list("/node-3") if name.startswith("aside+")
         ] == []

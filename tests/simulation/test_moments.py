@@ -365,11 +365,14 @@ async def test_a_moment_from_a_clock_that_was_behind_does_not_hide_the_one_befor
     clock.skew_ms = 0
     await asyncio.sleep(2 * INTERVAL_S)
     *kept, wrong = await list_moments(scene.store.client())
-    assert kept == earlier and wrong.time_ms < earlier[0].time_ms
+    assert kept == earlier
+    assert wrong.time_ms < earlier[0].time_ms
     offset, notices = await offset_at(before_ms)
-    assert offset == 0 and f"give --at {iso_time(wrong.time_ms)}" in notices
+    assert offset == 0
+    assert f"give --at {iso_time(wrong.time_ms)}" in notices
     offset, notices = await offset_at(wrong.time_ms)
-    assert offset == 6 and "passed over" not in notices
+    assert offset == 6
+    assert "passed over" not in notices
     with pytest.raises(InvalidArgument, match=r"no moment before .* passed over"):
         await offset_at(wrong.time_ms + 1)
 
@@ -473,7 +476,8 @@ async def test_a_wrong_step_gets_an_error_and_a_pause_ends_by_itself(scene: Scen
     assert await ask("raftlog.moment.{") == ErrorCode.invalid_request
     (moment,) = await list_moments(scene.store.client())
     pause = scene.cluster.nodes[1].broker.transactions.commit_pause
-    assert not await ask(Question(Step.PAUSE, moment._replace(number=99)).encode()) and pause.is_on
+    assert not await ask(Question(Step.PAUSE, moment._replace(number=99)).encode())
+    assert pause.is_on
     await scene.until(lambda: not pause.is_on)
 
 

@@ -47,7 +47,8 @@ def test_no_acknowledged_record_is_lost(first: int) -> None:
 @pytest.mark.parametrize("kind", [kind for kind, _, _ in EVENTS])
 def test_each_event_alone_loses_nothing(kind: str) -> None:
     outcome = run_plan(only(kind, 2, nodes=4, voters=3))
-    assert outcome.kinds[kind] and not outcome.problems
+    assert outcome.kinds[kind]
+    assert not outcome.problems
 
 
 @pytest.mark.long

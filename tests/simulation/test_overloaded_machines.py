@@ -52,4 +52,5 @@ def test_a_hung_voter_is_excused_only_without_a_majority() -> None:
 @pytest.mark.parametrize("name", CAUGHT_BY)
 def test_a_planted_bug_is_caught(name: str) -> None:
     caught = hunt(MUTANTS[name], seeds_max=1)
-    assert caught is not None and CAUGHT_BY[name] in caught.checkers
+    assert caught is not None
+    assert CAUGHT_BY[name] in caught.checkers

@@ -100,4 +100,5 @@ def test_the_planted_bug_of_a_cut_in_place_is_caught(lent: list[int]) -> None:
         around(MemoryFile, "truncate", truncate),
     ):
         read_and_lose()
-    assert caught and all("bytes in flight are cut off" in text for text in caught)
+    assert caught
+    assert all("bytes in flight are cut off" in text for text in caught)

@@ -440,10 +440,8 @@ async def test_many_readers_are_served_in_order_and_those_that_have_left_hold_up
         await asyncio.gather(*map(read, range(100)))
     assert all(abs(place - number) < 16 for place, number in enumerate(served))
     await asyncio.sleep(archive_fetches.KEEP_MS / 1000 + 1)
-    assert (
-        not service(scene)._archive_fetches._reads
-        and not service(scene)._archive_fetches._held_bytes
-    )
+    assert not service(scene)._archive_fetches._reads
+    assert not service(scene)._archive_fetches._held_bytes
 
 
 @pytest.mark.parametrize(("count", "value_bytes"), [(1, 18 * MIB), (4, 5 * MIB)])

@@ -58,6 +58,7 @@ def test_the_cluster_has_a_controller_again_after_a_refused_entry(
         )
         async with asyncio.timeout(10):
             await admin.create_topic("t", partitions=1, replicas=nodes, configs={})
-        assert owner.propose is propose and cluster.newest.epoch > epoch
+        assert owner.propose is propose
+        assert cluster.newest.epoch > epoch
 
     virtual_time.run(main())

@@ -143,13 +143,13 @@ async def test_segments_count_until_the_first_copy_has_caught_up(
     _, findings = await planned(scene, tmp_path)
     assert [(each.source, each.start, each.end) for each in findings.partitions] == [
         ("tiered", 0, 9)
-    ] and not findings.losses
+    ]
+    assert not findings.losses
     await scene.configure(cleanup_policy="compact")
     await asyncio.sleep(INTERVAL_S)
     _, findings = await planned(scene, tmp_path)
-    assert (findings.partitions[0].end, findings.losses) == (9, []) and len(
-        findings.unused_segments
-    ) == len(scene.segments()) > 0
+    assert (findings.partitions[0].end, findings.losses) == (9, [])
+    assert len(findings.unused_segments) == len(scene.segments()) > 0
 
 
 @on_stage()
@@ -188,7 +188,8 @@ async def test_a_partition_that_has_archived_nothing_is_complete_until_its_elect
     after_ms = scene.archive_manager().archive.clock.wall_ms()
     await asyncio.sleep(INTERVAL_S)
     _, findings = await planned(scene, tmp_path)
-    assert findings.partitions[0].end == 0 and before_ms <= findings.complete_ms <= after_ms
+    assert findings.partitions[0].end == 0
+    assert before_ms <= findings.complete_ms <= after_ms
 
 
 @on_stage()
@@ -201,10 +202,9 @@ async def test_partitions_without_a_time_are_named(scene: Scene, tmp_path: Path)
     for key in [key for key in scene.store.objects if key.startswith((PROGRESS, MOMENTS))]:
         del scene.store.objects[key]
     _, findings = await planned(scene, tmp_path)
-    assert (
-        findings.complete_ms is None
-        and "1 partition, such as events-1. The others are complete until 20"
-        in str(findings.notices)
+    assert findings.complete_ms is None
+    assert "1 partition, such as events-1. The others are complete until 20" in str(
+        findings.notices
     )
 
 
@@ -298,7 +298,9 @@ async def test_a_few_large_batches_expire_before_many_small_ones(
     await asyncio.sleep(INTERVAL_S)
     survey = await surveyed(scene, tmp_path)
     ((count, total, needs_choice),) = expired(survey, 2 * DAY_MS)
-    assert 1001 <= count <= 1010 and total == 1601 and needs_choice
+    assert 1001 <= count <= 1010
+    assert total == 1601
+    assert needs_choice
 
 
 @pytest.mark.parametrize("is_tiered", [True, False])
@@ -334,7 +336,8 @@ async def test_a_short_retention_needs_a_choice_only_for_a_deleted_topic(
         list(expiry_notices(survey, [], keeps=False, read_only=False, now_ms=T0 + days * DAY_MS))
         for days in (6, 8)
     ]
-    assert not notices[0] and f"has ended for {TOPIC}" in notices[1][0]
+    assert not notices[0]
+    assert f"has ended for {TOPIC}" in notices[1][0]
 
 
 @on_stage()

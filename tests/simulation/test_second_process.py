@@ -39,7 +39,8 @@ def test_a_second_process_does_not_displace_a_broker_before_its_first_heartbeat(
         await asyncio.sleep(2)
         resume()
         await asyncio.sleep(10)
-        assert cluster.newest.brokers[BROKER].epoch == epoch and cluster.is_current(BROKER)
+        assert cluster.newest.brokers[BROKER].epoch == epoch
+        assert cluster.is_current(BROKER)
 
     virtual_time.run(main())
 

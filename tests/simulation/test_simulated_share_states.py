@@ -136,6 +136,7 @@ def test_a_new_leader_epoch_during_pruning_deletes_no_state() -> None:
 
         runtime.decide = decide_and_load_again  # type: ignore[method-assign]
         await asyncio.sleep(65)
-        assert elections and (await states.summarize(part)).start_offset == 7
+        assert elections
+        assert (await states.summarize(part)).start_offset == 7
 
     virtual_time.run(main())

@@ -115,7 +115,8 @@ async def test_without_copies_the_archive_is_read_and_the_retention_covers_both_
     keys = scene.keys("")
     await scene.write(9)
     await asyncio.sleep(QUIET_S)
-    assert scene.keys("") == keys and await scene.read() == scene.written
+    assert scene.keys("") == keys
+    assert await scene.read() == scene.written
     await scene.configure(retention_bytes=6 * BATCH_BYTES)
     await scene.until(lambda: scene.log().earliest_offset == 9 and not scene.segments())
 
@@ -154,7 +155,8 @@ async def test_quotas_slow_down_uploads_and_reads(scene: Scene) -> None:
     await scene.until_remote()
     uploaded_s = scene.cluster.loop.time()
     assert await scene.read() == scene.written
-    assert 10 < uploaded_s - start_s < 22 and 10 < scene.cluster.loop.time() - uploaded_s < 22
+    assert 10 < uploaded_s - start_s < 22
+    assert 10 < scene.cluster.loop.time() - uploaded_s < 22
 
 
 def begin_move(scene: Scene, node_id: int) -> str:
@@ -242,13 +244,12 @@ async def test_during_an_outage_writes_and_local_reads_go_on(
     await scene.write(1, partition=1)
     await asyncio.sleep(QUIET_S)
     remote, local = await scene.fetch({0: 0, 1: 0})
-    assert (
-        remote.error_code in (ErrorCode.none, ErrorCode.kafka_storage_error)
-        and not remote.records
-        and len(local.records) == BATCH_BYTES
-    )
+    assert remote.error_code in (ErrorCode.none, ErrorCode.kafka_storage_error)
+    assert not remote.records
+    assert len(local.records) == BATCH_BYTES
     assert await scene.read(6) == scene.written[6:]
-    assert await scene.offset(EARLIEST) == 0 and not scene.store.mount_point
+    assert await scene.offset(EARLIEST) == 0
+    assert not scene.store.mount_point
     scene.store.set_fault(None)
     await scene.until_remote()
     assert await scene.read() == scene.written
@@ -276,7 +277,8 @@ async def test_a_drive_that_is_unmounted_during_an_upload_loses_nothing(
     scene.store.set_fault(StoreFault.EMPTY, only=is_unmounted)
     await scene.write(1)
     await scene.until_remote()
-    assert scene.store.mount_point and await scene.read() == scene.written
+    assert scene.store.mount_point
+    assert await scene.read() == scene.written
 
 
 @on_stage(3)
@@ -581,7 +583,8 @@ async def test_records_that_the_catalog_has_lost_are_an_error_and_nothing_is_del
     await scene.write(3)
     await scene.until_remote()
     await asyncio.sleep(QUIET_S)
-    assert await scene.offset(EARLIEST) == 0 and keys < set(scene.keys(""))
+    assert await scene.offset(EARLIEST) == 0
+    assert keys < set(scene.keys(""))
     assert [
         bool(found.records) for offset in (0, 6) for found in await scene.fetch({0: offset})
     ] == [True, True]

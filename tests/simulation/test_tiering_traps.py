@@ -216,7 +216,8 @@ async def test_a_slow_read_finishes_into_the_cache_and_holds_up_nothing(scene: S
     await scene.until_remote()
     scene.store.set_fault(StoreFault.SLOW, only=lambda method, key: key.startswith(TOPIC))
     (found,) = await scene.fetch({0: 0})
-    assert not found.error_code and not found.records
+    assert not found.error_code
+    assert not found.records
     assert await scene.offset(T0 + 4) is ErrorCode.request_timed_out
     assert await scene.offset(LATEST) == 6
     assert await scene.read() == scene.written

@@ -72,7 +72,8 @@ async def test_the_damaged_moments_are_those_whose_restore_has_losses(
                     expected[moment.time_ms] = losses[0]
             survey = await survey_of(scene, objects, tmp_path, Selection(verifies=True))
             assert {each.moment_ms: each.losses[0] for each in survey.damaged_moments} == expected
-            assert expected and not survey.losses
+            assert expected
+            assert not survey.losses
     only_work = Selection(topics=["work"], verifies=True)
     assert (await survey_of(scene, missing, tmp_path, only_work)).damaged_moments == []
 

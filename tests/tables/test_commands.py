@@ -143,7 +143,8 @@ def test_limit_shortens_the_scan(
 ) -> None:
     monkeypatch.setattr(tables, "ROWS_MAX", 2)
     monkeypatch.setattr(sql, "OFFLINE", sql.OFFLINE | {"threads": 2})
-    assert len(rows_of("select * from events limit 3")) == 3 and sum(scanned) < COUNT / 2
+    assert len(rows_of("select * from events limit 3")) == 3
+    assert sum(scanned) < COUNT / 2
 
 
 def test_conditions_on_each_type_mean_what_they_mean_in_duckdb(
@@ -325,7 +326,8 @@ def test_lists_of_empty_objects_make_small_batches_or_do_not_fit(topic_with: Top
             )
         )
     counts = [len(batch["o"].field("l").flatten()) for batch in batches]
-    assert sum(counts) == 60_001 and max(counts) < 45_000
+    assert sum(counts) == 60_001
+    assert max(counts) < 45_000
 
 
 def test_a_confined_query_sees_no_secret_in_the_settings(
@@ -341,7 +343,8 @@ def test_a_confined_query_sees_no_secret_in_the_settings(
         sql.query(client, text, warn=print, confined_bytes=2**28) as rows,
     ):
         settings = rows.read_all().to_pylist()
-    assert settings and [each for each in settings if "made-up" in str(each)] == []
+    assert settings
+    assert [each for each in settings if "made-up" in str(each)] == []
 
 
 def test_an_interrupt_between_two_batches_stays_an_interrupt(
@@ -388,7 +391,8 @@ def test_a_closed_terminal_leaves_no_file(cluster: Cluster, tmp_path: Path) -> N
         try:
             eventually(lambda: list(tmp_path.iterdir()), "the unfinished file")
             process.send_signal(signal.SIGHUP)
-            assert process.wait(WAIT_S) == 130 and list(tmp_path.iterdir()) == []
+            assert process.wait(WAIT_S) == 130
+            assert list(tmp_path.iterdir()) == []
         finally:
             process.kill()
 
@@ -425,7 +429,8 @@ def test_the_command_does_not_load_pandas(cluster: Cluster, events: pa.Table) ->
         "from events limit 1",
     ]
     imports = subprocess.run(command, capture_output=True, text=True, check=True).stderr
-    assert "pyarrow.dataset" in imports and "pandas.core" not in imports
+    assert "pyarrow.dataset" in imports
+    assert "pandas.core" not in imports
 
 
 def test_names_of_topics_get_advice_and_ignore_case(
@@ -443,7 +448,8 @@ def test_records_that_do_not_fit_are_counted_even_if_the_condition_hides_them(
 ) -> None:
     topic = topic_with('{"a": 1}', '{"a": 1.5}', '{"a": 1}')
     out, err = run("sql", f"select sum(a) s from {topic} where a > 0", "--sample", "2", "--json")
-    assert out == '{"s": 2}\n' and f"{topic}: 1 record does not fit" in err
+    assert out == '{"s": 2}\n'
+    assert f"{topic}: 1 record does not fit" in err
     assert run("sql", f"select sum(a) s from {topic}", "--json") == ('{"s": 3.5}\n', "")
 
 
@@ -469,7 +475,8 @@ def test_a_wrong_query_gets_one_line(
     arguments: list[str], status: int, reason: str, events: pa.Table
 ) -> None:
     (line,) = run("sql", *arguments, status=status)[1].splitlines()
-    assert reason in line and "unexpected" not in line
+    assert reason in line
+    assert "unexpected" not in line
 
 
 def test_a_query_fails_with_the_error_of_its_reader(

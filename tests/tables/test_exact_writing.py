@@ -267,7 +267,8 @@ def test_a_failed_write_leaves_duckdb_usable(topic_with: TopicWith, tmp_path: Pa
             registry="local",
             schema=avro_file(tmp_path, a="int"),
         )
-    assert database.sql("select 1").fetchall() == [(1,)] and kept.value
+    assert database.sql("select 1").fetchall() == [(1,)]
+    assert kept.value
     with pytest.raises(ClientError, match="stop"):
         write(topic, database.sql("select error('stop') a"))
 

@@ -173,10 +173,10 @@ def test_frames_may_change_their_columns_and_categories(topic_with: TopicWith) -
         )
         write(topic, frame.assign(new=True) if first else frame, schema="derive")
     found = read(topic)
-    assert found["city"].to_pylist() == [
-        f"city {number}" for number in range(200)
-    ] and pa.types.is_dictionary(found["city"].type)
-    assert found["n"].type == pa.int32() and found["n"][99].as_py() == 9900
+    assert found["city"].to_pylist() == [f"city {number}" for number in range(200)]
+    assert pa.types.is_dictionary(found["city"].type)
+    assert found["n"].type == pa.int32()
+    assert found["n"][99].as_py() == 9900
     assert found["new"].to_pylist() == [None] * 100 + [True] * 100
 
 

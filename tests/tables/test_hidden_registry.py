@@ -64,7 +64,8 @@ def test_no_json_is_written_among_records_with_a_schema() -> None:
 
 
 def test_plain_json_needs_no_right_on_the_schemas() -> None:
-    assert write("plain", ROWS) == 1 and read("plain")["n"].to_pylist() == [0, 1]
+    assert write("plain", ROWS) == 1
+    assert read("plain")["n"].to_pylist() == [0, 1]
     assert len(read("empty")) == 0
     for topic in ("empty", "blind"):
         with pytest.warns(RuntimeWarning, match=f"may have one.*{ADVICE}"):

@@ -449,8 +449,10 @@ def test_nested_avro_lists_share_one_budget_of_passes(
         lambda cursor, *rest: passes.append(len(cursor)) or simple(cursor, *rest),
     )
     table, problems, _ = table_of([bytes(5) + data], Registry("AVRO", [json.dumps(kind)]), 1)
-    assert table["value"].to_pylist() == [value] and not problems
-    assert len(passes) <= avro_columns.PASSES_MAX and any(passes) == is_fast
+    assert table["value"].to_pylist() == [value]
+    assert not problems
+    assert len(passes) <= avro_columns.PASSES_MAX
+    assert any(passes) == is_fast
 
 
 def batch_of(rng: Random, base_offset: int) -> bytes:

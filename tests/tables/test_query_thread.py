@@ -76,7 +76,8 @@ def test_a_query_is_interrupted_even_if_no_call_runs() -> None:
     """DuckDB's own threads compute ahead between two batches, and closing waits for them."""
     cancelled = threading.Event()
     with closing(QueryThread(cancel=cancelled.set, check=lambda: None)) as thread:
-        assert thread.compute(lambda: 1) == 1 and not cancelled.is_set()
+        assert thread.compute(lambda: 1) == 1
+        assert not cancelled.is_set()
     assert cancelled.is_set()
 
 

@@ -110,9 +110,8 @@ def test_keys_and_values_without_fields_stay_whole(
     values: list[bytes], kind: pa.DataType, topic_with: TopicWith
 ) -> None:
     table = read(topic_with(*(Record(value, key=value) for value in values)))
-    assert table["value"].equals(pa.chunked_array([values], kind)) and table["_key"].equals(
-        table["value"]
-    )
+    assert table["value"].equals(pa.chunked_array([values], kind))
+    assert table["_key"].equals(table["value"])
 
 
 def test_an_empty_topic_has_no_rows(topic_with: TopicWith) -> None:
@@ -158,10 +157,10 @@ def test_what_does_not_fit_keeps_its_bytes_and_is_counted(topic_with: TopicWith)
     ):
         table = read(topic, sample=2)
     assert table["a"].to_pylist() == [0, None, None, None, None, 3, None, None, 4, 5, 0, 0, 0]
-    assert table["b"][3].as_py() == "stays" and table["_raw_value"].drop_null().to_pylist() == odd
-    assert (
-        table["_raw_key"].drop_null().to_pylist() == [b"\xff"] and table["_error"].null_count == 4
-    )
+    assert table["b"][3].as_py() == "stays"
+    assert table["_raw_value"].drop_null().to_pylist() == odd
+    assert table["_raw_key"].drop_null().to_pylist() == [b"\xff"]
+    assert table["_error"].null_count == 4
     assert str(2**62) in table["_error"][9].as_py()
 
 
@@ -291,14 +290,12 @@ def test_chunks_have_committed_records_and_cover_all_offsets(
         "kept" * 20
     ] * 26
     for batch, offsets in chunks:
-        assert len(batch) <= 3 and all(
-            row["_offset"] in offsets[row["_partition"]] for row in batch.to_pylist()
-        )
+        assert len(batch) <= 3
+        assert all(row["_offset"] in offsets[row["_partition"]] for row in batch.to_pylist())
     for partition, start in ((0, 2), (1, 0)):
         covered = [offsets[partition] for _, offsets in chunks if partition in offsets]
-        assert (covered[0].start, covered[-1].stop) == (start, 32) and all(
-            one.stop == other.start for one, other in pairwise(covered)
-        )
+        assert (covered[0].start, covered[-1].stop) == (start, 32)
+        assert all(one.stop == other.start for one, other in pairwise(covered))
 
 
 def test_records_that_vanish_before_they_are_read_are_an_error(
@@ -400,10 +397,8 @@ def test_what_is_written_with_a_schema_is_read_again(
     assert write(topic, table, key="id", registry="local", schema=schema) == 2
     assert write(topic, polars.from_arrow(table), key="id") == 2  # It finds the schema itself.
     found = read(topic)
-    assert (
-        fields_of(found).to_pylist() == table.to_pylist() * 2
-        and found["_key"].to_pylist() == [str(2**62 + 1), "-1"] * 2
-    )
+    assert fields_of(found).to_pylist() == table.to_pylist() * 2
+    assert found["_key"].to_pylist() == [str(2**62 + 1), "-1"] * 2
 
 
 def test_rows_without_a_schema_are_json(topic_with: TopicWith, admin: Admin) -> None:
@@ -616,9 +611,8 @@ def test_the_packages_are_loaded_late_and_named_if_they_are_missing() -> None:
     lines = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     ).stderr.splitlines()
-    assert len(lines) == 3 and all(
-        "needs the package pyarrow; install it with" in line for line in lines
-    )
+    assert len(lines) == 3
+    assert all("needs the package pyarrow; install it with" in line for line in lines)
 
 
 def test_reading_and_writing_do_not_load_duckdb():

@@ -545,11 +545,9 @@ def test_a_large_table_keeps_its_columns(
     admin.produce(topic, ['{"new": 2}'], registry="local", schema=schema)
     admin.produce(topic, ['{"tags": ["a"], "sizes": [1]}'])
     notes = lake.notes(topic)
-    assert (
-        "has renamed old to new" in notes
-        and "sizes[] has strings" in notes
-        and "rewriting" not in notes
-    )
+    assert "has renamed old to new" in notes
+    assert "sizes[] has strings" in notes
+    assert "rewriting" not in notes
     assert (
         lake.column("old")[1],
         lake.column("new")[2],

@@ -100,7 +100,8 @@ def test_a_csv_file_that_produce_may_misread_is_left_to_duckdb(
     Path("numbers.csv").write_text("1,2\n3,4\n")
     Path("names.csv").write_text("a,b\n")
     printed, warned = run("sql", "select sum(column1) n from numbers.csv as t", "--json")
-    assert json.loads(printed) == {"n": 6} and "parsed by DuckDB" in warned
+    assert json.loads(printed) == {"n": 6}
+    assert "parsed by DuckDB" in warned
     Path("years.csv").write_text("city,2026\nOslo,4\n")
     assert rows_of('select "2026" n from years.csv') == [{"n": 4}]
     Path("ragged.csv").write_text("a,b\n1,2,3\n")
@@ -117,7 +118,8 @@ def test_statements_come_from_a_file_or_the_input(tmp_path: Path) -> None:
     printed, errors = run_here(
         "sql", "-", "--format", "csv", stdin="select 1 a; from nothing; select 2 b;", status=2
     )
-    assert printed == '"a"\n1\n' and "statement 2 of 3" in errors
+    assert printed == '"a"\n1\n'
+    assert "statement 2 of 3" in errors
     assert "has no query" in run_here("sql", stdin="-- nothing\n", status=2)[1]
     assert (
         "exactly one query"

@@ -51,14 +51,15 @@ def test_only_a_complete_build_of_this_source_is_used(home: pathlib.Path) -> Non
     assert not compiled.use()
     current = home / compiled.build_name()
     pretend_build(current, ("raftlog/hot",))
-    assert not compiled.use() and not compiled.is_used()
+    assert not compiled.use()
+    assert not compiled.is_used()
     shutil.rmtree(current)
     pretend_build(current)
-    assert compiled.use() and compiled.is_used()
+    assert compiled.use()
+    assert compiled.is_used()
     spec = sys.meta_path[0].find_spec("raftlog.hot", None)
-    assert spec is not None and spec.origin == str(
-        current / "raftlog" / f"hot{EXTENSION_SUFFIXES[0]}"
-    )
+    assert spec is not None
+    assert spec.origin == str(current / "raftlog" / f"hot{EXTENSION_SUFFIXES[0]}")
     assert sys.meta_path[0].find_spec("raftlog.cold", None) is None
 
 
@@ -75,7 +76,8 @@ def test_a_damaged_build_is_not_used_and_is_built_again(
 ) -> None:
     pretend_build(home / (name := compiled.build_name()))
     damage(home / name / f"shared{EXTENSION_SUFFIXES[0]}")
-    assert compiled.is_expected() and not compiled.use()
+    assert compiled.is_expected()
+    assert not compiled.use()
     monkeypatch.setattr(compiling, "find_spec", lambda name: name)
     monkeypatch.setattr(
         compiling, "_build_copy", lambda work: pretend_build(work / name) or work / name
@@ -89,10 +91,12 @@ def test_a_directory_that_can_not_be_used_is_a_reason_to_warn_only_if_it_was_nam
 ) -> None:
     monkeypatch.setattr(compiled, "MODULES", ("raftlog.hot",))
     monkeypatch.setenv(compiled.VARIABLE, "x" * 300)
-    assert compiled.is_expected() and not compiled.use()
+    assert compiled.is_expected()
+    assert not compiled.use()
     monkeypatch.delenv(compiled.VARIABLE)
     monkeypatch.setattr(compiled, "PACKAGE", pathlib.Path("x" * 300))
-    assert not compiled.is_expected() and not compiled.use()
+    assert not compiled.is_expected()
+    assert not compiled.use()
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="a symbolic link needs a privilege")

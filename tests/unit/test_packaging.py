@@ -96,7 +96,8 @@ def test_the_command_installs_from_the_source_tree_or_names_the_packages(
         extras, "__file__", str(tmp_path / "site-packages" / "raftlog" / "extras.py")
     )
     words = shlex.split(extras.install_command("all", "avro"))
-    assert sys.executable in words and not any(word.startswith("raftlog") for word in words)
+    assert sys.executable in words
+    assert not any(word.startswith("raftlog") for word in words)
     assert {"uvloop", "jinja2", "cryptography"} <= {word.partition(">")[0] for word in words}
 
 

@@ -194,7 +194,8 @@ def test_keys_of_settings_without_an_effect(
     name: str, mode: UpdateMode, is_sensitive: bool
 ) -> None:
     key = key_of(name)
-    assert key is not None and (key.name, key.mode, key.is_sensitive) == (name, mode, is_sensitive)
+    assert key is not None
+    assert (key.name, key.mode, key.is_sensitive) == (name, mode, is_sensitive)
     assert key_of(f"{name}.x") is None
 
 
@@ -245,7 +246,9 @@ def test_settings_of_one_listener() -> None:
     ) == ("required", 7)
     assert settings.for_listener("OTHER") == settings
     key = key_of("listener.name.outside.ssl.keystore.password")
-    assert key is not None and key.is_sensitive and key.mode is UpdateMode.PER_BROKER
+    assert key is not None
+    assert key.is_sensitive
+    assert key.mode is UpdateMode.PER_BROKER
     with pytest.raises(
         ConfigError, match=r"Invalid value x for configuration listener\.name\.a\.ssl\.client\.auth"
     ):
@@ -272,7 +275,8 @@ def test_former_settings_of_kafka_are_ignored() -> None:
     settings = load(text, overrides=OWN)
     assert sorted(settings.ignored) == sorted(line.partition("=")[0] for line in text.split("\n"))
     key = key_of("password.encoder.secret")
-    assert key is not None and key.is_sensitive
+    assert key is not None
+    assert key.is_sensitive
 
 
 def test_settings_with_units() -> None:

@@ -124,10 +124,8 @@ def test_a_workload_from_the_command_line_gets_the_figures_of_the_page() -> None
 def test_a_partition_that_is_too_busy_gets_its_cores_and_advice() -> None:
     load = Workload(50_000, 500, partitions=1, replicas=3, brokers=3)
     cores, brokers = sizing_page.answer(load).splitlines()
-    assert (
-        cores == f"cores: {sizing_page.figure(needs(load, sizing_page.costs_of(PAGE)).cores)}"
-        and "Use more partitions" in brokers
-    )
+    assert cores == f"cores: {sizing_page.figure(needs(load, sizing_page.costs_of(PAGE)).cores)}"
+    assert "Use more partitions" in brokers
 
 
 @pytest.mark.parametrize(

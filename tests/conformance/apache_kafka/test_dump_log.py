@@ -194,7 +194,8 @@ def test_kafka_dump_log_reads_transactions(tmp_path: Path) -> None:
         said,
     )
     aborted = log.segments.aborted_between(0, log.log_end_offset)
-    assert len(aborted) == 4 and [tuple(map(int, entry)) for entry in shown] == aborted
+    assert len(aborted) == 4
+    assert [tuple(map(int, entry)) for entry in shown] == aborted
     for producer_id, start_offset in log.producers.transactions.starts.items():
         assert re.search(
             rf"producerId: {producer_id} producerEpoch: 1 coordinatorEpoch: "
@@ -255,9 +256,8 @@ def test_kafka_dump_log_reads_compacted_segments(tmp_path: Path) -> None:
     )
     assert {valid for *_, valid in batches} == {"true"}
     assert len({codec for *_, codec, _ in batches}) == 5
-    assert any(count == "0" for _, _, count, *_ in batches) and any(
-        horizon.startswith("OptionalLong[") for *_, horizon, _, _ in batches
-    )
+    assert any(count == "0" for _, _, count, *_ in batches)
+    assert any(horizon.startswith("OptionalLong[") for *_, horizon, _, _ in batches)
     assert len(batches) < BATCHES
 
 
@@ -347,7 +347,8 @@ def test_kafka_reads_the_records_of_consumer_groups(tmp_path: Path) -> None:
             "supportedProtocols": [{"name": "range", "metadata": "c3Vic2NyaXB0aW9u"}],
         },
     }
-    assert values[2]["subscribedTopicNames"] == ["a"] and "classicMemberMetadata" not in values[2]
+    assert values[2]["subscribedTopicNames"] == ["a"]
+    assert "classicMemberMetadata" not in values[2]
     assert values[3] == {"assignmentEpoch": 8}
     assert values[4] == {"topicPartitions": owned}
     assert (values[5]["memberEpoch"], values[5]["previousMemberEpoch"], values[5]["state"]) == (
@@ -360,7 +361,8 @@ def test_kafka_reads_the_records_of_consumer_groups(tmp_path: Path) -> None:
         {**owned[0], "partitions": [2], "assignmentEpochs": [6]}
     ]
     assert values[6] == {"topics": ["c1", "c2"], "version": 99, "timestamp": T0}
-    assert values[7]["offset"] == 42 and values[8] is None
+    assert values[7]["offset"] == 42
+    assert values[8] is None
 
 
 def test_kafka_reads_the_records_of_transactions(tmp_path: Path) -> None:

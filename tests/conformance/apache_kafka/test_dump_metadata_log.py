@@ -116,10 +116,8 @@ def test_kafka_dump_log_decodes_the_metadata(tmp_path: Path) -> None:
     assert f'"name":"topic-2-{TOPICS - 1}"' in segments
     assert "LeaderChange" in segments
     snapshot = dump(max(log.glob("*.checkpoint")), classpath)
-    assert (
-        "SnapshotHeader" in snapshot
-        and "SnapshotFooter" in snapshot
-        and '"name":"topic-1-0"' in snapshot
-    )
+    assert "SnapshotHeader" in snapshot
+    assert "SnapshotFooter" in snapshot
+    assert '"name":"topic-1-0"' in snapshot
     bootstrap = dump(tmp_path / "bootstrap.checkpoint", classpath)
     assert "metadata.version" in bootstrap

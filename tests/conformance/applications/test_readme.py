@@ -75,7 +75,8 @@ def test_the_tour(tree: Path) -> None:
     (start, _), (activate, _), *tour = re.findall(
         r"^\$ (.*?)(?: +# .*)?\n((?:[^$].*\n)*)", blocks, re.MULTILINE
     )
-    assert activate == "source .venv/bin/activate" and len(tour) >= 6
+    assert activate == "source .venv/bin/activate"
+    assert len(tour) >= 6
     first, *_, console, registry = free_ports(12)
     ports = [
         "--base-port",

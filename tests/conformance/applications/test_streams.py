@@ -103,9 +103,8 @@ def test_state_windows_and_a_join(program: str, cluster: LocalCluster, tmp_path:
             )
     assert_results(cluster, program, flights)
     compacted = [name for name in topics(cluster) if "changelog" in name]
-    assert compacted and all(
-        "compact" in settings(cluster, name)["cleanup.policy"] for name in compacted
-    )
+    assert compacted
+    assert all("compact" in settings(cluster, name)["cleanup.policy"] for name in compacted)
 
 
 @pytest.mark.long

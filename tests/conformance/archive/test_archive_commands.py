@@ -282,8 +282,10 @@ def test_a_full_store_gives_up_what_the_newest_moment_needs_only_if_it_must(
             with mock.patch("raftlog.admin.archive.ROOM_WAIT_S", WAIT_S if is_enough else 0):
                 lines = admin.free_archive()
     assert was_kept[0] is is_enough
-    assert "records of old-0" in str(lines) and "records of purged-0" in str(lines)
-    assert not has_records("old") and not has_records("purged")
+    assert "records of old-0" in str(lines)
+    assert "records of purged-0" in str(lines)
+    assert not has_records("old")
+    assert not has_records("purged")
     assert restored_ends(archive) == {"old": 1, "purged": 1}
 
 
@@ -319,7 +321,9 @@ def test_cluster_archive_frees_nothing_that_is_deleted_after_its_list(tmp_path: 
         command(cluster, "cluster archive")
         with mock.patch("raftlog_cli.commands.cluster.archive.confirm", answer_late):
             shown = command(cluster, "cluster archive --free")[1]
-    assert "old-0" in shown and "purged" not in shown and "dropped" not in shown
+    assert "old-0" in shown
+    assert "purged" not in shown
+    assert "dropped" not in shown
     assert {path.parts[-3].split("-")[0] for path in archive.glob("*/0/*.log")} == {
         "purged",
         "dropped",

@@ -295,16 +295,14 @@ def test_a_larger_cluster_has_all_and_can_be_restored_again(
             b"last",
             b"new",
         ]
-        assert (messages[-1].offset(), messages[-2].leader_epoch()) == (COUNT + 3, 0) and messages[
-            -1
-        ].leader_epoch() > 2_000_000
+        assert (messages[-1].offset(), messages[-2].leader_epoch()) == (COUNT + 3, 0)
+        assert messages[-1].leader_epoch() > 2_000_000
         assert values_of(servers, "prices", 20) == values_of(servers, "gone", 20) == VALUES[:20]
         assert cluster.committed("billing") == {("orders", 0): 100, ("tmp", 0): 7}
         assert len(admin.list_quotas()) == 1
         image = cluster.newest_image()
-        assert image.next_producer_id > 2_000_000_000 and set(image.topic_configs("orders")) == set(
-            TIERED
-        )
+        assert image.next_producer_id > 2_000_000_000
+        assert set(image.topic_configs("orders")) == set(TIERED)
         assert {
             node
             for topic in image.topics.values()
@@ -340,16 +338,13 @@ def test_a_rehearsal_writes_nothing_and_a_client_beyond_its_end_notices(
     archive: Path, tmp_path: Path
 ) -> None:
     before = content_of(archive)
-    assert (
-        restore(archive, "--dir", tmp_path / "new", "--dry-run")["cluster_id"] is None
-        and not (tmp_path / "new").exists()
-    )
+    assert restore(archive, "--dir", tmp_path / "new", "--dry-run")["cluster_id"] is None
+    assert not (tmp_path / "new").exists()
     report = restore(
         archive, "--dir", tmp_path / "new", "--nodes", 1, "--read-only", "--topic", "ord*"
     )
-    assert set(ends_of(report)) == {"orders-0", "orders-1"} and [
-        each["topic"] for each in report["deleted_topics"]
-    ] == ["gone"]
+    assert set(ends_of(report)) == {"orders-0", "orders-1"}
+    assert [each["topic"] for each in report["deleted_topics"]] == ["gone"]
     assert "min.insync.replicas is lowered to 1 where it was higher" in report["notices"]
     with in_kit(tmp_path / "new") as cluster:
         servers = cluster.bootstrap_servers
@@ -407,10 +402,8 @@ def test_a_gap_is_refused_before_the_takeover_and_both_sides_of_it_are_kept(
         range(int(second.name[:20]), int(third.name[:20])),
     )
     error = restore(archive, "--dir", new, status=1)
-    assert (
-        f"orders-0: the archive lacks the offsets {hole[0]} to {hole[-1]}" in error
-        and second.name in error
-    )
+    assert f"orders-0: the archive lacks the offsets {hole[0]} to {hole[-1]}" in error
+    assert second.name in error
     assert len(restore(archive, "--dry-run", status=1)["losses"]) == 2
     assert content_of(archive) == before
     assert ends_of(restore(archive, "--dir", new, "--nodes", 1, "--accept-loss"))["orders-0"] == (
@@ -431,7 +424,9 @@ def test_a_gap_is_refused_before_the_takeover_and_both_sides_of_it_are_kept(
 def test_a_download_needs_no_archive(archive: Path, tmp_path: Path) -> None:
     before = content_of(archive)
     report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1, "--download")
-    assert ends_of(report) == ENDS and report["moment_ms"] and content_of(archive) == before
+    assert ends_of(report) == ENDS
+    assert report["moment_ms"]
+    assert content_of(archive) == before
     assert not [
         name
         for name in read_properties(tmp_path / "new" / "node-1" / "server.properties")
@@ -483,11 +478,9 @@ def test_a_late_restore_deletes_no_records_unless_it_is_told_to(
         "raftlog.environment.SystemClock.wall_ms", return_value=int(time.time() + 8 * 86400) * 1000
     ):
         error = restore(archive, "--dir", new, status=1)
-        assert (
-            f"orders ({COUNT - 7} of {COUNT - 7} offsets)" in error
-            and "--keep-expired" in error
-            and "--drop-expired" in error
-        )
+        assert f"orders ({COUNT - 7} of {COUNT - 7} offsets)" in error
+        assert "--keep-expired" in error
+        assert "--drop-expired" in error
         assert (
             "would need --keep-expired or --drop-expired"
             in run_here("restore", str(archive), "--dry-run", status=1)[0]
@@ -519,12 +512,10 @@ def test_an_archive_that_cannot_be_written_needs_a_rehearsal(archive: Path, tmp_
         side_effect=PermissionError(13, "Permission denied"),
     ):
         error = restore(archive, "--dir", tmp_path / "new", "--nodes", 1, status=1)
-    assert (
-        "Permission denied" in error
-        and "the user of the brokers" in error
-        and "--read-only" in error
-        and "repeat" not in error
-    )
+    assert "Permission denied" in error
+    assert "the user of the brokers" in error
+    assert "--read-only" in error
+    assert "repeat" not in error
 
 
 def test_without_cryptography_a_closed_cluster_needs_insecure(archive: Path) -> None:
@@ -539,11 +530,9 @@ def test_without_cryptography_a_closed_cluster_needs_insecure(archive: Path) -> 
         side_effect=ConfigError("needs the package cryptography"),
     ):
         error = restore(archive, "--dry-run", status=1)
-        assert (
-            "--insecure" in error
-            and "cryptography" in error
-            and not restore(archive, "--dry-run", "--insecure")["secure"]
-        )
+        assert "--insecure" in error
+        assert "cryptography" in error
+        assert not restore(archive, "--dry-run", "--insecure")["secure"]
 
 
 def test_a_disk_that_ignores_case_is_refused_for_names_that_differ_only_in_it(
@@ -566,7 +555,9 @@ def test_a_disk_that_ignores_case_is_refused_for_names_that_differ_only_in_it(
     assert "Prices and prices need disks" in str(restore(archive, "--dry-run")["notices"])
     with mock.patch("raftlog.restore.procedure.ignores_case", return_value=True):
         error = restore(archive, "--dir", new, "--nodes", 1, status=1)
-        assert "Prices and prices" in error and "--topic" in error and content_of(archive) == before
+        assert "Prices and prices" in error
+        assert "--topic" in error
+        assert content_of(archive) == before
         assert ends_of(restore(archive, "--dir", new, "--nodes", 1, "--topic", "prices")) == {
             "prices-0": (0, 20)
         }
@@ -579,10 +570,8 @@ def test_a_damaged_newest_state_is_a_loss_unless_a_moment_has_it(
     assert not restore(archive, "--dry-run")["losses"]
     shutil.rmtree(archive / MOMENTS)
     before = content_of(archive)
-    assert (
-        "An older state is used" in restore(archive, "--dir", tmp_path / "new", status=1)
-        and content_of(archive) == before
-    )
+    assert "An older state is used" in restore(archive, "--dir", tmp_path / "new", status=1)
+    assert content_of(archive) == before
     assert "An older state is used" in restore(archive, "--dry-run", "--accept-loss")["losses"][0]
 
 
@@ -614,11 +603,9 @@ def test_strings_of_a_state_become_no_paths_and_no_other_settings(
     rewrite_state(archive, claim, settings=settings)
     restore(archive, "--dir", tmp_path / "new", "--nodes", 1, "--read-only")
     config = tmp_path / "new" / "node-1" / "server.properties"
-    assert (
-        "elsewhere" not in config.read_text()
-        and "broker.rack" not in read_properties(config)
-        and claim not in first_records_in(tmp_path / "new")
-    )
+    assert "elsewhere" not in config.read_text()
+    assert "broker.rack" not in read_properties(config)
+    assert claim not in first_records_in(tmp_path / "new")
     topic_id, replicas = (
         UUID(int=1000),
         {"replicas": (1,), "isr": (1,), "leader": 1, "leader_epoch": 0, "partition_epoch": 0},
@@ -639,9 +626,8 @@ def test_a_damaged_copy_and_a_missing_last_segment_are_losses(archive: Path) -> 
         piece.write_bytes(bytes(piece.stat().st_size))
     max(archive.glob("orders-*/0/*.log")).unlink()
     losses = restore(archive, "--dry-run", status=1)["losses"]
-    assert losses[0].startswith("orders-0: the archive lacks the offsets") and losses[0].endswith(
-        f" to {COUNT + 2}"
-    )
+    assert losses[0].startswith("orders-0: the archive lacks the offsets")
+    assert losses[0].endswith(f" to {COUNT + 2}")
     assert "prices-0: the archive lacks the offsets 0 to 19" in losses
 
 
@@ -702,9 +688,8 @@ def test_a_topic_that_is_newer_than_the_metadata_comes_back(archive: Path, tmp_p
         if isinstance(each, r.ConfigRecord) and each.resource_name == "gone"
     }
     assert own == {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
-    assert ends_of(report)["gone-0"] == (0, 20) and any(
-        line.startswith("gone is newer than") for line in report["notices"]
-    )
+    assert ends_of(report)["gone-0"] == (0, 20)
+    assert any(line.startswith("gone is newer than") for line in report["notices"])
 
 
 @pytest.mark.parametrize(
@@ -729,8 +714,10 @@ def test_wrong_options_change_nothing(
 ) -> None:
     before = content_of(archive)
     error = restore(archive, "--dir", tmp_path / "new", *arguments, status=status)
-    assert text in error and error.count("\n") == 1
-    assert content_of(archive) == before and not list((tmp_path / "new").glob("[!.]*"))
+    assert text in error
+    assert error.count("\n") == 1
+    assert content_of(archive) == before
+    assert not list((tmp_path / "new").glob("[!.]*"))
 
 
 def test_only_an_archive_is_restored_and_only_into_an_empty_directory(
@@ -758,9 +745,8 @@ def test_a_killed_restore_does_not_start_and_can_be_repeated(archive: Path, tmp_
             "up", "--dir", str(new), "--base-port", str(base_port()), "--no-console", status=1
         )[1]
     )
-    assert list(new.glob("node-3/data/prices-0")) + list(
-        new.glob("node-1/data/prices-0")
-    ) and not list(new.glob("*/server.properties"))
+    assert list(new.glob("node-3/data/prices-0")) + list(new.glob("node-1/data/prices-0"))
+    assert not list(new.glob("*/server.properties"))
     out, _ = run_here(
         "restore",
         str(archive),
@@ -772,11 +758,9 @@ def test_a_killed_restore_does_not_start_and_can_be_repeated(archive: Path, tmp_
         str(base_port()),
         "--yes",
     )
-    assert (
-        "start with: raftlog up --dir" in out
-        and "3 topics" in out
-        and [path.name for path in new.glob("node-*")] == ["node-1"]
-    )
+    assert "start with: raftlog up --dir" in out
+    assert "3 topics" in out
+    assert [path.name for path in new.glob("node-*")] == ["node-1"]
     with in_kit(new) as cluster:
         send(cluster.bootstrap_servers, "prices", [b"new"])
         # The first attempt has used a gap.
@@ -828,7 +812,8 @@ def test_a_running_cluster_loses_its_archive_only_on_request(tmp_path: Path) -> 
             str(base_port()),
             "--yes",
         )
-        assert "has taken over" in out and "may still be running" in err
+        assert "has taken over" in out
+        assert "may still be running" in err
         with pytest.raises(StoreError, match="taken over by a restore"):
             cluster.call(cluster.node(1).broker.archive_manager.archive.claim.confirm())
 
@@ -849,7 +834,8 @@ def test_a_cluster_that_was_just_lost_is_waited_for(archive: Path, tmp_path: Pat
             "--base-port",
             str(base_port()),
         )
-    assert "Waiting" in err and "has taken over" in out
+    assert "Waiting" in err
+    assert "has taken over" in out
 
 
 def test_open_transactions_are_aborted_and_a_group_is_moved_back(tmp_path: Path) -> None:
@@ -892,7 +878,8 @@ def test_open_transactions_are_aborted_and_a_group_is_moved_back(tmp_path: Path)
         del whole, stuck, producer
     report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1)
     (torn,) = (each for each in report["torn_transactions"] if each["count"])
-    assert torn["transactional_id"] == "whole" and "orders-0" in torn["missing"] + torn["unknown"]
+    assert torn["transactional_id"] == "whole"
+    assert "orders-0" in torn["missing"] + torn["unknown"]
     assert [
         (each["former_offset"], each["offset"], each["reason"]) for each in report["moved_groups"]
     ] == [(3, 0, "moment")]
@@ -1035,7 +1022,8 @@ def test_a_secure_cluster_comes_back_closed_with_its_users(tmp_path: Path) -> No
     with up(tmp_path / "same"), log_in(old / "security", "app") as program:
         assert len(program.list_topics()) == 2
     report = restore(archive, "--dry-run", "--insecure")
-    assert not report["secure"] and "asks for no login" in report["notices"][0]
+    assert not report["secure"]
+    assert "asks for no login" in report["notices"][0]
 
 
 def test_nodes_for_several_machines_run_in_other_places(archive: Path, tmp_path: Path) -> None:

@@ -265,11 +265,9 @@ def test_a_missing_bucket_is_an_outage(server: Seaweed) -> None:
 
 def test_a_wrong_key_gives_one_short_line(server: Seaweed) -> None:
     for error in errors_of_all_requests(opened(server.settings("shop") | {SECRET: "wrong"})):
-        assert (
-            "answered 403 SignatureDoesNotMatch; check the credentials" in error
-            and "\n" not in error
-            and len(error) < 200
-        )
+        assert "answered 403 SignatureDoesNotMatch; check the credentials" in error
+        assert "\n" not in error
+        assert len(error) < 200
 
 
 def test_the_server_drops_an_upload_that_is_given_up(server: Seaweed) -> None:
@@ -345,9 +343,8 @@ def test_a_tiered_cluster_on_s3(
         admin = AdminClient(address)
         (described,) = admin.describe_configs([ConfigResource("broker", "1")]).values()
         entries = described.result(WAIT_S)
-        assert (
-            entries[SECRET].is_sensitive and entries["archive.url"].value == settings["archive.url"]
-        )
+        assert entries[SECRET].is_sensitive
+        assert entries["archive.url"].value == settings["archive.url"]
         shown = [
             each.value for entry in entries.values() for each in (entry, *entry.synonyms.values())
         ]
@@ -365,7 +362,8 @@ def test_a_tiered_cluster_on_s3(
             return found
 
         everything += str(asyncio.run(contents()))
-    assert server.secret not in everything and server.key_id not in everything
+    assert server.secret not in everything
+    assert server.key_id not in everything
 
 
 @pytest.mark.long
@@ -393,7 +391,8 @@ def test_a_cluster_is_restored_from_s3(server: Seaweed, tmp_path: Path) -> None:
     assert [each["source"] for each in report["partitions"]] == [
         "tiered",
         "copy",
-    ] and server.secret not in str(report)
+    ]
+    assert server.secret not in str(report)
     with in_kit(tmp_path / "new") as cluster:
         for topic in ("orders", "prices"):
             send(cluster.bootstrap_servers, topic, [b"new"])

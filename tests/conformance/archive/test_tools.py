@@ -179,10 +179,8 @@ def test_the_doctor_and_the_metrics_follow_an_outage(cluster: Cluster, tmp_path:
         f"the archive {tmp_path / 'archive'} is up to date (archive.interval.ms is 500ms)\nend",
     )
     found = figures(cluster)
-    assert (
-        found["remote_log_size_bytes"] > 1000 * COUNT
-        and found["remote_copy_bytes_total"] >= found["remote_log_size_bytes"]
-    )
+    assert found["remote_log_size_bytes"] > 1000 * COUNT
+    assert found["remote_copy_bytes_total"] >= found["remote_log_size_bytes"]
     assert (found["remote_log_metadata_count"] >= 4, found["remote_copy_lag_segments"]) == (True, 0)
     store = cluster.node(1).broker.archive_manager.archive.store
     with (
@@ -198,11 +196,9 @@ def test_the_doctor_and_the_metrics_follow_an_outage(cluster: Cluster, tmp_path:
         )
         found = figures(cluster)
         assert found["archive_unarchived_age_seconds"] > found["archive_interval_seconds"]
-        assert (
-            found["archive_problems"]
-            and found["remote_copy_lag_segments"] >= 3
-            and found["remote_copy_lag_bytes"] > 9000
-        )
+        assert found["archive_problems"]
+        assert found["remote_copy_lag_segments"] >= 3
+        assert found["remote_copy_lag_bytes"] > 9000
     findings_until(cluster, "is up to date (archive.interval.ms is 500ms)\nend")
 
 
@@ -277,4 +273,5 @@ def test_consume_names_the_records_that_the_archive_has_lost(
         f"orders-0: broker 1 ({cluster.bootstrap_servers}) can't read offset 0 from its disk or "
         "the archive (see `raftlog doctor`)"
     )
-    assert warning.endswith(f"{problem}; still trying") and f"{problem}; no record arrived" in error
+    assert warning.endswith(f"{problem}; still trying")
+    assert f"{problem}; no record arrived" in error

@@ -83,7 +83,8 @@ def test_create_a_topic_with_a_replica_assignment(cluster: Cluster, cli: Command
 
 def test_an_invalid_config_gives_one_error_line(cluster: Cluster) -> None:
     line = raftlog(cluster, "topics", "create", "bad", "-c", "no.such.config=1", status=1).stderr
-    assert "no.such.config" in line and line.count("\n") == 1
+    assert "no.such.config" in line
+    assert line.count("\n") == 1
 
 
 def test_produce_and_consume_lines(cluster: Cluster, cli: CommandLine) -> None:
@@ -91,7 +92,8 @@ def test_produce_and_consume_lines(cluster: Cluster, cli: CommandLine) -> None:
     done = raftlog(
         cluster, "produce", "lines", "-K", ":", "-H", "source=test", stdin="a:1\nb:2\na:3\n"
     )
-    assert done.stdout == "" and done.stderr.startswith("3 sent, 3 acknowledged, 0 failed")
+    assert done.stdout == ""
+    assert done.stderr.startswith("3 sent, 3 acknowledged, 0 failed")
     assert cli("consume", "lines") == "1\n2\n3\n"
     assert (
         cli("consume", "lines", "--format", r"%t/%p@%o %k=%v [%h]\n", "-n", "1")
@@ -251,7 +253,8 @@ def test_a_refused_record_gives_exit_status_1(cluster: Cluster) -> None:
     done = raftlog(
         cluster, "produce", "small", "--acks", "1", "--json-lines", stdin=lines, status=1
     )
-    assert "2 sent, 1 acknowledged, 1 failed" in done.stderr and "first failure:" in done.stderr
+    assert "2 sent, 1 acknowledged, 1 failed" in done.stderr
+    assert "first failure:" in done.stderr
 
 
 def test_reading_a_missing_topic_does_not_create_it(cluster: Cluster) -> None:
@@ -321,7 +324,8 @@ def test_follow_until_interrupted(cluster: Cluster) -> None:
     with subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as process:
-        assert process.stdout is not None and process.stderr is not None
+        assert process.stdout is not None
+        assert process.stderr is not None
         for word in ("one", "two"):
             output(cluster, "produce", "live", stdin=word + "\n")
             assert process.stdout.readline() == word + "\n"
@@ -353,7 +357,8 @@ def test_select_records(cluster: Cluster, cli: CommandLine) -> None:
     assert read("--from", "-1h") == read("--until", str(first_ms)) == []
     assert read("--tail", "4") == [16, 17, 18, 19]
     assert read("--tail", "3", "--until", str(first_ms + 9)) == [6, 7, 8]
-    assert read("--offset", "start") == list(range(20)) and read("--offset", "end") == []
+    assert read("--offset", "start") == list(range(20))
+    assert read("--offset", "end") == []
     assert read("--tail", "2", "--key", "k0") == [16, 18]
     assert read("--key", "k1", "--count", "3", "--partition", "1") == [1, 7, 13]
     assert read("--grep", '"n": 1[0-3]') == [10, 11, 12, 13]
@@ -374,11 +379,10 @@ def test_several_topics_and_patterns(cluster: Cluster, cli: CommandLine) -> None
         return sorted(cli("consume", *options, "--format", r"%t %v\n").splitlines())
 
     every = [f"{name} {row}" for name in ("many-a", "many-b", "other") for row in range(5)]
-    assert read("many-*") == every[:10] and read("many-a", "other") == every[:5] + every[10:]
-    assert (
-        read("many-*", "other", "--group", "of-many") == every
-        and read("many-*", "--group", "of-many") == []
-    )
+    assert read("many-*") == every[:10]
+    assert read("many-a", "other") == every[:5] + every[10:]
+    assert read("many-*", "other", "--group", "of-many") == every
+    assert read("many-*", "--group", "of-many") == []
     assert read("many-*", "other", "--tail", "4") == ["many-a 4", "many-b 4", "other 3", "other 4"]
     assert read("many-*", "--offset", "-1", "--partition", "0", "--count", "9") == read(
         "many-*", "--offset", "-1", "-p", "0"
@@ -429,10 +433,8 @@ def test_refused_lines_go_to_a_file(cluster: Cluster, cli: CommandLine, tmp_path
         stdin="\n".join(lines),
         status=1,
     )
-    assert (
-        "line 2 is not a valid record: unknown field 'valu'" in done.stderr
-        and f"2 lines refused, see {refused}" in done.stderr
-    )
+    assert "line 2 is not a valid record: unknown field 'valu'" in done.stderr
+    assert f"2 lines refused, see {refused}" in done.stderr
     assert refused.read_text(encoding="utf-8").splitlines() == lines[1:3]
     assert cli("consume", "picky") == "one\nfour\n"
     (line,) = cli.errors("produce", "picky", "--file", str(refused), "--rejects", str(refused))
@@ -448,7 +450,8 @@ def test_refused_lines_go_to_a_file(cluster: Cluster, cli: CommandLine, tmp_path
         str(table),
         stdin='id,name\n1,"a, b"\n2,b,c\n3,d\n',
     )
-    assert table.read_bytes() == b"id,name\r\n2,b,c\n" and "2 sent, 2 acknowledged" in said
+    assert table.read_bytes() == b"id,name\r\n2,b,c\n"
+    assert "2 sent, 2 acknowledged" in said
     output(cluster, "produce", "picky", "--rejects", str(tmp_path / "none"), stdin="last\n")
     assert not (tmp_path / "none").exists()
 
@@ -482,7 +485,8 @@ def test_a_reader_that_is_terminated_leaves_its_group(cluster: Cluster, cli: Com
     options = ["--group", "leavers", "--follow", "--from-beginning"]
     command = command_for(cluster, "consume", "left", *options)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout is not None and process.stdout.readline() == "one\n"
+        assert process.stdout is not None
+        assert process.stdout.readline() == "one\n"
         process.terminate()
         assert process.wait(TIMEOUT_S) == 0
     described = cli.json("groups", "describe", "leavers")
@@ -497,7 +501,8 @@ def test_a_reader_reports_that_the_cluster_is_gone() -> None:
         process = subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         )
-        assert process.stdout is not None and process.stderr is not None
+        assert process.stdout is not None
+        assert process.stderr is not None
         output(lost, "produce", "gone", stdin="one\n")
         assert process.stdout.readline() == "one\n"
     with process:
@@ -512,7 +517,8 @@ def test_an_interrupted_producer_reports_its_records(cluster: Cluster, cli: Comm
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as process:
-        assert process.stdin is not None and process.stderr is not None
+        assert process.stdin is not None
+        assert process.stderr is not None
         process.stdin.write("".join(f"{number}\n" for number in range(1000)))
         process.stdin.flush()
         eventually(lambda: cli.json("topics", "describe", "cut")["partitions"][0]["end"])
@@ -520,10 +526,8 @@ def test_an_interrupted_producer_reports_its_records(cluster: Cluster, cli: Comm
         assert process.wait(TIMEOUT_S) == 130
         summary, reason = process.stderr.read().splitlines()
     sent = summary.partition(" ")[0]
-    assert (
-        f"{sent} sent, {sent} acknowledged, 0 failed" in summary
-        and reason == "raftlog: interrupted"
-    )
+    assert f"{sent} sent, {sent} acknowledged, 0 failed" in summary
+    assert reason == "raftlog: interrupted"
 
 
 def test_describe_the_cluster_and_its_quorum(cluster: Cluster, cli: CommandLine) -> None:
@@ -562,7 +566,8 @@ def start_up(directory: Path, *arguments: str) -> tuple[subprocess.Popen[str], d
 
 def event(process: subprocess.Popen[str], kind: str) -> dict[str, Any]:
     """Wait for the next event of this kind."""
-    assert process.stdout is not None and process.stderr is not None
+    assert process.stdout is not None
+    assert process.stderr is not None
     for line in process.stdout:
         found: dict[str, Any] = json.loads(line)
         if found["event"] == kind:
@@ -596,11 +601,9 @@ def test_up_continues_with_the_data_of_the_last_start(tmp_path: Path) -> None:
     again = subprocess.run(
         [*cli[:3], "up", "--dir", str(tmp_path)], capture_output=True, text=True, timeout=TIMEOUT_S
     )
-    assert (
-        again.returncode == 1
-        and "in use by another `raftlog up`" in again.stderr
-        and again.stderr.count("\n") == 1
-    )
+    assert again.returncode == 1
+    assert "in use by another `raftlog up`" in again.stderr
+    assert again.stderr.count("\n") == 1
     stop_up(process)
     process, ready = start_up(tmp_path)
     read = subprocess.run(
@@ -623,7 +626,8 @@ def test_up_continues_with_the_data_of_the_last_start(tmp_path: Path) -> None:
         capture_output=True,
     )
     stop_up(process)
-    assert not list(tmp_path.rglob("of-the-copy-*")) and list(copy.rglob("of-the-copy-*"))
+    assert not list(tmp_path.rglob("of-the-copy-*"))
+    assert list(copy.rglob("of-the-copy-*"))
 
 
 def test_up_restarts_a_killed_node(tmp_path: Path) -> None:
@@ -670,11 +674,9 @@ def test_an_unknown_setting_gives_one_error_line(tmp_path: Path) -> None:
         "no.such=1",
     ]
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
-    assert (
-        done.returncode == 1
-        and "unknown setting 'no.such'" in done.stderr
-        and done.stderr.count("\n") == 1
-    )
+    assert done.returncode == 1
+    assert "unknown setting 'no.such'" in done.stderr
+    assert done.stderr.count("\n") == 1
 
 
 def test_quorum_init_refuses_the_data_of_another_cluster(tmp_path: Path) -> None:
@@ -705,4 +707,5 @@ def test_quorum_init_refuses_the_data_of_another_cluster(tmp_path: Path) -> None
         text=True,
         timeout=TIMEOUT_S,
     )
-    assert done.returncode == 1 and "wrong cluster id" in done.stderr
+    assert done.returncode == 1
+    assert "wrong cluster id" in done.stderr

@@ -30,29 +30,28 @@ def status(directory: Path) -> tuple[int, dict[str, Any]]:
 
 def test_a_cluster_in_the_background(tmp_path: Path) -> None:
     directory = tmp_path / "data"
-    assert status(directory)[0] == 1 and run("down", "--dir", directory)[:2] == (
+    assert status(directory)[0] == 1
+    assert run("down", "--dir", directory)[:2] == (
         0,
         f"no cluster runs in {directory}\n",
     )
     up = ("up", "--detach", "--nodes", 1, "--dir", directory, "--base-port", free_ports(3)[0])
     code, shown, errors = run(*up)
     try:
-        assert (code, errors) == (0, "") and "1 node ready" in shown
+        assert (code, errors) == (0, "")
+        assert "1 node ready" in shown
         code, found = status(directory)
         assert (code, found["state"], [node["state"] for node in found["nodes"]]) == (
             0,
             "ready",
             ["ready"],
         )
-        assert (
-            found["services"]["console"] in shown
-            and found["services"]["console"] in run("status", "--dir", directory)[1]
-        )
+        assert found["services"]["console"] in shown
+        assert found["services"]["console"] in run("status", "--dir", directory)[1]
         assert run("-b", found["bootstrap_servers"], "topics", "create", "kept")[0] == 0
         code, _, errors = run(*up)
-        assert (
-            code == 1 and f"in use by another `raftlog up` (process {found['process']})" in errors
-        )
+        assert code == 1
+        assert f"in use by another `raftlog up` (process {found['process']})" in errors
     finally:
         assert run("down", "--dir", directory)[:2] == (0, f"stopped the cluster in {directory}\n")
     node = {**found["nodes"][0], "state": "stopped", "quorum": "-"}
@@ -80,5 +79,7 @@ def test_a_start_in_the_background_that_fails(tmp_path: Path) -> None:
         "--base-port",
         free_ports(3)[0],
     )
-    assert code == 1 and "no.such.setting" in errors and errors.count("\n") == 1
+    assert code == 1
+    assert "no.such.setting" in errors
+    assert errors.count("\n") == 1
     assert run("status", "--dir", tmp_path)[0] == 1

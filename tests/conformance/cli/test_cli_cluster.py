@@ -72,7 +72,8 @@ def test_log_directories(cli: CommandLine) -> None:
 
 def test_a_cluster_without_an_authorizer_and_tls(cli: CommandLine, tmp_path: Path) -> None:
     (error,) = cli.errors("acls", "list")
-    assert error.startswith("No Authorizer is configured: ") and "authorizer.class.name" in error
+    assert error.startswith("No Authorizer is configured: ")
+    assert "authorizer.class.name" in error
     (tmp_path / "tls").write_text("security.protocol=SSL\n")
     assert (
         "perhaps it does not use TLS"
@@ -164,6 +165,7 @@ def test_an_unclean_election_needs_its_option(
         partition()["leader"],
     ) == (2, 0, [1], None)
     shown = cli("topics", "elect-leaders", "t", "--unclean")
-    assert "records from offset 0 on" in shown and shown.endswith("elected a leader for t-0\n")
+    assert "records from offset 0 on" in shown
+    assert shown.endswith("elected a leader for t-0\n")
     assert (partition()["leader"], partition()["isr"]) == (2, [2])
     cluster.wait_until(lambda: cli.json("offsets", "t")["offsets"][0]["latest"] == 0)

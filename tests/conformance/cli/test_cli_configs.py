@@ -23,9 +23,8 @@ def test_show_and_change_the_configs_of_a_topic(cli: CommandLine) -> None:
     }
     assert own == {"retention.ms": ("1000", "long"), "max.message.bytes": ("2000", "int")}
     everything = cli.json("configs", "get", "topic", topic, "--all", "--docs")["configs"]
-    assert len(everything) > 10 and {"topic", "default"} <= {
-        config["source"] for config in everything
-    }
+    assert len(everything) > 10
+    assert {"topic", "default"} <= {config["source"] for config in everything}
     assert all(
         config["documentation"]
         for config in everything
@@ -98,7 +97,8 @@ def await_configs(cli: CommandLine, broker: str, expected: dict[str, tuple[str, 
 
 def test_a_read_only_config_is_refused(cli: CommandLine) -> None:
     (line,) = cli.errors("configs", "set", "broker", "1", "log.dirs=/elsewhere")
-    assert line.startswith("broker 1: ") and "log.dirs" in line
+    assert line.startswith("broker 1: ")
+    assert "log.dirs" in line
 
 
 def test_add_and_remove_items_of_a_list(cli: CommandLine) -> None:
@@ -116,6 +116,7 @@ def test_list_resources(cli: CommandLine) -> None:
     topic = unique("resource")
     cli("topics", "create", "--if-not-exists", topic)
     listed = cli.json("configs", "list")
-    assert {"type": "topic", "name": topic} in listed and {"type": "broker", "name": "1"} in listed
+    assert {"type": "topic", "name": topic} in listed
+    assert {"type": "broker", "name": "1"} in listed
     assert {item["type"] for item in cli.json("configs", "list", "topic")} == {"topic"}
     assert cli("configs", "list", "topic").splitlines()[0].split() == ["TYPE", "NAME"]

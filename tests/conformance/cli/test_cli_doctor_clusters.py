@@ -48,10 +48,10 @@ def test_a_healthy_cluster_and_one_without_a_broker(
     assert found["skipped"] == []
     (down,) = [finding for finding in found["findings"] if finding["check"] == "brokers"]
     assert (down["level"], down["subjects"]) == ("problem", [f"broker {gone}"])
-    assert down["finding"].startswith(f"broker {gone} (") and down["finding"].endswith(") is down")
-    assert down["meaning"] and {frozenset(fix) for fix in down["cures"]} == {
-        frozenset({"command", "when"})
-    }
+    assert down["finding"].startswith(f"broker {gone} (")
+    assert down["finding"].endswith(") is down")
+    assert down["meaning"]
+    assert {frozenset(fix) for fix in down["cures"]} == {frozenset({"command", "when"})}
     assert cli("doctor", *OF_THIS_MACHINE, status=1).startswith(
         f"PROBLEM (brokers): broker {gone} ("
     )
@@ -75,7 +75,8 @@ def test_a_group_that_loses_records(cli: CommandLine) -> None:
 
     def found() -> dict[str, str]:
         facts = gather(Session(cli.cluster.bootstrap_servers, timeout_s=WAIT_S))
-        assert facts.rebalances is not None and len(facts.rebalances[group]) == 1
+        assert facts.rebalances is not None
+        assert len(facts.rebalances[group]) == 1
         return {
             finding.check: finding.text
             for finding in examine(facts)

@@ -79,7 +79,8 @@ def test_the_advice_shows_what_it_deletes_and_the_node_starts(
 
     before = sizes(directory)
     shown, _ = run_here(*command)
-    assert "orders-0" in shown and "nothing was changed" in shown
+    assert "orders-0" in shown
+    assert "nothing was changed" in shown
     assert sizes(directory) == before
     deleted = json.loads(run_here(*command, "--execute", "--json")[0])
     check_fields("disk free", deleted)

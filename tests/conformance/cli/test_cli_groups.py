@@ -155,7 +155,8 @@ def test_watch_a_group_catch_up(cli: CommandLine, topic: str) -> None:
         assert (first["lag"], first["read_per_s"], first["catch_up_s"]) == (30, None, None)
         cli("groups", "reset-offsets", group, "-t", topic, "--to-offset", "10", "--execute")
         second = next(found for line in process.stdout if (found := json.loads(line))["lag"] == 20)
-        assert second["read_per_s"] > 0 and second["written_per_s"] == 0
+        assert second["read_per_s"] > 0
+        assert second["written_per_s"] == 0
         assert second["catch_up_s"] == pytest.approx(20 / second["read_per_s"], rel=0.2)
         process.send_signal(signal.SIGINT)
         assert process.wait(WAIT_S) == 130

@@ -99,10 +99,8 @@ def test_a_broker_is_added_and_removed(
     with started(tmp_path / "four", cli, 4) as process:
         before = cli.json("topics", "describe", "t")
         plan = cli.json("cluster", "rebalance", "--dry-run")
-        assert (
-            plan["state"] == "planned"
-            and sum(4 in move["replicas_after"] for move in plan["moves"]) == 6
-        )
+        assert plan["state"] == "planned"
+        assert sum(4 in move["replicas_after"] for move in plan["moves"]) == 6
         assert cli.json("topics", "describe", "t") == before
         assert cli.json("cluster", "rebalance", "--watch")["state"] == "done"
         assert replicas_on(cli) == {1: 6, 2: 6, 3: 6, 4: 6}
@@ -251,19 +249,19 @@ def test_moves_can_be_stopped_continued_and_taken_back(cli: CommandLine) -> None
         assert throttles() and moving() <= 2, "each broker gets one partition at a time"
         process.send_signal(signal.SIGINT)
         _, errors = process.communicate()
-    assert (
-        process.returncode == 130
-        and errors.startswith("raftlog: stopped; ")
-        and "The same command continues" in errors
-    )
+    assert process.returncode == 130
+    assert errors.startswith("raftlog: stopped; ")
+    assert "The same command continues" in errors
     assert throttles() == []
 
     cli.cluster.wait_until(lambda: not moving())
     before = [item["replicas"] for item in cli.json("topics", "describe", topic)["partitions"]]
     assert cli.json(*slowly)["state"] == "started"
-    assert moving() and throttles()
+    assert moving()
+    assert throttles()
     assert cli.json("cluster", "rebalance", "--cancel")["cancelled"]
-    assert throttles() == [] and moving() == 0
+    assert throttles() == []
+    assert moving() == 0
     assert [
         item["replicas"] for item in cli.json("topics", "describe", topic)["partitions"]
     ] == before

@@ -58,7 +58,8 @@ def test_show_execute_and_revert_a_plan(cli: CommandLine, tmp_path: Path) -> Non
     cli("topics", "reassign", "--plan", str(back), "--verify")
     assert replicas_of(cli, topic) == [[1, 2], [1, 2], [2, 1], [2, 1]]
     lines = cli.errors("topics", "reassign", "--plan", str(there), "--verify")
-    assert len(lines) == 4 and lines[0].startswith(f"{topic}-0: on 1,2 instead of ")
+    assert len(lines) == 4
+    assert lines[0].startswith(f"{topic}-0: on 1,2 instead of ")
 
 
 def test_cancel_a_throttled_move(cli: CommandLine, tmp_path: Path) -> None:

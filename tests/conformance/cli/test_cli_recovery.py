@@ -189,7 +189,8 @@ def test_the_advice_for_a_lost_quorum_and_a_wrong_cluster_id_works(machines: Mac
     status, text = machines.run(*command[1:])
     assert (status, "It is unknown whether" in text) == (0, True), text
     repeated = json.loads(machines.run("--json", *command[1:])[1])
-    assert repeated["kept"] in text and list(Path(repeated["kept"]).glob("*.log"))
+    assert repeated["kept"] in text
+    assert list(Path(repeated["kept"]).glob("*.log"))
     machines.start(3, repeated["start"])
 
     machines.until(lambda: machines.findings(*machines.client, "--ignore", "leadership") == [])

@@ -150,9 +150,8 @@ def test_produce_and_consume(cli: CommandLine, registry: str, tmp_path: Path, ki
         )
     (tmp_path / "lines").write_text(json.dumps(order) + '\n{"item": 7}\n')
     (error,) = cli.errors("--json", "produce", topic, "--registry", registry, "--file", lines)
-    assert error.startswith("the value of record 2 does not fit schema ") and error.endswith(
-        "; the records before it were sent, nothing after it"
-    )
+    assert error.startswith("the value of record 2 does not fit schema ")
+    assert error.endswith("; the records before it were sent, nothing after it")
 
 
 def test_keys_have_a_schema_if_the_registry_has_one(
@@ -235,7 +234,8 @@ def test_programs_with_the_same_registry(
     consumer.subscribe([copy])
     message = consumer.poll(TIMEOUT_S)
     consumer.close()
-    assert message is not None and message.error() is None
+    assert message is not None
+    assert message.error() is None
     assert deserialize(message.value(), SerializationContext(copy, MessageField.VALUE)) == order
 
 
@@ -477,7 +477,8 @@ def test_the_login_and_the_certificate_are_in_the_client_properties(
     with small_registry(login="anna:secret", certificate=issued) as url:
         config = written(tmp_path / "client.properties", f"schema.registry.url={url}\n")
         (error,) = cli.errors("--config", config, *produce, status=3)
-        assert "can't be reached" in error and "certificate verify failed" in error
+        assert "can't be reached" in error
+        assert "certificate verify failed" in error
         written(
             tmp_path / "client.properties",
             f"schema.registry.url={url}\nschema.registry.ssl.truststore.location={trusted}\n",

@@ -116,10 +116,12 @@ def test_a_secure_cluster_gets_a_controller_and_a_new_address(
             lambda: "accepts requests" in "".join(path.read_text() for path in one.glob("node.log"))
         )
         key = (home / "ca.key").rename(tmp_path / "ca.key")
-        assert "lacks ca.key" in cli.errors(*add)[0] and not two.exists()
+        assert "lacks ca.key" in cli.errors(*add)[0]
+        assert not two.exists()
         key.rename(home / "ca.key")
         cli(*add)
-        assert not list(two.rglob("diary.txt")) and not list(two.glob("security/node*"))
+        assert not list(two.rglob("diary.txt"))
+        assert not list(two.glob("security/node*"))
         assert not list(two.rglob("ca.key"))
         shutil.rmtree(two / "data")  # A second attempt finds the folder `security` without the key.
         (two / "server.properties").unlink()
@@ -138,11 +140,9 @@ def test_a_secure_cluster_gets_a_controller_and_a_new_address(
         refused = subprocess.run(
             [*CLI, "start", "-c", str(config)], capture_output=True, text=True, timeout=TIMEOUT_S
         )
-        assert (
-            refused.returncode == 2
-            and refused.stderr.count("\n") == 1
-            and "is not valid for 127.0.0.3" in refused.stderr
-        )
+        assert refused.returncode == 2
+        assert refused.stderr.count("\n") == 1
+        assert "is not valid for 127.0.0.3" in refused.stderr
         cli(
             *(
                 str(home / "ca.key") if word == "FILE" else word

@@ -75,7 +75,8 @@ def test_the_first_advice_brings_all_records_back(
         cli("topics", "elect-leaders", "t", "--unclean", "--yes")
         cluster.restart(first)
         cluster.wait_until(lambda: len(cluster.in_sync_replicas("t")) == 2)
-        assert read(cluster, "t") == records[:1] and set_aside_bytes(cluster) > 0
+        assert read(cluster, "t") == records[:1]
+        assert set_aside_bytes(cluster) > 0
 
         (path,) = tmp_path.glob("**/aside+t-0.*-stray")
         assert "'also lost'" in cli("log", "dump", str(path))
@@ -97,7 +98,8 @@ def test_the_first_advice_brings_all_records_back(
             assert run(shlex.split(advice)[1:]) == 0
             assert read(cluster, "t") == records
         capfd.readouterr()
-        assert set_aside_bytes(cluster) == 0 and cli.json("doctor", *IGNORED) == {
+        assert set_aside_bytes(cluster) == 0
+        assert cli.json("doctor", *IGNORED) == {
             "findings": [],
             "skipped": [],
         }
@@ -128,10 +130,8 @@ def test_transactions_and_repeated_runs(cli: CommandLine, sample: str, tmp_path:
     ]
     write(cli.cluster, topic, record("1", "b"))  # Its producer has sent it again.
     restore = ("log", "restore", sample, "-t", topic, "-p", "0")
-    assert (
-        "--open-transactions write" in cli.errors(*restore)[0]
-        and not Path(sample, "restored.json").exists()
-    )
+    assert "--open-transactions write" in cli.errors(*restore)[0]
+    assert not Path(sample, "restored.json").exists()
     assert values(cli, topic) == ["b=1", "a=1", "c=committed", "a=2"]
     other_replica = str(shutil.copytree(sample, tmp_path / "other" / Path(sample).name))
     counts = cli.json("log", "restore", other_replica, *restore[3:], "--open-transactions", "write")
@@ -145,10 +145,8 @@ def test_a_compacted_topic_keeps_its_newer_values(cli: CommandLine, sample: str)
     cli("topics", "create", topic, "-p", "1", "-c", "cleanup.policy=compact")
     write(cli.cluster, topic, record("2", "a"), record("new", "b", NOW_MS + 1))
     cli("log", "restore", sample, "-t", topic, "-p", "0", "--open-transactions", "skip")
-    assert (
-        values(cli, topic) == ["a=2", "b=new", "c=committed"]
-        and Path(sample, "restored.json").exists()
-    )
+    assert values(cli, topic) == ["a=2", "b=new", "c=committed"]
+    assert Path(sample, "restored.json").exists()
 
 
 def test_a_topic_that_the_metadata_has_lost_is_created(cli: CommandLine, sample: str) -> None:
@@ -216,7 +214,8 @@ def test_a_directory_that_has_lost_a_segment_does_not_count_as_restored(
     path = directory_with(tmp_path, topic, 1, *(encode_batch([record(value)]) for value in "abc"))
     Path(path, f"{offset:020}.log").write_bytes(b"")
     assert f"lacks offsets {offset} to {offset};" in cli.errors("log", "restore", path)[0]
-    assert len(values(cli, topic)) == 2 and not Path(path, "restored.json").exists()
+    assert len(values(cli, topic)) == 2
+    assert not Path(path, "restored.json").exists()
 
 
 def test_a_batch_is_unpacked_only_up_to_the_limit(cli: CommandLine, tmp_path: Path) -> None:
@@ -252,6 +251,7 @@ def test_bad_directories_get_one_clear_error(cli: CommandLine, sample: str, tmp_
         "the rest of it was not restored"
         in cli.errors("log", "restore", sample, "-t", topic, "-p", "0")[0]
     )
-    assert len(values(cli, topic)) == 4 and not Path(sample, "restored.json").exists()
+    assert len(values(cli, topic)) == 4
+    assert not Path(sample, "restored.json").exists()
     Path(sample, "aside.json").write_text('{"version": 2}')
     assert "this release reads version 1" in cli.errors("log", "discard", sample)[0]

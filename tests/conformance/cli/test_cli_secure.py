@@ -56,7 +56,8 @@ def running(directory: Path, *arguments: str) -> Iterator[dict[str, Any]]:
     """Run `raftlog up --secure`, and yield its ready event."""
     command = [*CLI, "--json", "up", "--secure", "--dir", str(directory), *arguments]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    assert process.stdout is not None and process.stderr is not None
+    assert process.stdout is not None
+    assert process.stderr is not None
     try:
         ready = next(
             (event for event in map(json.loads, process.stdout) if event["event"] == "ready"), None
@@ -205,9 +206,8 @@ def check_schema_permissions(admin: Path, url: str) -> None:
         ["."],
     ]
     cli(admin, "acls", "allow", "anna", "read", "--topic", "tea")
-    assert 40301 not in [ask(anna, "GET", path) for path in reads] and ask(
-        anna, "GET", "/subjects"
-    ) == ["shop/part", "tea-value"]
+    assert 40301 not in [ask(anna, "GET", path) for path in reads]
+    assert ask(anna, "GET", "/subjects") == ["shop/part", "tea-value"]
     assert [
         ask(anna, "POST", "/subjects/tea-value/versions", **body)
         for body in ({"schema": '"int"'}, needs("orders-value"))
@@ -229,10 +229,8 @@ def check_schema_permissions(admin: Path, url: str) -> None:
         for scope in ("", "/tea-key", "/:.tea:")
     ]
     assert {ask(anna, method, path) for method, path in changes} == {40301}
-    assert (
-        ask(owner, "PUT", "/config/tea-key", alias="orders-value")
-        and ask(anna, "GET", "/subjects/tea-key/versions") == 40301
-    )
+    assert ask(owner, "PUT", "/config/tea-key", alias="orders-value")
+    assert ask(anna, "GET", "/subjects/tea-key/versions") == 40301
 
     with_login = admin.with_name("console.properties")
     with_login.touch(0o600)
@@ -243,9 +241,8 @@ def check_schema_permissions(admin: Path, url: str) -> None:
         )
         with stopping_registries(), TestClient(app, base_url="http://localhost") as browser:
             browser.post("/sign-in", data={"user": "anna", "password": "another password"})
-            assert (
-                "tea-value" in (page := browser.get("/schemas").text) and "orders-value" not in page
-            )
+            assert "tea-value" in (page := browser.get("/schemas").text)
+            assert "orders-value" not in page
             assert [
                 browser.get(f"/schemas/{topic}-value").status_code for topic in ("tea", "orders")
             ] == [200, 403]
@@ -337,7 +334,8 @@ def check_console(admin: Path, *, password: str) -> None:
     with TestClient(make_app(session, key="key"), base_url="http://localhost") as browser:
         assert browser.get("/topics").url.path == "/sign-in"
         refused = browser.post("/sign-in", data={"user": "app", "password": "wrong"})
-        assert refused.status_code == 403 and "the login as &#39;app&#39; failed" in refused.text
+        assert refused.status_code == 403
+        assert "the login as &#39;app&#39; failed" in refused.text
         assert (
             "Sign out" in browser.post("/sign-in", data={"user": "app", "password": password}).text
         )
@@ -458,7 +456,8 @@ def test_a_cluster_without_protection_stays_as_it_is(tmp_path: Path) -> None:
         text=True,
         timeout=TIMEOUT_S,
     )
-    assert done.returncode == 2 and "was created without --secure" in done.stderr
+    assert done.returncode == 2
+    assert "was created without --secure" in done.stderr
 
 
 def test_the_session_reads_the_client_properties(tmp_path: Path) -> None:

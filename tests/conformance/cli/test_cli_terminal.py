@@ -67,9 +67,11 @@ def test_destructive_commands_ask_for_confirmation(
     assert (status, "Delete" in shown, "raftlog: nothing was done" in shown) == (1, True, True)
     assert topic in output(admin_cluster, "topics", "list")
     status, shown = terminal.run("topics", "delete-records", topic, "--all", "--yes")
-    assert status == 0 and "[y/N]" not in shown
+    assert status == 0
+    assert "[y/N]" not in shown
     status, shown = terminal.run("topics", "delete", topic, typed="y\n")
-    assert status == 0 and f"deleted topic {topic}" in shown
+    assert status == 0
+    assert f"deleted topic {topic}" in shown
     assert topic not in output(admin_cluster, "topics", "list")
     status, shown = terminal.run("topics", "delete", topic)
     assert status == 1 and "[y/N]" not in shown, "there is nothing to delete"
@@ -97,20 +99,24 @@ def test_a_refused_record_is_shown_before_the_next_one_is_typed(
         admin_cluster, "topics", "create", "--if-not-exists", topic, "-c", "cleanup.policy=compact"
     )
     status, shown = terminal.run("produce", topic, typed="a\nb\n\x04")
-    assert status == 1 and re.search(
-        "^raftlog: topic .*each record needs a key", shown, re.MULTILINE
-    )
+    assert status == 1
+    assert re.search("^raftlog: topic .*each record needs a key", shown, re.MULTILINE)
 
 
 def test_tables_on_a_terminal(terminal: Terminal, admin_cluster: Served) -> None:
     status, shown = terminal.run("cluster", "brokers")
-    assert status == 0 and "─" in shown and "active" in shown
+    assert status == 0
+    assert "─" in shown
+    assert "active" in shown
     # Without colours.
     shown = re.sub(r"\x1b\[[\d;]*m", "", terminal.run("quorum", "status", columns=40)[1])
-    assert "log end" in shown and "last caught up ms" in shown.partition("too narrow for: ")[2]
+    assert "log end" in shown
+    assert "last caught up ms" in shown.partition("too narrow for: ")[2]
     assert all(len(line) <= 40 for line in shown.partition("The terminal")[0].splitlines())
     status, shown = terminal.run("--json", "cluster", "brokers")
-    assert status == 0 and shown.startswith("[{") and "\x1b" not in shown
+    assert status == 0
+    assert shown.startswith("[{")
+    assert "\x1b" not in shown
 
 
 @pytest.mark.long
@@ -137,7 +143,9 @@ def test_the_progress_bar_is_on_standard_error(
         status, shown = terminal.run(
             "--json", "produce", topic, "--file", str(tmp_path / "records"), stdout=out.fileno()
         )
-        assert status == 0 and "━" in shown and "1,000 acknowledged" in shown
+        assert status == 0
+        assert "━" in shown
+        assert "1,000 acknowledged" in shown
         status, shown = terminal.run(
             "topics",
             "reassign",
@@ -151,7 +159,9 @@ def test_the_progress_bar_is_on_standard_error(
         )
         assert status == 0
     written = (tmp_path / "out").read_text()
-    assert '"acknowledged": 1000' in written and "complete" in written and "\x1b" not in written
+    assert '"acknowledged": 1000' in written
+    assert "complete" in written
+    assert "\x1b" not in written
     assert (
         len(from_json(admin_cluster, "topics", "describe", topic)["partitions"][0]["replicas"]) == 3
     )
@@ -175,9 +185,11 @@ def test_control_characters_are_escaped_only_on_a_terminal(
     # Escape codes in the user's format are kept.
     assert shown == f"\x1b[1m{escaped}\x1b[0m {escaped}\té {escaped}={escaped}\r\n"
     shown = terminal.run("--json", "consume", topic)[1]
-    assert shown.rstrip("\r\n").isprintable() and json.loads(shown)["key"] == attack
+    assert shown.rstrip("\r\n").isprintable()
+    assert json.loads(shown)["key"] == attack
     assert output(admin_cluster, "consume", topic, "--format", "%k") == attack
     output(admin_cluster, "groups", "reset-offsets", group, "-t", topic, "--to-latest", "--execute")
     for arguments in (("list",), ("describe", group), ("describe", group + "?")):
         shown = terminal.run("groups", *arguments)[1]
-        assert r"\u001b]0;owned\u0007" in shown and "\x07" not in shown
+        assert r"\u001b]0;owned\u0007" in shown
+        assert "\x07" not in shown

@@ -44,7 +44,8 @@ def test_change_the_configs_of_topics(cli: CommandLine) -> None:
     assert [item["name"] for item in outcome["failed"]] == ["nowhere"]
     assert cli.json("topics", "describe", first)["configs"] == {"max.message.bytes": "100"}
     (line,) = cli.errors("topics", "alter", first, "-c", "retention.ms=soon")
-    assert line.startswith(f"topic {first}: ") and "retention.ms" in line
+    assert line.startswith(f"topic {first}: ")
+    assert "retention.ms" in line
     cli("topics", "alter", first, "-c", "retention.ms=5000", "--validate-only")
     assert cli.json("topics", "describe", first)["configs"] == {"max.message.bytes": "100"}
 

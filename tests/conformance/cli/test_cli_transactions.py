@@ -72,10 +72,8 @@ def test_an_open_transaction_is_listed_described_and_aborted(cli: CommandLine, t
         {topic: [1]},
         60_000,
     )
-    assert (
-        shown["coordinator"].startswith(f"{listed['coordinator']} (")
-        and 0 <= shown["age_ms"] < 10**6
-    )
+    assert shown["coordinator"].startswith(f"{listed['coordinator']} (")
+    assert 0 <= shown["age_ms"] < 10**6
     assert cli("transactions", "describe", name).splitlines()[0].split() == ["transaction", name]
 
     assert cli("transactions", "abort", name, "--yes").strip() == f"aborted transaction of {name}"

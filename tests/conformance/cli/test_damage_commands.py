@@ -371,7 +371,8 @@ def test_a_scrub_fails_if_a_file_of_the_node_stays_damaged(site: Site) -> None:
         return_value=[unrepaired]
     )
     shown, _ = site.run("cluster", "scrub", status=1)
-    assert "/d/quorum-state" in shown and "1 still damaged" in shown
+    assert "/d/quorum-state" in shown
+    assert "1 still damaged" in shown
 
 
 def test_the_id_of_a_lost_schema_is_not_given_out_again(site: Site) -> None:

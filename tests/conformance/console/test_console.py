@@ -49,9 +49,8 @@ def topic(browser: TestClient) -> str:
     created = browser.post(
         "/create-topic", data={"name": name, "partitions": "2", "configs": "retention.ms=7d\r\n"}
     )
-    assert (
-        f"{name} was created" in created.text and created.url.path == f"/topics/{name}/partitions"
-    )
+    assert f"{name} was created" in created.text
+    assert created.url.path == f"/topics/{name}/partitions"
     return name
 
 
@@ -73,7 +72,8 @@ def offsets_in(page: str) -> list[tuple[int, int]]:
 def test_a_topic_from_its_creation_to_its_end(browser: TestClient, topic: str) -> None:
     assert topic in browser.get("/topics", params={"search": topic}).text
     settings = browser.get(f"/topics/{topic}/settings").text
-    assert "604800000" in settings and "Set for this topic" in settings
+    assert "604800000" in settings
+    assert "Set for this topic" in settings
     changed = browser.post(
         f"/topics/{topic}/settings", data={"name": "retention.ms", "value": "never"}
     )
@@ -135,9 +135,9 @@ def test_markup_stays_text_everywhere(browser: TestClient, topic: str) -> None:
         assert "<script>alert" not in text, what
         assert "&lt;script&gt;alert(" in text, what
     refused = browser.post("/create-topic", data={"name": MARKUP, "configs": f"{MARKUP}=1"})
-    assert (
-        refused.status_code == 400 and SHOWN in refused.text and "<script>alert" not in refused.text
-    )
+    assert refused.status_code == 400
+    assert SHOWN in refused.text
+    assert "<script>alert" not in refused.text
 
 
 def test_pages_of_records(admin_cluster: Served, browser: TestClient, topic: str) -> None:
@@ -204,7 +204,8 @@ def test_pages_of_records(admin_cluster: Served, browser: TestClient, topic: str
     lines = browser.get(
         f"/topics/{topic}/export.jsonl", params={"where": "customer.id=7"}
     ).text.splitlines()
-    assert len(lines) == 20 and json.loads(lines[0])["key"] == "178"
+    assert len(lines) == 20
+    assert json.loads(lines[0])["key"] == "178"
     rows = list(
         csv.reader(
             io.StringIO(
@@ -214,7 +215,8 @@ def test_pages_of_records(admin_cluster: Served, browser: TestClient, topic: str
             )
         )
     )
-    assert len(rows) == 121 and rows[1][:4] == ["0", "0", "2023-11-14T22:13:20.000Z", "0"]
+    assert len(rows) == 121
+    assert rows[1][:4] == ["0", "0", "2023-11-14T22:13:20.000Z", "0"]
 
 
 def test_a_record_is_mended_and_sent_again(browser: TestClient, topic: str) -> None:
@@ -223,9 +225,11 @@ def test_a_record_is_mended_and_sent_again(browser: TestClient, topic: str) -> N
         browser, topic, key="k", value=value, headers="trace: 1\nretries: base64:AAAAAg==\nempty"
     )
     page = browser.get(first).text
-    assert DIGITS in page and "\\u0000\\u0000\\u0000\\u0002" in page
+    assert DIGITS in page
+    assert "\\u0000\\u0000\\u0000\\u0002" in page
     again = browser.post(first)
-    assert again.url.path != first and DIGITS in again.text
+    assert again.url.path != first
+    assert DIGITS in again.text
     form = browser.get(
         f"/topics/{topic}/send", params={"like": first.removeprefix(f"/topics/{topic}/records/")}
     ).text
@@ -242,11 +246,14 @@ def test_a_record_is_mended_and_sent_again(browser: TestClient, topic: str) -> N
     )
     assert exported[0]["offset"] == int(repaired.rpartition("/")[2])
     refused = browser.post(f"/topics/{topic}/send", data=fields | {"value": "{"})
-    assert refused.status_code == 400 and "not JSON any more" in refused.text
+    assert refused.status_code == 400
+    assert "not JSON any more" in refused.text
     refused = browser.post(f"/topics/{topic}/send", data={"value": "x", "partition": "99"})
-    assert refused.status_code == 400 and "no such partition" in refused.text
+    assert refused.status_code == 400
+    assert "no such partition" in refused.text
     missing = browser.get(f"/topics/{topic}/records/0/999")
-    assert missing.status_code == 404 and "no such record" in missing.text
+    assert missing.status_code == 404
+    assert "no such record" in missing.text
 
 
 def fields_in(form: str) -> dict[str, str]:
@@ -299,7 +306,8 @@ def test_records_with_a_schema(admin_cluster: Served, topic: str) -> None:
                 f"/topics/{topic}/send",
                 data={"no_key": "on", "value": '{"id": "x"}', "encode": "on"},
             )
-            assert refused.status_code == 400 and "does not fit schema" in refused.text
+            assert refused.status_code == 400
+            assert "does not fit schema" in refused.text
 
 
 def test_the_schemas_of_the_cluster(admin_cluster: Served, topic: str) -> None:
@@ -323,18 +331,17 @@ def test_the_schemas_of_the_cluster(admin_cluster: Served, topic: str) -> None:
         newest, oldest = (
             browser.get(f"/schemas/{topic}-value{version}").text for version in ("", "?version=1")
         )
-        assert (
-            "long" in newest
-            and "BACKWARD" in newest
-            and f"/topics/{topic}" in newest
-            and "long" not in oldest
-        )
+        assert "long" in newest
+        assert "BACKWARD" in newest
+        assert f"/topics/{topic}" in newest
+        assert "long" not in oldest
         assert "not found" in browser.get("/schemas/nothing").text
 
 
 def test_the_overview(browser: TestClient, topic: str) -> None:
     page = browser.get("/").text
-    assert page.count("broker, controller") >= 3 and "active" in page
+    assert page.count("broker, controller") >= 3
+    assert "active" in page
     assert "Needs attention" in browser.get("/attention").text
     rates: dict[str, Any] = browser.get("/rates").json()
     assert len(rates["time"]) == len(rates["records"]) == len(rates["bytes"]) > 0
@@ -344,7 +351,8 @@ def test_the_overview(browser: TestClient, topic: str) -> None:
 def test_messages_are_shown_once(browser: TestClient, topic: str) -> None:
     browser.post(f"/topics/{topic}/partitions", data={"count": "1"}, follow_redirects=False)
     first, second = (browser.get(f"/topics/{topic}/partitions").text for _ in range(2))
-    assert "message bad" in first and "message bad" not in second
+    assert "message bad" in first
+    assert "message bad" not in second
 
 
 def test_colours_and_addresses_of_others(browser: TestClient) -> None:
@@ -399,11 +407,9 @@ def test_the_console_of_up_starts_when_somebody_opens_it(admin_cluster: Served) 
 def test_a_cluster_that_does_not_answer() -> None:
     with TestClient(make_app(Session("127.0.0.1:1", timeout_s=0.2)), base_url=BASE) as browser:
         answer = browser.get("/topics")
-    assert (
-        answer.status_code == 503
-        and "cluster unreachable" in answer.text
-        and "data-reload" in answer.text
-    )
+    assert answer.status_code == 503
+    assert "cluster unreachable" in answer.text
+    assert "data-reload" in answer.text
 
 
 def test_topics_in_the_order_of_their_records(browser: TestClient) -> None:

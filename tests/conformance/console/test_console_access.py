@@ -56,7 +56,9 @@ def test_a_user_from_its_creation_to_its_end(browser: TestClient, cli: CommandLi
     cli("acls", "allow", "alice", "read", "--topic", "orders-*")
     cli("quotas", "set", "producer_byte_rate=1048576", "--user", "alice")
     page = browser.get("/access/users/alice").text
-    assert "SCRAM-SHA-512" in page and "orders-*" in page and "1.0 MiB/s" in page
+    assert "SCRAM-SHA-512" in page
+    assert "orders-*" in page
+    assert "1.0 MiB/s" in page
     assert (
         message_in(browser.post("/access/users/alice", data={"password": "other"}).text)
         == "alice has a new password"
@@ -157,7 +159,9 @@ def test_an_open_transaction_is_aborted(browser: TestClient, cli: CommandLine) -
     producer.produce(topic, b"x")
     producer.flush()
     page = browser.get("/access/transactions").text
-    assert page.count(SHOWN) >= 3 and MARKUP not in page and f"{topic}:0" in page
+    assert page.count(SHOWN) >= 3
+    assert MARKUP not in page
+    assert f"{topic}:0" in page
     assert "is aborted" in browser.post("/access/transactions", data={"transaction": name}).text
     assert (
         "no transaction is open"
@@ -193,7 +197,8 @@ def test_a_cluster_without_an_authorizer() -> None:
         ) as browser,
     ):
         page = browser.get("/access/acls").text
-        assert "This cluster has no authorizer" in page and "authorizer.class.name=" in page
+        assert "This cluster has no authorizer" in page
+        assert "authorizer.class.name=" in page
         assert (
             browser.get("/access").status_code
             == browser.get("/access/users/alice").status_code

@@ -78,13 +78,11 @@ def test_fields_are_columns_that_can_be_chosen(
     page = browser.get(f"/topics/{topic}").text
     assert columns_in(page) == ["total", "note", "customer.id", "<b>"]
     assert cells_in(page) == [DIGITS, "x" * 120 + "…", "7", "", "1", "", "", "<script>\\ud800"]
-    assert (
-        "no JSON" in page
-        and ">JSON</span>" in page
-        and ">text</span>" in page
-        and "<script>" not in page
-        and "<b>" not in page
-    )
+    assert "no JSON" in page
+    assert ">JSON</span>" in page
+    assert ">text</span>" in page
+    assert "<script>" not in page
+    assert "<b>" not in page
 
     page = browser.get(f"/topics/{topic}?column=customer&column=total&offset=2").text
     assert cells_in(page) == ['{"id": 7}', DIGITS]
@@ -195,15 +193,15 @@ def test_differences_in_long_texts() -> None:
 
 def test_a_topic_and_its_broker(browser: TestClient, admin: Admin, topic: str) -> None:
     page = browser.get(f"/topics/{topic}/summary").text
-    assert "No records were found" in page and "all in sync" in page and "7d" in page
+    assert "No records were found" in page
+    assert "all in sync" in page
+    assert "7d" in page
     leader = admin.describe_topic(topic).partitions[0].leader
     assert f'href="/kafka/brokers/{leader}"' in browser.get("/").text
     page = browser.get(f"/brokers/{leader}", params={"search": topic}).text
-    assert (
-        re.search(rf"{topic}-0</a></td>\s*<td>leader", page)
-        and "<meter" in page
-        and "node.id" in page
-    )
+    assert re.search(rf"{topic}-0</a></td>\s*<td>leader", page)
+    assert "<meter" in page
+    assert "node.id" in page
     assert [
         browser.get(path).status_code
         for path in ("/brokers/99", "/brokers/x", "/topics/none/summary")
@@ -242,8 +240,6 @@ def test_the_dead_letters_of_a_share_group(
         "the dead letter",
     )
     page = browser.get(f"/groups/{group}/deliveries").text
-    assert (
-        f'href="/kafka/topics/{topic}/records/0/0"' in page
-        and "5 <span>deliveries" in page
-        and "not ours" not in page
-    )
+    assert f'href="/kafka/topics/{topic}/records/0/0"' in page
+    assert "5 <span>deliveries" in page
+    assert "not ours" not in page

@@ -56,7 +56,8 @@ def test_offsets_are_reset_after_a_preview(
     group = unique("reset")
     cli("groups", "reset-offsets", group, "-t", topic, "--to-offset", "5", "--execute")
     page = browser.get(f"/groups/{group}").text
-    assert "The group has no members." in page and page.count(">15</td>") == 2
+    assert "The group has no members." in page
+    assert page.count(">15</td>") == 2
     assert browser.get(f"/groups/{group}/lag").json()["lag"][0] == 30
     assert ">30</span>" in browser.get("/groups", params={"search": group}).text
     ways = (
@@ -69,7 +70,8 @@ def test_offsets_are_reset_after_a_preview(
         preview = browser.get(f"/groups/{group}/reset", params=given).text
         assert preview.count(effect) == 2, given
         done = browser.post(f"/groups/{group}/reset", data={"plan": field_in(preview, "plan")})
-        assert "2 offsets reset" in done.text and done.url.path == f"/groups/{group}"
+        assert "2 offsets reset" in done.text
+        assert done.url.path == f"/groups/{group}"
         assert {
             row["committed"] for row in cli.json("groups", "describe", group)["partitions"]
         } == {new}
@@ -143,9 +145,9 @@ def test_a_group_with_members_and_markup_in_its_names(
     }
     for address, page in pages.items():
         assert SHOWN in page and MARKUP not in page, address
+    assert path in pages["/groups"]
     assert (
-        path in pages["/groups"]
-        and '<td class="number">1</td>'
+        '<td class="number">1</td>'
         in browser.get("/groups?sort=-members&state=stable&type=classic").text
     )
     assert pages[path].count(SHOWN) >= 6, "title, heading, member, its instance, and two partitions"
@@ -153,7 +155,8 @@ def test_a_group_with_members_and_markup_in_its_names(
         f"{path}/reset",
         data={"plan": field_in(pages[f"{path}/reset?to=start&topic={topic}"], "plan")},
     )
-    assert "stop its members first" in refused.text and MARKUP not in refused.text
+    assert "stop its members first" in refused.text
+    assert MARKUP not in refused.text
     consumer.close()
 
 
@@ -172,15 +175,14 @@ def test_from_a_record_that_was_mended_to_the_groups_that_have_to_skip_it(
     cli("groups", "reset-offsets", group, "-t", topic, "--to-offset", "10", "--execute")
     assert browser.get(f"/topics/{topic}").text.count("total is a text, not a number") == 1
     readers = browser.get(f"/topics/{topic}/groups").text
-    assert f"/groups/{group}" in readers and '<td class="number">2</td>' in readers
+    assert f"/groups/{group}" in readers
+    assert '<td class="number">2</td>' in readers
     sent = browser.post(
         f"/topics/{topic}/send?like=0/11",
         data={"value": '{"id": 11, "total": 11.5}', "no_key": "on"},
     )
-    assert (
-        sent.url.path == f"/topics/{topic}/records/0/12"
-        and "The old record is still in the topic" in sent.text
-    )
+    assert sent.url.path == f"/topics/{topic}/records/0/12"
+    assert "The old record is still in the topic" in sent.text
     (skip,) = re.findall(r'href="(/groups/[^"]*/reset[^"]*)"', sent.text)
     preview = browser.get(html.unescape(skip)).text
     assert "2 offsets skipped" in preview
@@ -193,7 +195,8 @@ def test_a_share_group(browser: TestClient, cli: CommandLine, topic: str) -> Non
     group = unique("workers")
     with ShareMember(cli, group, topic):
         page = browser.get(f"/groups/{group}").text
-        assert f"{topic}:0,1" in page and f"{topic}-0" in page
+        assert f"{topic}:0,1" in page
+        assert f"{topic}-0" in page
         assert "1 member of this group runs" in browser.get(f"/groups/{group}/reset").text
     preview = browser.get(
         f"/groups/{group}/reset", params={"to": "offset", "value": "5", "topic": topic}
@@ -224,4 +227,5 @@ def test_odd_names_in_addresses(
 ) -> None:
     cli("groups", "reset-offsets", name, "-t", topic, "--to-latest", "--execute")
     answer = browser.get(f"/groups/{path_part(name)}")
-    assert answer.status_code == 200 and f"<bdi>{html.escape(name)}</bdi>" in answer.text
+    assert answer.status_code == 200
+    assert f"<bdi>{html.escape(name)}</bdi>" in answer.text

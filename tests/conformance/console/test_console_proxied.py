@@ -101,7 +101,8 @@ def test_a_proxy_that_removes_the_path(admin_cluster: Served) -> None:
             for _, link in ADDRESS.findall(proxy.get("/topics", headers=PREFIX).text)
             if link.startswith("/")
         ]
-        assert links and all(link.startswith("/kafka/") for link in links)
+        assert links
+        assert all(link.startswith("/kafka/") for link in links)
         assert proxy.get("/topics/", headers=PREFIX).headers["location"] == "/kafka/topics"
         assert 'href="/kafka/topics"' in proxy.get("/nowhere", headers=PREFIX).text
         changed = proxy.post(
@@ -109,9 +110,8 @@ def test_a_proxy_that_removes_the_path(admin_cluster: Served) -> None:
             data={"path": "/", "theme": "dark"},
             headers=PREFIX | {"X-Forwarded-Proto": "https"},
         )
-        assert changed.headers["location"] == "/kafka/" and re.search(
-            "; Path=/kafka;.*; Secure$", changed.headers["set-cookie"]
-        )
+        assert changed.headers["location"] == "/kafka/"
+        assert re.search("; Path=/kafka;.*; Secure$", changed.headers["set-cookie"])
         assert 'href="/topics"' in proxy.get("/topics").text
         assert (
             proxy.get("/topics", headers={"X-Forwarded-Prefix": "//example.com"}).status_code == 400

@@ -84,17 +84,18 @@ def test_a_result_keeps_digits_and_text(browser: TestClient, session: Session) -
         browser, f"""select id, "<b>", null, repeat('x', 9000) from "{topic}" order by id""", rows=2
     )
     cells = [html.unescape(text) for text in re.findall(r'<td class="data[^>]*>(.*?)</td>', page)]
-    assert (
-        cells[:4] == [str(2**53 + 1), "<script>x", '<i class="muted">null</i>', "x" * 2000 + "…"]
-        and len(cells) == 8
-    )
-    assert "The first 2 rows" in page and "<script>x" not in page and "<b>" not in page
+    assert cells[:4] == [str(2**53 + 1), "<script>x", '<i class="muted">null</i>', "x" * 2000 + "…"]
+    assert len(cells) == 8
+    assert "The first 2 rows" in page
+    assert "<script>x" not in page
+    assert "<b>" not in page
 
 
 def test_the_page_reads_no_file(browser: TestClient, tmp_path: Path) -> None:
     (file := tmp_path / "own.csv").write_text("word\nhidden\n")
     page = run(browser, f"from '{file}'", status=400)
-    assert "disabled by configuration" in page and "hidden<" not in page
+    assert "disabled by configuration" in page
+    assert "hidden<" not in page
     assert "more than 10,000 characters" in run(browser, "x" * 10_001, status=400)
 
 
@@ -202,7 +203,8 @@ def test_few_queries_run_and_they_end_with_their_pages(
         assert all_queries.running == []
 
     asyncio.run(scenario())
-    assert len(children) == 2 and all(
+    assert len(children) == 2
+    assert all(
         child.returncode is not None and "password" not in str(child.args) for child in children
     )
 
@@ -233,4 +235,5 @@ def test_without_the_extra_the_page_says_how_to_install_it(
 ) -> None:
     monkeypatch.setitem(sys.modules, "duckdb", None)
     page = run(browser, "select 1")
-    assert "SQL needs the package duckdb" in page and "[tables]" in page
+    assert "SQL needs the package duckdb" in page
+    assert "[tables]" in page

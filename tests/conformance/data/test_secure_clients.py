@@ -250,10 +250,8 @@ def test_certificates_and_mechanisms_that_the_node_cant_use_are_refused(safe: Sa
     ):
         with pytest.raises(confluent_kafka.KafkaException) as refused:
             alter(safe, name, value)
-        assert (
-            refused.value.args[0].code() == confluent_kafka.KafkaError.INVALID_REQUEST
-            and problem in refused.value.args[0].str()
-        )
+        assert refused.value.args[0].code() == confluent_kafka.KafkaError.INVALID_REQUEST
+        assert problem in refused.value.args[0].str()
     alter(safe, "ssl.truststore.location", str(safe.ca))
 
 

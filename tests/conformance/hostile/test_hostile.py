@@ -356,7 +356,8 @@ def test_a_compression_bomb_is_stored_unopened(
         for number in range(20):
             assert produced(port, bombs[Compression.GZIP], topic=topic) == (ErrorCode.none, number)
         assert produced(port, garbage, topic=topic)[0] is ErrorCode.none
-    assert not opened.called and not opened_at_intake.called
+    assert not opened.called
+    assert not opened_at_intake.called
     assert memory_bytes() - before < BOMB_BYTES
 
 

@@ -151,7 +151,8 @@ class Program(Client):
         """
         if self._process is None or self._process.poll() is not None:
             self._begin()
-        assert self._process is not None and self._process.stdin is not None
+        assert self._process is not None
+        assert self._process.stdin is not None
         self._process.stdin.write(json.dumps({"verb": verb, "args": arguments}) + "\n")
         self._process.stdin.flush()
         try:
@@ -199,7 +200,8 @@ class Program(Client):
 
     @staticmethod
     def _listen(process: subprocess.Popen[str], answers: queue.Queue[str]) -> None:
-        assert process.stdout is not None and process.stderr is not None
+        assert process.stdout is not None
+        assert process.stderr is not None
         complaints: list[str] = []
         reading = threading.Thread(
             target=lambda: complaints.extend(process.stderr or ()), daemon=True

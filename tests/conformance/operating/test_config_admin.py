@@ -178,7 +178,9 @@ def test_kafka_python(raftlog_cluster_factory: Callable[..., Cluster]) -> None:
     admin = KafkaAdminClient(bootstrap_servers=cluster.bootstrap_servers)
     try:
         listed = admin.list_config_resources([ConfigResourceType.BROKER, ConfigResourceType.TOPIC])
-        assert "t" in str(listed) and "'1'" in str(listed) and "'2'" in str(listed)
+        assert "t" in str(listed)
+        assert "'1'" in str(listed)
+        assert "'2'" in str(listed)
         admin.alter_configs(
             [ConfigResource(ConfigResourceType.BROKER, "2", {"log.retention.ms": "1234"})]
         )
@@ -371,11 +373,9 @@ def test_invalid_resources_in_describe_configs(
         ApiKey.DESCRIBE_CONFIGS,
         {"resources": resources, "include_synonyms": True},
     ).results
-    assert (
-        [result.error_code for result in results] == [code, 0]
-        and results[0].error_message
-        and not results[0].configs
-    )
+    assert [result.error_code for result in results] == [code, 0]
+    assert results[0].error_message
+    assert not results[0].configs
     assert results[1].configs
 
 

@@ -127,9 +127,8 @@ def test_upgrade_and_downgrade_of_group_version(
     (found,) = [
         feature for name, feature in admin.describe_features().items() if name == "group.version"
     ]
-    assert (found["supported"], found["finalized"]) == ((0, 1), (1, 1)) and found[
-        "finalized_epoch"
-    ] > 0
+    assert (found["supported"], found["finalized"]) == ((0, 1), (1, 1))
+    assert found["finalized_epoch"] > 0
     assert consume(old_cluster, "consumer", 5) == VALUES[:5]
 
     complaint = cli.errors("cluster", "features", "downgrade", "-f", "metadata.version=22")[0]

@@ -46,7 +46,8 @@ def test_confluent_kafka(cluster: Cluster) -> None:
         # This offset is deleted: the client starts at the earliest one.
         consumer.assign([TopicPartition("t", 0, 2)])
         message = consumer.poll(WAIT_S)
-        assert message is not None and message.error() is None
+        assert message is not None
+        assert message.error() is None
         assert (message.offset(), message.value()) == (7, b"v7")
         # Only now, because librdkafka would wait for the dead leader if it still knew no other one.
         assert consumer.get_watermark_offsets(TopicPartition("t", 0), timeout=WAIT_S) == (7, 20)

@@ -101,10 +101,8 @@ def test_a_node_does_not_start_without_its_disk_until_a_new_one_is_accepted(oper
     assert list(operator.disk(1).iterdir()) == []
     advice = cluster.nodes[1].log.read_text().splitlines()[-1].rpartition("first: ")[2]
     first = operator.findings(str(cluster.nodes[1].directory))[0]
-    assert (
-        first["finding"] == f"the log directory {operator.disk(1)} is empty"
-        and first["cures"][0]["command"] == advice
-    )
+    assert first["finding"] == f"the log directory {operator.disk(1)} is empty"
+    assert first["cures"][0]["command"] == advice
     operator.follow(advice)
     cluster.start(1)
     operator.until_healthy()
@@ -132,10 +130,8 @@ def test_a_lost_log_stays_offline_until_it_is_accepted(operator, loss):
             and len(operator.partition().isr_nodes) == 2
         )
     )
-    assert (
-        not list(cluster.nodes[1].directory.glob("data/orders-0"))
-        and "raftlog disk accept" in cluster.nodes[1].log.read_text()
-    )
+    assert not list(cluster.nodes[1].directory.glob("data/orders-0"))
+    assert "raftlog disk accept" in cluster.nodes[1].log.read_text()
     first = operator.findings("--ignore", "set-aside")[0]
     assert first["finding"] == "broker 1 has no log for partition orders-0"
     assert "the node copies" in operator.follow(first["cures"][0]["command"])

@@ -81,10 +81,8 @@ def test_a_partition_moves_while_it_is_written(cluster: Cluster, admin: KafkaAdm
     for target in (others, before, (others[0], before[0], others[1]), (before[1], others[1])):
         assert admin.alter_partition_reassignments({PARTITION: list(target)}) == {PARTITION: None}
         cluster.wait_until(lambda target=target: replicas_of(cluster) == target)
-        assert (
-            sorted(cluster.in_sync_replicas("t", 0)) == sorted(target)
-            and cluster.leader_of("t") in target
-        )
+        assert sorted(cluster.in_sync_replicas("t", 0)) == sorted(target)
+        assert cluster.leader_of("t") in target
         gone = [node_id for node_id in cluster.node_ids if node_id not in target]
         cluster.wait_until(lambda gone=gone: not any(has_log(cluster, node_id) for node_id in gone))
     assert admin.list_partition_reassignments() == {}
@@ -97,7 +95,8 @@ def test_a_partition_moves_while_it_is_written(cluster: Cluster, admin: KafkaAdm
     consumer.assign([PARTITION])
     read = [int(next(consumer).value) for _ in range(sent)]
     consumer.close()
-    assert read == list(range(sent)) and sent > 0
+    assert read == list(range(sent))
+    assert sent > 0
 
 
 def retry(call: Callable[[], Any]) -> Any:

@@ -197,7 +197,8 @@ def hold(*arguments: object) -> subprocess.Popen[str]:
     process = subprocess.Popen(
         ["unshare", *map(str, arguments)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )
-    assert process.stdout is not None and process.stdout.readline() == "ready\n"
+    assert process.stdout is not None
+    assert process.stdout.readline() == "ready\n"
     return process
 
 

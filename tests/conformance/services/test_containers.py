@@ -210,7 +210,8 @@ def test_the_containerfile_copies_what_exists() -> None:
         if line.startswith("COPY ")
         for word in line.split()[1:-1]
     ]
-    assert sources and all((ROOT / source).exists() for source in sources)
+    assert sources
+    assert all((ROOT / source).exists() for source in sources)
 
 
 @pytest.mark.skipif(

@@ -53,7 +53,8 @@ def test_a_program_can_begin_with_new_records(kafka: Kafka, topic: str) -> None:
     ends: set[int] = set()
     while len(ends) < 4:  # The end of each partition.
         event = consumer.poll(WAIT_S)
-        assert event is not None and event.error().code() == KafkaError._PARTITION_EOF
+        assert event is not None
+        assert event.error().code() == KafkaError._PARTITION_EOF
         ends.add(event.partition())
     kafka.send(topic, b"new", partition=0)
     assert values(read(consumer, 1)) == [b"new"]
@@ -78,7 +79,8 @@ def test_a_program_reads_a_table_to_its_end(kafka: Kafka, topic: str) -> None:
     prices = {}
     while (event := consumer.poll(WAIT_S)) is not None and event.error() is None:
         prices[event.key()] = event.value()
-    assert event is not None and event.error().code() == KafkaError._PARTITION_EOF
+    assert event is not None
+    assert event.error().code() == KafkaError._PARTITION_EOF
     assert prices == {b"tea": b"4", b"milk": b"1"}
 
 
@@ -114,6 +116,7 @@ def test_an_unknown_topic_is_reported(kafka: Kafka, topic: str) -> None:
 def test_a_consumer_that_starts_first_gets_the_first_record(kafka: Kafka, topic: str) -> None:
     consumer = kafka.consumer(topic, settings={"topic.metadata.refresh.interval.ms": 100})
     event = consumer.poll(WAIT_S)
-    assert event is not None and event.error().code() == KafkaError.UNKNOWN_TOPIC_OR_PART
+    assert event is not None
+    assert event.error().code() == KafkaError.UNKNOWN_TOPIC_OR_PART
     kafka.send(topic, b"tea")
     assert values(read(consumer, 1)) == [b"tea"]

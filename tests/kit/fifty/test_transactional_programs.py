@@ -53,11 +53,9 @@ def test_an_open_transaction_is_not_visible_until_its_commit(kafka: Kafka, topic
     consumer = kafka.consumer(settings={**COMMITTED, "enable.partition.eof": True})
     consumer.assign([TopicPartition(topic, 0, 0)])
     event = consumer.poll(WAIT_S)
-    assert (
-        event is not None
-        and event.error() is not None
-        and event.error().code() == KafkaError._PARTITION_EOF
-    )
+    assert event is not None
+    assert event.error() is not None
+    assert event.error().code() == KafkaError._PARTITION_EOF
     producer.commit_transaction(WAIT_S)
     assert values(read(consumer, 1)) == [b"tea"]
 

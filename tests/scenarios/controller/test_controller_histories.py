@@ -67,25 +67,27 @@ class Checker:
         assert not partition.elr or len(partition.isr) < minimum, (
             "a leader with enough followers may have committed records without them"
         )
-        assert len(set(partition.isr)) == len(partition.isr) and len(
-            set(partition.replicas)
-        ) == len(partition.replicas)
+        assert len(set(partition.isr)) == len(partition.isr)
+        assert len(set(partition.replicas)) == len(partition.replicas)
         assert partition.leader == NO_NODE or partition.leader in partition.isr
         assert len(partition.directories) == len(partition.replicas)
-        assert set(partition.adding) <= set(partition.replicas) and set(partition.removing) <= set(
-            partition.replicas
-        )
-        assert partition.original_replicas and partition.target_replicas
+        assert set(partition.adding) <= set(partition.replicas)
+        assert set(partition.removing) <= set(partition.replicas)
+        assert partition.original_replicas
+        assert partition.target_replicas
         if partition.leader != NO_NODE:
             broker = image.brokers.get(partition.leader)
-            assert broker is not None and not broker.fenced
+            assert broker is not None
+            assert not broker.fenced
         for node_id in partition.isr:
             broker = image.brokers.get(node_id)
-            assert broker is not None and not broker.fenced
+            assert broker is not None
+            assert not broker.fenced
 
     @staticmethod
     def check_step(old, new) -> None:
-        assert new.leader_epoch >= old.leader_epoch and new.partition_epoch >= old.partition_epoch
+        assert new.leader_epoch >= old.leader_epoch
+        assert new.partition_epoch >= old.partition_epoch
         if new.leader != old.leader:
             assert new.leader_epoch > old.leader_epoch
         if new != old:
@@ -357,7 +359,8 @@ async def simulate(seed: int) -> World:
         task.result()
     assert world.active._decisions.image is world.active.image
     first, second = (controller.image for controller in world.controllers.values())
-    assert first == second and checker.before is first
+    assert first == second
+    assert checker.before is first
     check_replay(world, rng)
     check_reassignments(world, history.asked)
     return world
@@ -473,9 +476,11 @@ def test_an_unfinished_transaction_is_aborted(monkeypatch: pytest.MonkeyPatch) -
         assert (await asked)[0].name == "not_controller"
         world.log.hold = False
         await asyncio.sleep(0.01)
-        assert "half" not in world.image.topics and world.image.transaction is None
+        assert "half" not in world.image.topics
+        assert world.image.transaction is None
         code, _ = await world.ask(19, create_topics(topic("half", partitions=8, factor=1)))
         await asyncio.sleep(0.01)
-        assert code.name == "none" and len(world.image.topics["half"].partitions) == 8
+        assert code.name == "none"
+        assert len(world.image.topics["half"].partitions) == 8
 
     run(main())

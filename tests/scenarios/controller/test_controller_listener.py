@@ -130,13 +130,15 @@ def test_forwarded_client_requests() -> None:
             code, reply = await client.ask_enveloped(
                 ApiKey.CREATE_TOPICS, version, topics=[topic(f"t{version}")], timeout=1000
             )
-            assert code == ErrorCode.none and reply is not None
+            assert code == ErrorCode.none
+            assert reply is not None
             assert reply.topics[0].error_code == ErrorCode.none
         assert len(world.image.topics["t7"].partitions) == 2
         code, reply = await client.ask_enveloped(
             ApiKey.DELETE_TOPICS, 6, topics=[{"name": "t7", "topic_id": None}], timeout=1000
         )
-        assert reply is not None and reply.responses[0].error_code == ErrorCode.none
+        assert reply is not None
+        assert reply.responses[0].error_code == ErrorCode.none
         code, reply = await client.ask_enveloped(
             ApiKey.CREATE_PARTITIONS,
             3,
@@ -144,7 +146,8 @@ def test_forwarded_client_requests() -> None:
             timeout=1000,
             validate_only=False,
         )
-        assert reply is not None and reply.results[0].error_code == ErrorCode.none
+        assert reply is not None
+        assert reply.results[0].error_code == ErrorCode.none
         assert len(world.image.topics["t2"].partitions) == 4
         # Invalid envelopes: an API that brokers do not forward, no address, unreadable content.
         assert (await client.ask_enveloped(ApiKey.BROKER_HEARTBEAT, 1, broker_id=1))[
@@ -181,7 +184,8 @@ def test_a_forwarded_request_has_the_clients_principal() -> None:
 
         client.router.check = only_brokers
         code, reply = await client.ask_enveloped(ApiKey.CREATE_TOPICS, 7, topics=[topic("t")])
-        assert code == ErrorCode.none and reply is not None
+        assert code == ErrorCode.none
+        assert reply is not None
         assert (reply.topics[0].error_code, reply.topics[0].error_message) == (
             ErrorCode.topic_authorization_failed,
             "User:alice",
@@ -263,11 +267,13 @@ def test_requests_of_brokers() -> None:
         answer = await client.ask(
             ApiKey.BROKER_HEARTBEAT, 1, current_metadata_offset=epoch - 1, **heartbeat
         )
-        assert answer.is_fenced and not answer.is_caught_up
+        assert answer.is_fenced
+        assert not answer.is_caught_up
         answer = await client.ask(
             ApiKey.BROKER_HEARTBEAT, 1, current_metadata_offset=epoch, **heartbeat
         )
-        assert not answer.is_fenced and answer.is_caught_up
+        assert not answer.is_fenced
+        assert answer.is_caught_up
         assert (
             await client.ask(
                 ApiKey.BROKER_HEARTBEAT,
@@ -296,7 +302,8 @@ def test_describe_cluster_lists_the_controllers() -> None:
                 1,
                 2,
                 3,
-            ] and answer.controller_id == 1
+            ]
+            assert answer.controller_id == 1
             assert answer.cluster_id == CLUSTER_ID
         assert (
             await Client(world, 1).ask(ApiKey.DESCRIBE_CLUSTER, 0)

@@ -26,7 +26,8 @@ async def begin_creation(world: World) -> asyncio.Future[Any]:
     )
     creation = asyncio.ensure_future(world.ask(ApiKey.CREATE_TOPICS, request))
     await asyncio.sleep(0)
-    assert not creation.done() and not world.active._decisions.image.topics  # type: ignore[union-attr]
+    assert not creation.done()
+    assert not world.active._decisions.image.topics
     return creation
 
 
@@ -46,7 +47,8 @@ def test_heartbeats_are_answered_while_many_topics_are_created() -> None:
         heartbeats = 0
         while not creation.done():
             code, reply = await world.heartbeat(world.brokers[2])
-            assert code is ErrorCode.none and not reply["is_fenced"]
+            assert code is ErrorCode.none
+            assert not reply["is_fenced"]
             heartbeats += 1
             await asyncio.sleep(0)
         code, reply = creation.result()
@@ -91,6 +93,7 @@ def test_a_controller_that_loses_leadership_leaves_nothing_of_a_long_decision(tu
         world.log.release()
         assert (await creation)[0] is (await deletion)[0] is ErrorCode.not_controller
         await asyncio.sleep(1)
-        assert not world.image.topics and world.image.transaction is None
+        assert not world.image.topics
+        assert world.image.transaction is None
 
     virtual_time.run(main())

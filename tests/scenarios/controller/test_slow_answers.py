@@ -26,7 +26,8 @@ def test_a_broker_is_not_fenced_because_the_controller_answers_late(is_late: boo
         world.brokers[2].connection.close()
         await asyncio.sleep(2 * RECONNECT_GRACE_MS / 1000)
         session = world.active._fencing._sessions.get(2)
-        assert session is not None and session.lost is not is_late
+        assert session is not None
+        assert session.lost is not is_late
         asked.cancel()
 
     virtual_time.run(main())
@@ -44,7 +45,8 @@ def test_a_heartbeat_counts_while_it_waits_for_other_decisions() -> None:
         assert session is not None
         session.contact_ms = -1
         await asyncio.sleep(0)
-        assert not beats.done() and session.contact_ms == world.clock.monotonic_ms()
+        assert not beats.done()
+        assert session.contact_ms == world.clock.monotonic_ms()
         await world.active.close()
         await beats
 
@@ -63,7 +65,8 @@ def test_a_closed_connection_counts_although_the_controller_stands_still(is_dead
         fencing._checked_ms -= 1000  # Its next check finds that it has not run for a second.
         await asyncio.sleep(PATIENCE_MS / 1000)
         session = fencing._sessions.get(2)
-        assert session is not None and not session.lost
+        assert session is not None
+        assert not session.lost
         if not is_dead:
             world.brokers[2].connection = FakeConnection()
             await world.heartbeat(world.brokers[2])

@@ -232,7 +232,8 @@ def test_no_acknowledged_record_is_lost_during_reassignments() -> None:
         finished += sum(
             bool(old.adding) and not new.adding for old, new in itertools.pairwise(states)
         )
-    assert acked > SEEDS and finished > SEEDS  # Otherwise the histories test nothing.
+    assert acked > SEEDS
+    assert finished > SEEDS
 
 
 class CountsShrunkIsrAtOnce(LeaderState):

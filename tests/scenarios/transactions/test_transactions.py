@@ -182,11 +182,9 @@ def test_an_abort_without_a_transaction_gives_a_new_epoch():
     refused(InvalidTxnState, world, lambda: world.end("a", producer, committed=True))
     refused(InvalidTxnState, world, lambda: world.end("a", producer, committed=False, version=0))
     following = world.end("a", producer, committed=False)
-    assert (
-        following == Producer(101, 1)
-        and world.state("a").state is State.COMPLETE_ABORT
-        and not world.work
-    )
+    assert following == Producer(101, 1)
+    assert world.state("a").state is State.COMPLETE_ABORT
+    assert not world.work
     assert world.end("a", producer, committed=False) == following
     assert world.end("a", following, committed=False) == Producer(101, 2)
 

@@ -471,7 +471,8 @@ class Watch:
         logs: dict[int, Log] = {}
         for node_id in replicas:
             node = self._cluster.nodes[node_id]
-            assert node.broker is not None and node.logs is not None
+            assert node.broker is not None
+            assert node.logs is not None
             try:
                 ends[node_id] = node.broker.replicas.high_watermark(name)
             except ApiError as error:

@@ -37,7 +37,8 @@ class DirectoryMover:
 
     def _move_one(self, node_id: int) -> None:
         node = self._cluster.nodes[node_id]
-        assert node.logs is not None and node.broker is not None
+        assert node.logs is not None
+        assert node.broker is not None
         # After a crash, a moved log knows no producers whose records are gone, as in Kafka. The
         # clients of RARE would notice that.
         names = sorted(name for name in node.logs.logs if name.topic != RARE)

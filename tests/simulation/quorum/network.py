@@ -89,7 +89,8 @@ class Network:
                 break  # Without voters, it tries the addresses in its settings.
         else:
             return None
-        assert accepting.handshake is not None and dialling.handshake is not None
+        assert accepting.handshake is not None
+        assert dialling.handshake is not None
         if not self._world.is_healing and self._rng.random() < self._world.conditions.dial_error:
             return None
         try:

@@ -166,9 +166,8 @@ async def start_or_recover(cluster: OperatedCluster, node_id: int) -> bool:
     await cluster.until(lambda: cluster.is_ready(node_id) or node_id in cluster.ended)
     if node_id not in cluster.ended:
         return False
-    assert cluster.voters == [node_id] and cluster.ended[node_id].endswith(
-        f"raftlog quorum recover {home(node_id)}"
-    )
+    assert cluster.voters == [node_id]
+    assert cluster.ended[node_id].endswith(f"raftlog quorum recover {home(node_id)}")
     await cluster.kill(node_id)
     await cluster.recover(node_id)
     await cluster.run(node_id)
@@ -319,9 +318,8 @@ def test_the_only_controller_keeps_its_topics(lost: bytes) -> None:
         path = files_by_kind(cluster, 1)[f"{LOG}/N.log"]
         damaged = cluster.disks[1].read(path)
         plan = await cluster.plan(1)
-        assert len(plan.log.gaps) == 1 and "it has lost the changes at offsets" in " ".join(
-            notes_of(plan)
-        )
+        assert len(plan.log.gaps) == 1
+        assert "it has lost the changes at offsets" in " ".join(notes_of(plan))
         assert plan.rebuilt_topics == [
             name for name in ("orders", "later") if name.encode() == lost
         ]
@@ -356,9 +354,8 @@ def test_the_only_controller_has_lost_its_snapshots() -> None:
             cluster.disks[1].remove(path)
         assert (await cluster.plan(1)).log.has_lost_snapshot
         assert await start_or_recover(cluster, 1)
-        assert topics_of(cluster.nodes[1].image) == before and await cluster.read("orders") == [
-            b"first"
-        ]
+        assert topics_of(cluster.nodes[1].image) == before
+        assert await cluster.read("orders") == [b"first"]
 
     virtual_time.run(main())
 
@@ -372,9 +369,8 @@ def test_the_only_controller_has_lost_its_whole_log() -> None:
         assert "The whole log is missing" in " ".join(notes_of(await cluster.plan(1)))
         await cluster.recover(1)
         await cluster.run(1)
-        assert topics_of(cluster.nodes[1].image) == before and await cluster.read("orders") == [
-            b"first"
-        ]
+        assert topics_of(cluster.nodes[1].image) == before
+        assert await cluster.read("orders") == [b"first"]
 
     virtual_time.run(main())
 
@@ -420,7 +416,8 @@ def test_a_damaged_voter_whose_settings_name_only_itself_does_not_lead_alone() -
         }
         await cluster.run(1)
         await all_vote(cluster)
-        assert cluster.voters_of(1).ids == {1, 2, 3} and "orders" in cluster.nodes[1].image.topics
+        assert cluster.voters_of(1).ids == {1, 2, 3}
+        assert "orders" in cluster.nodes[1].image.topics
 
     virtual_time.run(main())
 

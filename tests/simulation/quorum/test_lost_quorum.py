@@ -75,7 +75,8 @@ def test_two_of_three_disks_are_lost(survivor: int, are_empty_ones_running: bool
         missing = Missing.parse(
             cluster.disks[survivor].read(f"/node-{survivor}/__cluster_metadata-0/{MISSING_FILE}")
         )
-        assert missing is not None and (missing.is_lost, list(missing.empty or missing.silent)) == (
+        assert missing is not None
+        assert (missing.is_lost, list(missing.empty or missing.silent)) == (
             are_empty_ones_running,
             lost,
         )
@@ -86,14 +87,12 @@ def test_two_of_three_disks_are_lost(survivor: int, are_empty_ones_running: bool
                 await cluster.recover(lost[0])
         await cluster.kill(survivor)
         kept = await cluster.recover(survivor)
-        assert await cluster.recover(survivor) == kept and "quorum-state" in cluster.disks[
-            survivor
-        ].list(kept)
+        assert await cluster.recover(survivor) == kept
+        assert "quorum-state" in cluster.disks[survivor].list(kept)
         await cluster.run(survivor, *(() if are_empty_ones_running else lost))
         await check_is_whole(cluster, b"old")
-        assert "is the active controller" in (
-            await cluster.plan(survivor)
-        ).reason and MISSING_FILE not in names_in(cluster, survivor)
+        assert "is the active controller" in (await cluster.plan(survivor)).reason
+        assert MISSING_FILE not in names_in(cluster, survivor)
         await cluster.lose(survivor)  # The others are real voters.
         await cluster.create("more", replicas=2)
 
@@ -162,7 +161,8 @@ def test_a_broker_has_seen_more_than_the_survivor() -> None:
         await cluster.recover(3)
         await cluster.run(3)
         await cluster.until(lambda: 4 in cluster.ended)
-        assert "was recovered" in cluster.ended[4] and "unknown-0" in names_in(cluster, 4, "")
+        assert "was recovered" in cluster.ended[4]
+        assert "unknown-0" in names_in(cluster, 4, "")
         await cluster.stop(4)
         await cluster.run(4, 1, 2)
         assert any(
@@ -171,10 +171,8 @@ def test_a_broker_has_seen_more_than_the_survivor() -> None:
         await check_is_whole(cluster, b"old", b"newer")
         assert await cluster.new_producer_id() >= seen.next_producer_id > producer_id
         before, after = (image.topics["orders"].partitions[0] for image in (seen, cluster.newest))
-        assert (
-            after.leader_epoch > before.leader_epoch
-            and after.partition_epoch > before.partition_epoch
-        )
+        assert after.leader_epoch > before.leader_epoch
+        assert after.partition_epoch > before.partition_epoch
         assert min(broker.epoch for broker in cluster.newest.brokers.values()) > seen.offset
 
     virtual_time.run(main())
@@ -223,7 +221,8 @@ def test_a_needless_recovery_does_not_start_and_is_undone(mistake: str) -> None:
         await cluster.until(lambda: 3 in cluster.ended)
         assert cluster.ended[3].endswith("run: raftlog quorum recover --undo /node-3")
         await cluster.kill(3)
-        assert recovery.undo(cluster.stored(3)) and not recovery.undo(cluster.stored(3))
+        assert recovery.undo(cluster.stored(3))
+        assert not recovery.undo(cluster.stored(3))
         await cluster.run(3)
         await check_is_whole(cluster, b"old")
 
@@ -281,7 +280,8 @@ def test_a_recovery_is_interrupted_by_a_power_loss_at_each_step() -> None:
                 disk.crash(random.Random(last))
             await cluster.recover(3)
             assert list((await cluster.plan(3)).log.image.topics) == ["orders"]
-            assert recovery.undo(cluster.stored(3)) and (await cluster.plan(3)).log.image == before
+            assert recovery.undo(cluster.stored(3))
+            assert (await cluster.plan(3)).log.image == before
         assert last > 10
         disk.on_operation = None
         await cluster.run(3, 1, 2)

@@ -102,7 +102,8 @@ def test_emptying_a_broker_moves_only_its_replicas(
         return
     plan = plan_moves(current, others, sizes=sizes, only_missing=True)
     for key, replicas in plan.items():
-        assert gone not in replicas and len(set(replicas)) == len(current[key])
+        assert gone not in replicas
+        assert len(set(replicas)) == len(current[key])
         assert set(current[key]) - {gone} <= set(replicas)
 
 

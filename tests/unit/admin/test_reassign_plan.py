@@ -47,7 +47,8 @@ def test_a_plan_is_valid_and_even(
     assert plan.keys() == current.keys()
     racks_count = len({rack if rack is not None else node for node, rack in racks.items()})
     for replicas in plan.values():
-        assert len(set(replicas)) == len(replicas) == size and set(replicas) <= racks.keys()
+        assert len(set(replicas)) == len(replicas) == size
+        assert set(replicas) <= racks.keys()
         spread = len({racks[node] if racks[node] is not None else node for node in replicas})
         assert spread == min(size, racks_count)
     if all(rack is None for rack in racks.values()):
@@ -145,7 +146,8 @@ def test_the_log_directories_in_a_plan() -> None:
 def test_the_state_of_a_partition() -> None:
     key = TopicPartition("t", 0)
     moving = {key: Ongoing((3, 1, 2), adding=(3,), removing=(1,))}
-    assert moving[key].target == (3, 2) and moving[key].origin == (1, 2)
+    assert moving[key].target == (3, 2)
+    assert moving[key].origin == (1, 2)
 
     def state(
         planned: tuple[int, ...], replicas: tuple[int, ...] | None, *, is_moving: bool = False
@@ -192,4 +194,5 @@ def test_what_clients_write_to_moving_partitions() -> None:
     written = written_bytes(moves, sizes, starts, before, ends)
     assert written == {first: 500, second: 0}, "half of the records in the first partition are new"
     assert busiest_broker(written, {key: move.replicas for key, move in moves.items()}) == 500
-    assert written_bytes(moves, sizes, {}, {}, {}) == {} and busiest_broker({}, {}) == 0
+    assert written_bytes(moves, sizes, {}, {}, {}) == {}
+    assert busiest_broker({}, {}) == 0

@@ -43,7 +43,8 @@ def test_loads_and_entries_are_bounded_and_a_demoted_entry_goes_first() -> None:
         reads = asyncio.gather(*(cache.get(key, partial(load, loaded, key)) for key in keys))
         await asyncio.sleep(0.5)
         assert len(loaded) == LOADS_MAX
-        assert await reads == keys == loaded and cache.size_bytes == cache.size_bytes_max
+        assert await reads == keys == loaded
+        assert cache.size_bytes == cache.size_bytes_max
         kept = loaded[-3:]
         cache.demote(kept[-1])
         await cache.get(1000, partial(load, loaded, 1000))

@@ -199,9 +199,8 @@ def test_each_leader_gets_the_markers_of_its_partitions_in_one_request() -> None
         await asyncio.gather(
             world.write(T0, T1, T2, *others), world.write(T1, producer_id=8, committed=False)
         )
-        assert world.nodes[1].markers == [(7, T0, True)] and world.nodes[3].markers == [
-            (7, T2, True)
-        ]
+        assert world.nodes[1].markers == [(7, T0, True)]
+        assert world.nodes[3].markers == [(7, T2, True)]
         assert sorted(world.nodes[2].markers) == sorted(
             [(7, T1, True), *((7, other, True) for other in others), (8, T1, False)]
         )
@@ -217,7 +216,8 @@ def test_the_marker_follows_the_leader() -> None:
         world.nodes[2].errors[T1] = ErrorCode.not_leader_or_follower
         writing = world.write(T1, T2)
         await asyncio.sleep(30)
-        assert not writing.done() and world.nodes[3].markers == [(7, T2, True)]
+        assert not writing.done()
+        assert world.nodes[3].markers == [(7, T2, True)]
         since_ms = world.now_ms()
         world.controller.change(1, leader=3, isr=(3,))
         await writing
@@ -253,7 +253,8 @@ def test_a_deleted_topic_needs_no_marker() -> None:
         )
         await writing
         await world.write(T0, T1)
-        assert world.nodes[1].markers == [(7, T0, True)] and not world.nodes[2].markers
+        assert world.nodes[1].markers == [(7, T0, True)]
+        assert not world.nodes[2].markers
 
     run(main())
 
@@ -278,14 +279,14 @@ def test_an_unreachable_leader_does_not_delay_the_others_and_is_left_when_it_is_
         world.network.join([(1, 2), (2, 1)])
         writing = world.write(T0, T1, T2)
         await asyncio.sleep(1)
-        assert world.nodes[1].markers == [(7, T0, True)] and world.nodes[3].markers == [
-            (7, T2, True)
-        ]
+        assert world.nodes[1].markers == [(7, T0, True)]
+        assert world.nodes[3].markers == [(7, T2, True)]
         since_ms = world.now_ms()
         world.controller.fence(2)
         world.controller.change(1, leader=3, isr=(3,))
         await writing
-        assert world.nodes[3].markers[-1] == (7, T1, True) and world.now_ms() - since_ms < 100
+        assert world.nodes[3].markers[-1] == (7, T1, True)
+        assert world.now_ms() - since_ms < 100
 
     run(main())
 
@@ -296,7 +297,8 @@ def test_an_unreachable_leader_gets_the_marker_when_it_is_back() -> None:
         world.network.join([(1, 2), (2, 1)])
         writing = world.write(T1)
         await asyncio.sleep(100)
-        assert not writing.done() and not world.nodes[2].markers
+        assert not writing.done()
+        assert not world.nodes[2].markers
         world.network.heal()
         await writing
         assert (7, T1, True) in world.nodes[2].markers
@@ -354,7 +356,8 @@ def test_the_coordinator_may_be_this_broker_or_nobody() -> None:
         assert await world.ask() == {ErrorCode.coordinator_not_available}
         world.controller.create_topic(TRANSACTION_STATE_TOPIC, (1,), topic_id=STATE_TOPIC_ID)
         assert await world.ask() == {ErrorCode.none}
-        assert len(world.nodes[1].asked) == 1 and not world.nodes[1].request_count
+        assert len(world.nodes[1].asked) == 1
+        assert not world.nodes[1].request_count
         world.controller.change(0, topic_id=STATE_TOPIC_ID, leader=-1)
         assert await world.ask() == {ErrorCode.coordinator_not_available}
 

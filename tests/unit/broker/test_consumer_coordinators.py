@@ -109,11 +109,14 @@ def test_no_decision_is_made_during_a_write():
         first = asyncio.ensure_future(beat(one, "a"))
         second = asyncio.ensure_future(beat(one, "b"))
         await asyncio.sleep(1)
-        assert not first.done() and not second.done() and one.replicas.appends == 1
+        assert not first.done()
+        assert not second.done()
+        assert one.replicas.appends == 1
         with pytest.raises(GroupIdNotFound):
             one.described_consumers()
         one.replicas.release()
-        assert (await first).member_epoch == 1 and (await second).member_epoch == 2
+        assert (await first).member_epoch == 1
+        assert (await second).member_epoch == 2
 
         one.replicas.is_held = True
         third = asyncio.ensure_future(beat(one, "c"))
@@ -382,9 +385,11 @@ def test_a_consumer_joins_while_the_assignment_of_a_classic_group_is_being_writt
         )
         joining = asyncio.create_task(beat(one, "m1"))
         await asyncio.sleep(0.1)
-        assert not syncing.done() and not joining.done()
+        assert not syncing.done()
+        assert not joining.done()
         one.replicas.release()
-        assert (await syncing).error is ErrorCode.none and (await joining).member_epoch == 2
+        assert (await syncing).error is ErrorCode.none
+        assert (await joining).member_epoch == 2
         await one.groups.close()
 
     virtually(scenario)
@@ -398,7 +403,8 @@ def test_a_classic_member_can_join_an_empty_consumer_group():
         await beat(one, "a", -1)
         await one.commit(5)
         joined = await one.member()
-        assert one.described().state.value == "Stable" and joined.generation == 1
+        assert one.described().state.value == "Stable"
+        assert joined.generation == 1
         assert await one.offset() == 5
         await one.groups.close()
 
@@ -469,7 +475,8 @@ def test_turns_run_in_order_and_only_pipelined_ones_overlap():
             await turns.enter("g")
         assert asyncio.get_running_loop().time() >= WAIT_MS_MAX / 1000
         turns.leave("g")
-        assert turns.try_enter("g") and not turns.try_enter("g")
+        assert turns.try_enter("g")
+        assert not turns.try_enter("g")
         waiting = asyncio.ensure_future(turns.enter("g"))
         await asyncio.sleep(0)
         turns.close(NotCoordinator("gone"))

@@ -466,11 +466,9 @@ def test_writes_that_end_together_are_reported_a_batch_at_a_time(monkeypatch: py
         await asyncio.sleep(0.1)
         one.replicas.release()
         await writing
-        assert (
-            one.replicas.appends > 2
-            and len(replays) == one.replicas.appends
-            and sum(replays.values()) == 9000
-        )
+        assert one.replicas.appends > 2
+        assert len(replays) == one.replicas.appends
+        assert sum(replays.values()) == 9000
         await one.runtime.close()
 
     virtually(scenario)

@@ -97,7 +97,8 @@ def test_a_replica_moves_while_it_is_written(tmp_path: pathlib.Path) -> None:
                 number += 1
                 await asyncio.sleep(0)
             broker.manager.append(T0, batch(f"{number}" + "x" * 100), acks=1, timeout_ms=0)
-            assert broker.log() is not former and (
+            assert broker.log() is not former
+            assert (
                 broker.log().log_start_offset,
                 broker.log().log_end_offset,
             ) == (30, number + 1)
@@ -327,7 +328,9 @@ def test_a_throttled_move_is_taken_back_and_asked_for_again(
             async with asyncio.timeout(60):
                 await broker.manager.moves.settled()
             assert broker.logs.directory_of(T0) is (target if repeats else source)
-            assert not broker.logs.offline and not target.futures and not broker.log().is_copied
+            assert not broker.logs.offline
+            assert not target.futures
+            assert not broker.log().is_copied
             assert [len(value) for value in await values(broker)] == [900_000] * 3
 
     asyncio.run(main())
@@ -390,7 +393,8 @@ def test_a_read_only_source_does_not_fail_the_target(
             monkeypatch.setattr(OsFiles, "try_rename", read_only)
             await alter(broker, target.path)
             await until(lambda: broker.logs.offline)
-            assert broker.logs.offline == [source] and broker.logs.directory_of(T0) is target
+            assert broker.logs.offline == [source]
+            assert broker.logs.directory_of(T0) is target
             broker.manager.append(T0, batch("b"), acks=1, timeout_ms=0)
             assert await values(broker) == ["a", "b"]
 
@@ -416,7 +420,8 @@ def test_a_topic_that_is_created_again_waits_for_the_held_log_of_the_former_one(
                 assert broker.logs.get(T0) is None
             await until(lambda: broker.logs.get(T0) is not None)
             broker.manager.append(T0, batch("new"), acks=1, timeout_ms=0)
-            assert await values(broker) == ["new"] and not broker.logs.offline
+            assert await values(broker) == ["new"]
+            assert not broker.logs.offline
 
     asyncio.run(main())
 

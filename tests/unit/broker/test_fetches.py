@@ -49,7 +49,8 @@ def test_a_waiting_consumer_fetch_ends_only_when_the_high_watermark_moves(
             assert not parked.done()
             fetch_one(broker, follower(2, epoch=2), target(1, leader_epoch=0, last_fetched_epoch=0))
             first, second = await parked
-            assert values_of(first.records) == ["a"] and second.records == b""
+            assert values_of(first.records) == ["a"]
+            assert second.records == b""
 
     asyncio.run(main())
 
@@ -69,7 +70,8 @@ def test_a_waiting_follower_fetch_ends_with_an_append_and_returns_the_high_water
             )
             fetch_one(broker, follower(3, epoch=3), target(1, leader_epoch=0, last_fetched_epoch=0))
             await asyncio.sleep(0)
-            assert not parked.done() and broker.manager.high_watermark(T0) == 1
+            assert not parked.done()
+            assert broker.manager.high_watermark(T0) == 1
             for value in "bc":
                 broker.manager.append(T0, batch(value), acks=1, timeout_ms=0)
             (fetched,) = await parked

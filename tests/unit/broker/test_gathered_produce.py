@@ -320,10 +320,13 @@ def test_a_batch_that_is_given_back_is_expected_again(tmp_path: pathlib.Path) ->
                     partition, records, 0, len(records), Mock(acks=(-1, 1000)), False
                 )
 
-            assert takes(1) and takes(2)
+            assert takes(1)
+            assert takes(2)
             gathered.give_back(partition)
-            assert not takes(1) and not takes(3)
-            assert takes(2) and takes(3)
+            assert not takes(1)
+            assert not takes(3)
+            assert takes(2)
+            assert takes(3)
             gathered.append()
             assert broker.values() == [f"1:{sequence}" for sequence in range(4)]
 
@@ -458,7 +461,8 @@ def test_a_client_that_changes_between_partitions_is_remembered(tmp_path: pathli
             wire.send(wire.produce({0: batch("a")}))
             last = wire.connection.last_produced
             wire.send(wire.produce({1: batch("b")}), wire.produce({0: batch("c")}))
-            assert last is not None and wire.connection.last_produced is last
+            assert last is not None
+            assert wire.connection.last_produced is last
             wire.send(*(wire.produce({index: batch("d")}) for index in (2, 1, 3, 1, -1)))
             await until(lambda: len(wire.answers()) == 8)
             elsewhere, unknown = (

@@ -142,9 +142,8 @@ def test_cold_records_are_loaded_in_a_thread_and_then_lent(tmp_path: Path) -> No
             assert not file.is_cached(0, len(content))
             found = broker.manager.read(LENDING, [target(0)])
             (fetched,) = found if isinstance(found, list) else await found
-            assert (
-                isinstance(fetched.records, FileRange) and await fetched.records.read() == content
-            )
+            assert isinstance(fetched.records, FileRange)
+            assert await fetched.records.read() == content
 
     asyncio.run(main())
 
@@ -165,7 +164,8 @@ def test_large_batches_are_found_by_two_headers(tmp_path: Path) -> None:
                 OsFile, "read_at_cached", autospec=True, side_effect=OsFile.read_at_cached
             ) as read:
                 records = fetch_one(broker, LENDING, target(3, size_bytes_max=30_000)).records
-            assert isinstance(records, FileRange) and len(records) == 5 * len(batch(LARGE))
+            assert isinstance(records, FileRange)
+            assert len(records) == 5 * len(batch(LARGE))
             assert [call.args[2] for call in read.call_args_list] == [64, 61]
 
     asyncio.run(main())
@@ -181,13 +181,12 @@ def test_a_waiting_fetch_keeps_no_file(tmp_path: Path, has_session: bool) -> Non
                 await consumer.fetch(LENDING, (0, 20))
             before = set(file_ranges._pins)
             waiting = consumer.ask(limits, (0, 0))
-            assert not waiting.done() and set(file_ranges._pins) <= before
+            assert not waiting.done()
+            assert set(file_ranges._pins) <= before
             broker.manager._fetch_service.purgatory.close()
             ((_, fetched),) = (await waiting).items
-            assert (
-                isinstance(fetched.records, FileRange)
-                and await fetched.records.read() == segment_of(broker).read_bytes()
-            )
+            assert isinstance(fetched.records, FileRange)
+            assert await fetched.records.read() == segment_of(broker).read_bytes()
 
     asyncio.run(main())
 
@@ -231,7 +230,8 @@ def test_nothing_is_loaded_or_taken_back_where_nothing_can_be_lent(
             assert isinstance(found, list) == (missing == "mincore")
             (fetched,) = found if isinstance(found, list) else await found
             assert fetched.records == segment_of(broker).read_bytes()
-            assert not load.called and not await broker.log().segments.active.file.is_in_flight(0)
+            assert not load.called
+            assert not await broker.log().segments.active.file.is_in_flight(0)
 
     asyncio.run(main())
 
@@ -285,9 +285,8 @@ def test_one_segment_is_taken_back_at_a_time_and_nothing_is_lent_meanwhile(tmp_p
                     )
                 )
                 await until(lambda: entered)
-                assert len(entered) == 1 and not isinstance(
-                    fetch_one(broker, LENDING, target(0)).records, FileRange
-                )
+                assert len(entered) == 1
+                assert not isinstance(fetch_one(broker, LENDING, target(0)).records, FileRange)
                 may_end.set()
                 assert await both == [True, True]
             assert isinstance(fetch_one(broker, LENDING, target(0)).records, FileRange)
@@ -429,7 +428,8 @@ def test_a_replica_waits_for_room_before_it_copies_its_segment(
                         1 in controller.image.partition(T0).isr and one.log().log_end_offset == 2
                     )
                 )
-                assert records_from(consumer) == content and not one.manager.aside.waiting
+                assert records_from(consumer) == content
+                assert not one.manager.aside.waiting
 
     asyncio.run(main())
 

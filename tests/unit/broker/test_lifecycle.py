@@ -125,10 +125,8 @@ def test_a_broker_registers_and_is_unfenced_once_it_is_ready() -> None:
             {"name": "PLAINTEXT", "host": "here", "port": 9092, "security_protocol": 0}
         ]
         assert fields["log_dirs"] == [uuid.UUID(int=777)]
-        assert (
-            fields["incarnation_id"] == broker.incarnation_id
-            and fields["previous_broker_epoch"] == 5
-        )
+        assert fields["incarnation_id"] == broker.incarnation_id
+        assert fields["previous_broker_epoch"] == 5
         await asyncio.sleep(1)
         _, key, heartbeat = controller.requests[1]
         assert key == ApiKey.BROKER_HEARTBEAT
@@ -183,7 +181,8 @@ def test_a_broker_is_isolated_after_two_heartbeats_without_a_response() -> None:
             await asyncio.sleep(2.5)
             assert not broker.is_cut_off()
             await asyncio.sleep(2.5)
-            assert broker.is_cut_off() and broker.state is State.RUNNING
+            assert broker.is_cut_off()
+            assert broker.state is State.RUNNING
             controller.codes.clear()
             await asyncio.sleep(2)
             assert not broker.is_cut_off()
@@ -312,12 +311,11 @@ def test_an_unregistered_broker_that_was_not_heard_for_long_lets_a_successor_reg
             while controller.codes[0] is ErrorCode.not_controller:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
             await asyncio.sleep(3)
-            assert (
-                broker.state is State.RUNNING
-                and controller.keys().count(ApiKey.BROKER_REGISTRATION) == 1
-            )
+            assert broker.state is State.RUNNING
+            assert controller.keys().count(ApiKey.BROKER_REGISTRATION) == 1
             await asyncio.sleep(1)
-            assert broker.state is State.REGISTERING and not controller.fatal
+            assert broker.state is State.REGISTERING
+            assert not controller.fatal
 
     run(main())
 
@@ -333,7 +331,8 @@ def test_an_outage_between_two_refusals_does_not_stop_a_broker() -> None:
                 ErrorCode.stale_broker_epoch,
             ]
             await asyncio.sleep(30)
-            assert not controller.codes and not controller.fatal
+            assert not controller.codes
+            assert not controller.fatal
 
     run(main())
 
@@ -439,7 +438,8 @@ def test_a_process_stops_when_it_sees_its_successor() -> None:
             )
             count = len(controller.requests)
             await asyncio.sleep(60)
-            assert len(controller.requests) == count and broker.broker_epoch == 11
+            assert len(controller.requests) == count
+            assert broker.broker_epoch == 11
 
     run(main())
 

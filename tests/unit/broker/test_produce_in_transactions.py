@@ -135,7 +135,8 @@ def test_old_clients_must_have_added_the_partition(tmp_path: pathlib.Path) -> No
                 ErrorCode.transaction_abortable,
             ]
             assert await producer.write(1, version=VERIFIED - 1) == [ErrorCode.invalid_txn_state]
-            assert producer.broker.values(index=0) == ["x"] and not producer.broker.values(index=1)
+            assert producer.broker.values(index=0) == ["x"]
+            assert not producer.broker.values(index=1)
 
     asyncio.run(main())
 

@@ -285,7 +285,8 @@ def test_a_partition_that_cant_be_created_at_first_is_tried_again(
             )
             controller.create_topic("t", *[(1,)] * 100)
             await first.manager.wait_until_created()
-            assert sorted(elected) == list(range(100)) and not failures
+            assert sorted(elected) == list(range(100))
+            assert not failures
 
     asyncio.run(main())
 

@@ -288,6 +288,7 @@ def test_deleting_a_topic_ends_its_waiting_fetches(tmp_path: pathlib.Path) -> No
             await one.manager.append(T0, batch("a"), acks=-1, timeout_ms=60_000)
             controller.commit(r.RemoveTopicRecord(topic_id=TOPIC_ID))
             await one.manager.append(TopicPartition("u", 0), batch("b"), acks=-1, timeout_ms=60_000)
-            assert one.log() is None and two.log() is None
+            assert one.log() is None
+            assert two.log() is None
 
     asyncio.run(main())

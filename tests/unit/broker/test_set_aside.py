@@ -156,9 +156,8 @@ def test_a_leader_that_has_lost_its_log_does_not_empty_the_follower_for_good(
 
     run(tmp_path, story)
     errors = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
-    assert len(errors) == 2 and all(
-        "t-0: offsets 0 to 0" in text and "raftlog log restore" in text for text in errors
-    )
+    assert len(errors) == 2
+    assert all("t-0: offsets 0 to 0" in text and "raftlog log restore" in text for text in errors)
 
 
 @pytest.mark.parametrize("start_offset", [1, 2, 3], ids=["inside", "at the end", "beyond"])
@@ -175,10 +174,8 @@ def test_a_log_that_has_no_record_in_common_with_the_leaders(
             two.manager.append(T0, batch(value), acks=1, timeout_ms=60_000)
         two.manager.delete_records(T0, start_offset, timeout_ms=60_000)
         assert (await rejoin(tmp_path, controller, two)).values() == list("abcd")[start_offset:]
-        assert (
-            kept(tmp_path) == (["a", "tail"] if is_unclean else [])
-            and count(tmp_path, "*/aside+*") == is_unclean
-        )
+        assert kept(tmp_path) == (["a", "tail"] if is_unclean else [])
+        assert count(tmp_path, "*/aside+*") == is_unclean
 
     run(tmp_path, story)
 
@@ -207,11 +204,9 @@ def test_without_room_nothing_is_truncated_until_there_is_room(
         )
         await one.join(epoch=21)
         await until(lambda: one.manager.aside.waiting)
-        assert (
-            one.values() == ["a", "tail"]
-            and one.manager.offline_count == 1
-            and controller.image.partition(T0).isr == (2,)
-        )
+        assert one.values() == ["a", "tail"]
+        assert one.manager.offline_count == 1
+        assert controller.image.partition(T0).isr == (2,)
         vars(files).clear()
         await until(lambda: 1 in controller.image.partition(T0).isr)
         assert (one.values(), kept(tmp_path), one.manager.offline_count) == (["a"], ["tail"], 0)
@@ -240,7 +235,8 @@ def test_a_replica_that_is_moved_away_keeps_the_only_copy(
         if not is_running:
             one = await Broker(tmp_path, 1, controller).join(epoch=21)
         await one.manager.aside.settled()
-        assert one.log() is None and kept(tmp_path) == (["a", "tail"] if is_unclean else [])
+        assert one.log() is None
+        assert kept(tmp_path) == (["a", "tail"] if is_unclean else [])
         assert count(tmp_path, "*/*/aside.json") == is_unclean
 
     run(tmp_path, story)
@@ -261,7 +257,8 @@ def test_a_cancelled_move_deletes_its_copy_only_if_the_single_replica_has_the_re
             await Broker(tmp_path, 1, controller).join(epoch=21)
         controller.change(0, isr=(1,), replicas=(1,), adding_replicas=(), removing_replicas=())
         await two.manager.aside.settled()
-        assert two.log() is None and kept(tmp_path) == ([] if leader == "runs" else ["a"])
+        assert two.log() is None
+        assert kept(tmp_path) == ([] if leader == "runs" else ["a"])
         assert (
             len(two.manager.aside.report().kept)
             == count(tmp_path, "*/*/aside.json")
@@ -301,7 +298,8 @@ def test_a_replica_that_has_caught_up_after_an_unclean_election_is_deleted_when_
         elect_uncleanly(controller)
         await until(lambda: 1 in controller.image.partition(T0).isr)
         controller.change(0, leader=2, isr=(2,), replicas=(2,))
-        assert one.log() is None and kept(tmp_path) == []
+        assert one.log() is None
+        assert kept(tmp_path) == []
 
     run(tmp_path, story)
 
@@ -430,7 +428,9 @@ def test_a_replica_that_is_moved_away_while_it_waits_for_room_keeps_its_log(
         controller.change(0, leader=1, isr=(1,))
         await until(lambda: two.manager.aside.waiting)
         controller.change(0, leader=1, replicas=(1,))
-        assert two.log() is None and kept(tmp_path) == ["a"] and not two.manager.aside.waiting
+        assert two.log() is None
+        assert kept(tmp_path) == ["a"]
+        assert not two.manager.aside.waiting
 
     run(tmp_path, story)
 

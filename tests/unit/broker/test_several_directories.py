@@ -102,7 +102,8 @@ def test_a_replica_is_offline_while_a_held_log_has_its_name(
             controller.commit(r.RemoveTopicRecord(topic_id=OTHER))
             controller.create_topic("t", (1, 2))
             replica = (controller.image.topics["t"].topic_id, 0)
-            assert broker.manager.offline_count == 1 and broker.manager.is_offline(T0)
+            assert broker.manager.offline_count == 1
+            assert broker.manager.is_offline(T0)
             await until(lambda: assigned(controller).get(replica) == DIRECTORY_LOST)
             controller.change(0, directories=(DIRECTORY_LOST, OTHER), leader=-1, isr=(2,))
             if restarts:
@@ -110,8 +111,10 @@ def test_a_replica_is_offline_while_a_held_log_has_its_name(
                 broker = await restarted(broker, tmp_path)
             assert broker.manager.is_offline(T0)
         await until(lambda: assigned(controller)[replica] == broker.logs.directories[0].id)
-        assert broker.log().topic_id == replica[0] and broker.manager.offline_count == 0
-        assert not broker.logs.log_trust.untrusted and not broker.logs.log_trust.accepted
+        assert broker.log().topic_id == replica[0]
+        assert broker.manager.offline_count == 0
+        assert not broker.logs.log_trust.untrusted
+        assert not broker.logs.log_trust.accepted
         await broker.close()
 
     asyncio.run(main())
@@ -162,13 +165,12 @@ def test_a_blocked_replica_needs_no_operator_after_a_restart(
             controller.change(0, directories=(uuid.UUID(int=700), OTHER))
         broker = await restarted(broker, tmp_path)
         if case == "stale acceptance":
-            assert broker.manager.is_offline(T0) and not broker.logs.log_trust.accepted
+            assert broker.manager.is_offline(T0)
+            assert not broker.logs.log_trust.accepted
         else:
-            assert (
-                not broker.manager.is_offline(T0)
-                and broker.log().topic_id == TOPIC_ID
-                and broker.values() == []
-            )
+            assert not broker.manager.is_offline(T0)
+            assert broker.log().topic_id == TOPIC_ID
+            assert broker.values() == []
         await broker.close()
 
     asyncio.run(main())
@@ -217,12 +219,14 @@ def test_the_held_source_of_a_move_does_not_replace_its_target(
         if ending == "removed":
             controller.change(0, leader=-1)
             broker = await restarted(broker, tmp_path, {"log.dirs": a.path})
-            assert broker.values() == ["before"] and T0 in broker.logs.log_trust.untrusted
+            assert broker.values() == ["before"]
+            assert T0 in broker.logs.log_trust.untrusted
         else:
             (tmp_path / "b").unlink()
             shutil.move(tmp_path / "away", b.path)
             broker = await restarted(broker, tmp_path, dirs_in(tmp_path))
-            assert broker.values() == ["before", "after"] and broker.manager.is_leader(T0)
+            assert broker.values() == ["before", "after"]
+            assert broker.manager.is_leader(T0)
         await broker.close()
 
     async def pause(waits: asyncio.Event, _ms: int) -> None:
@@ -256,7 +260,9 @@ def test_a_failed_directory_takes_only_its_own_partitions_offline(
             monkeypatch.setattr(broker.log(), "append_as_leader", refuse)
             with pytest.raises(KafkaStorageError):
                 broker.manager.append(T0, batch("b"), acks=1, timeout_ms=0)
-            assert told == [[bad.path]] and resigned == [0] and not broker.disk_failures
+            assert told == [[bad.path]]
+            assert resigned == [0]
+            assert not broker.disk_failures
             for _ in range(2):
                 with pytest.raises(KafkaStorageError):
                     broker.manager.append(T0, batch("c"), acks=1, timeout_ms=0)
@@ -266,7 +272,8 @@ def test_a_failed_directory_takes_only_its_own_partitions_offline(
             broker.manager.append(TopicPartition("t", 1), batch("d"), acks=1, timeout_ms=0)
             controller.change(0, leader=-1)  # What the controller does then changes nothing here.
             controller.create_topic("u", (1,), (1,), topic_id=OTHER)
-            assert {name.topic for name in good.logs} == {"t", "u"} and len(good.logs) == 3
+            assert {name.topic for name in good.logs} == {"t", "u"}
+            assert len(good.logs) == 3
             monkeypatch.undo()
             good.fail(StorageError("gone, too"))
             assert broker.disk_failures == ["gone, too"]
@@ -353,11 +360,9 @@ def test_a_disk_that_fails_while_a_topic_is_deleted(
             monkeypatch.setattr(LogDirectory, "delete", refuse)
             controller.commit(r.RemoveTopicRecord(topic_id=controller.image.topics["t"].topic_id))
             await broker.manager.wait_until_created()
-            assert (
-                bad.failure
-                and not good.failure
-                and not good.logs
-                and not broker.manager.offline_count
-            )
+            assert bad.failure
+            assert not good.failure
+            assert not good.logs
+            assert not broker.manager.offline_count
 
     asyncio.run(main())

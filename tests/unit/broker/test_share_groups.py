@@ -180,7 +180,8 @@ def test_several_partitions_and_the_number_of_records(tmp_path: pathlib.Path) ->
         world.produce("e", "f")
         assert await member.fetch(count_max=1, is_strict=True) == ["e", "f"]
         (records,) = (one.records for one in world.groups.partitions() if one.key == KEY)
-        assert records is not None and records.next_offset(world.config.rules) == 3
+        assert records is not None
+        assert records.next_offset(world.config.rules) == 3
 
     with_world(tmp_path, test)
 
@@ -330,7 +331,8 @@ def test_a_new_offset_counts_although_a_hanging_member_has_a_session(
         await hanging.fetch()
         await hanging.acknowledge(0, 1)
         (partition,) = world.groups.partitions()
-        assert await world.member("n").fetch(wait_ms=0) == [] and partition.is_current
+        assert await world.member("n").fetch(wait_ms=0) == []
+        assert partition.is_current
         world.states.state = state
         assert await world.member("o").fetch() == ["a"]
 
@@ -384,10 +386,8 @@ def test_new_records_at_the_offsets_of_lost_ones_are_delivered(
                 session := world.member("m").session, session.take_turns(), FETCH
             )
         )[PLACE].acquired
-        assert (
-            acquired is not None
-            and "".join("abcde"[one[0] : one[1] + 1] for one in acquired.ranges) == delivered
-        )
+        assert acquired is not None
+        assert "".join("abcde"[one[0] : one[1] + 1] for one in acquired.ranges) == delivered
         assert world.states.state.start_offset <= "abcde".index(delivered[0]), (
             "the next leader begins there, too"
         )

@@ -44,7 +44,8 @@ def test_a_new_producer_aborts_the_transaction_of_the_old_one_and_starts():
         old = await one.init()
         await one.add(old)
         new = await one.init()
-        assert new.id == old.id and new.epoch == old.epoch + 2
+        assert new.id == old.id
+        assert new.epoch == old.epoch + 2
         assert [(work.committed, work.producer_epoch) for work in one.markers.written] == [
             (False, old.epoch + 1)
         ]
@@ -68,10 +69,12 @@ def test_a_transaction_is_completed_although_its_last_record_could_not_be_writte
         following = await one.end(producer)
         one.replicas.refusal = NotEnoughReplicas("too few")
         await asyncio.sleep(3)
-        assert one.state is State.PREPARE_COMMIT and len(one.markers.written) == 1
+        assert one.state is State.PREPARE_COMMIT
+        assert len(one.markers.written) == 1
         one.replicas.refusal = None
         await asyncio.sleep(1)
-        assert one.state is State.COMPLETE_COMMIT and len(one.markers.written) == 1
+        assert one.state is State.COMPLETE_COMMIT
+        assert len(one.markers.written) == 1
         assert await one.add(following) is ErrorCode.none
         await one.coordinators.runtime.close()
 

@@ -436,8 +436,12 @@ class TestPicture:
         )
         page = report.page(outcome, title="A <title>", seed=3)
         assert not outcome.passed
-        assert "<svg" in page and "lost_write" in page and "too slow" in page and "never" in page
-        assert "killed &lt;1&gt;" in page and "<1>" not in page
+        assert "<svg" in page
+        assert "lost_write" in page
+        assert "too slow" in page
+        assert "never" in page
+        assert "killed &lt;1&gt;" in page
+        assert "<1>" not in page
         assert "http" not in page
 
 

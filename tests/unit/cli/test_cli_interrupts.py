@@ -110,7 +110,8 @@ def test_a_node_that_is_loading_does_not_lose_a_signal(tmp_path: Path, module: s
         text=True,
         timeout=WAIT_S,
     )
-    assert done.returncode == 0 and "stopping on a signal before the start" in done.stderr
+    assert done.returncode == 0
+    assert "stopping on a signal before the start" in done.stderr
 
 
 def test_up_does_not_lose_a_signal_while_it_is_loading(tmp_path: Path) -> None:

@@ -67,7 +67,8 @@ def test_a_folder_named_tilde_is_not_created_but_still_found(
         )
         == 0
     )
-    assert (home / "one/server.properties").exists() and not Path("~").exists()
+    assert (home / "one/server.properties").exists()
+    assert not Path("~").exists()
     Path("~/old").mkdir(parents=True)
     assert run(["status", "--dir=~/old"]) == 1
     assert capsys.readouterr().out.endswith(f"{Path('~/old').absolute()}\n")

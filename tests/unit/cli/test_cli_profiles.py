@@ -37,13 +37,15 @@ def test_an_option_counts_more_than_a_variable_and_that_more_than_a_profile(
         "a profile is only used if somebody asks for it"
     )
     assert run(["profile", "use", "shop"]) == 0
-    assert cluster_of() == ("shop:1", "shop") and cluster_of(profile="other") == (
+    assert cluster_of() == ("shop:1", "shop")
+    assert cluster_of(profile="other") == (
         "other:2",
         "other",
     )
     assert cluster_of(bootstrap_servers="third:3") == ("third:3", None)
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", "variable:4")
-    assert cluster_of() == ("variable:4", None) and cluster_of(profile="shop") == ("shop:1", "shop")
+    assert cluster_of() == ("variable:4", None)
+    assert cluster_of(profile="shop") == ("shop:1", "shop")
     monkeypatch.delenv("KAFKA_BOOTSTRAP_SERVERS")
     assert run(["profile", "remove", "shop"]) == 0
     assert cluster_of() == ("127.0.0.1:9092", None)
@@ -77,12 +79,11 @@ def test_only_changes_name_the_cluster(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_wrong_profiles(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert (
-        run(["profile", "use", "nope"]) == 2
-        and "no such profile: 'nope'; there are: none" in capsys.readouterr().err
-    )
+    assert run(["profile", "use", "nope"]) == 2
+    assert "no such profile: 'nope'; there are: none" in capsys.readouterr().err
     assert run(["-b", "no port:x", "profile", "add", "shop"]) == 2
     (home / "raftlog").mkdir()
     (home / "raftlog" / "profiles.json").write_text('{"profiles": []}', encoding="utf-8")
     capsys.readouterr()
-    assert run(["topics", "list"]) == 1 and "profiles.json is damaged" in capsys.readouterr().err
+    assert run(["topics", "list"]) == 1
+    assert "profiles.json is damaged" in capsys.readouterr().err

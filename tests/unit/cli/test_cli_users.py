@@ -20,7 +20,8 @@ def test_client_properties_are_the_same_for_java(tmp_path: Path) -> None:
     path = tmp_path / "own.properties"
     write_java_properties(path, {}, user="x²😀", password='"ﬁ\\', mechanism="SCRAM-SHA-512")
     options = parse_jaas(parse_properties(path.read_text("latin-1"))["sasl.jaas.config"])
-    assert path.read_bytes().isascii() and options == {"username": "x²😀", "password": '"ﬁ\\'}
+    assert path.read_bytes().isascii()
+    assert options == {"username": "x²😀", "password": '"ﬁ\\'}
 
 
 def given(content: bytes, monkeypatch: pytest.MonkeyPatch) -> str:

@@ -264,9 +264,8 @@ def test_a_topic_with_several_pages_of_partitions() -> None:
 
     with played(answer) as brokers:
         topic = describe_topics(brokers, ["t"])["t"]
-        assert isinstance(topic, Fields) and [
-            partition.partition_index for partition in topic.partitions
-        ] == [0, 1, 2, 3]
+        assert isinstance(topic, Fields)
+        assert [partition.partition_index for partition in topic.partitions] == [0, 1, 2, 3]
 
 
 def test_many_topics_take_few_requests() -> None:
@@ -295,7 +294,8 @@ def test_many_topics_take_few_requests() -> None:
 
     with played(answer, nodes=nodes) as brokers:
         found = describe_topics(brokers, names[::-1])
-    assert list(found) == names[::-1] and nodes[0].asked.count(DESCRIBE_TOPIC_PARTITIONS) == 3
+    assert list(found) == names[::-1]
+    assert nodes[0].asked.count(DESCRIBE_TOPIC_PARTITIONS) == 3
     assert [name for name, topic in found.items() if isinstance(topic, ClientError)] == ["t050"]
 
 

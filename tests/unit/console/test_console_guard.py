@@ -99,11 +99,10 @@ def test_answers_are_protected() -> None:
     client = TestClient(guard(), base_url="http://localhost")
     assert client.get("/").text == "reached"
     refused = client.get("/", headers={"host": "evil.example"})
-    assert refused.status_code == 403 and "--allow-host evil.example" in refused.text
+    assert refused.status_code == 403
+    assert "--allow-host evil.example" in refused.text
     for answer in (client.get("/"), refused):
         policy = answer.headers["content-security-policy"]
-        assert (
-            "default-src 'none'" in policy
-            and "unsafe" not in policy
-            and "frame-ancestors 'none'" in policy
-        )
+        assert "default-src 'none'" in policy
+        assert "unsafe" not in policy
+        assert "frame-ancestors 'none'" in policy

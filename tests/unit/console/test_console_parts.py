@@ -63,14 +63,16 @@ def test_a_long_list() -> None:
     )
     assert [size for _, size in first.rows] == sorted(
         (size for _, size in first.rows), reverse=True
-    ) and first.rows[0][1] == 6
+    )
+    assert first.rows[0][1] == 6
     last = listed(request(f"sort=-size&search=topic+1&page={first.pages}"), rows, columns)
     assert last.rows[-1][1] is None, "rows without a value come last"
     assert (
         listed(request("sort=-size&search=topic+1&page=999999999999999999"), rows, columns).page
         == 1
     )
-    assert first.sort_after_click("size") == "size" and first.sort_after_click("name") == "name"
+    assert first.sort_after_click("size") == "size"
+    assert first.sort_after_click("name") == "name"
     assert listed(request("sort=__class__"), rows, columns).sort == "name"
 
 
@@ -118,7 +120,8 @@ def test_pages_have_each_record_once(
         rest = page.rest
         if page.is_complete:
             break
-    assert len(found) == len(wanted) and sorted(found) == sorted(wanted)
+    assert len(found) == len(wanted)
+    assert sorted(found) == sorted(wanted)
     if all(record.timestamp_ms == record.offset for record in wanted):
         assert found == sorted(
             found, key=lambda record: record.timestamp_ms or 0, reverse=is_newest_first
@@ -226,7 +229,8 @@ def test_a_user_who_signs_in_keeps_the_name_of_the_profile(monkeypatch: pytest.M
         CommandSession("127.0.0.1:26499", profile="production"), Workers(), key="key"
     )
     account = accounts.account_of(asyncio.run(accounts.open("anna", "secret")))
-    assert account is not None and account.user == "anna"
+    assert account is not None
+    assert account.user == "anna"
     assert vars(account.cluster.session)["profile"] == "production"
 
 

@@ -91,7 +91,8 @@ def test_a_client_gets_all_matching_subscriptions() -> None:
 
 def test_a_client_gets_the_same_subscription_from_every_broker() -> None:
     one, other = (instances_of(a=EVERYTHING).ask(ID, CLIENT, now_ms=now_ms) for now_ms in (0, 99))
-    assert one == other and -(2**31) <= one.subscription_id < 2**31
+    assert one == other
+    assert -(2**31) <= one.subscription_id < 2**31
 
 
 def test_early_requests_are_refused() -> None:
@@ -147,7 +148,8 @@ def test_the_number_of_metrics_is_limited_and_silent_clients_expire(
     assert kept == [format_uuid(each) for each in ids[3:]]
     instances.pushed(ids[4], points[:1])  # Replaces the two earlier metrics.
     assert [len(each) for _, each in instances.all_points(now_ms=10)] == [2, 1]
-    assert not instances.all_points(now_ms=10 + telemetry.EXPIRY_MS_MIN) and not len(instances)
+    assert not instances.all_points(now_ms=10 + telemetry.EXPIRY_MS_MIN)
+    assert not len(instances)
 
 
 def test_unreadable_subscriptions_are_ignored() -> None:

@@ -209,7 +209,8 @@ def test_offsets_metadata_and_control_records_are_decoded(tmp_path: Path) -> Non
         "name": "t",
         "topic_id": "AAAAAAAAAAAAAAAAAAAATQ",
     }
-    assert broken["value"] == "0x01" and broken["undecoded"]
+    assert broken["value"] == "0x01"
+    assert broken["undecoded"]
 
 
 def test_transactions(tmp_path: Path) -> None:
@@ -276,12 +277,11 @@ def test_damage_is_located(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
     assert command_line(["log", "dump", str(path)]) == 1
     out, err = capsys.readouterr()
     lines = err.splitlines()
-    assert (
-        len(lines) == 2
-        and f"damaged at byte {size}, {size} bytes:" in lines[0]
-        and "CRC" in lines[0]
-    )
-    assert out.count("\nbatch ") == 2 and out.startswith("batch position=0 ")
+    assert len(lines) == 2
+    assert f"damaged at byte {size}, {size} bytes:" in lines[0]
+    assert "CRC" in lines[0]
+    assert out.count("\nbatch ") == 2
+    assert out.startswith("batch position=0 ")
     for name, text in (
         ("leader-epoch-checkpoint", "?"),
         ("recovery-point-offset-checkpoint", "0\n2\nt 0\nt 1 5\n"),
@@ -303,7 +303,8 @@ def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None
         == 0
     )
     out = capsys.readouterr().out
-    assert out.startswith(f"{path}:\nbatch position=0 size=") and "\nindex position=" in out
+    assert out.startswith(f"{path}:\nbatch position=0 size=")
+    assert "\nindex position=" in out
     assert command_line(["log", "dump", str(tmp_path / "nothing.log")]) == 1
     assert "nothing.log" in capsys.readouterr().err
     assert (

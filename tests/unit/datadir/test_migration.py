@@ -133,11 +133,9 @@ def test_there_and_back(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
     before = content(directory)
     assert run(["migrate", "to-kafka", str(directory)]) == 0
     written = (directory / "kafka.properties").read_text()
-    assert (
-        "log.retention.ms=604800000\n" in written
-        and "controller.listener.names=CONTROLLER\n" in written
-        and "metrics" not in written
-    )
+    assert "log.retention.ms=604800000\n" in written
+    assert "controller.listener.names=CONTROLLER\n" in written
+    assert "metrics" not in written
     assert (
         run(
             [
@@ -151,12 +149,11 @@ def test_there_and_back(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
         == 0
     )
     back = load((directory / "raftlog.properties").read_text())
-    assert (
-        back.log_retention_ms == 7 * 24 * 3600 * 1000
-        and back.endpoints == load(overrides=pairs).endpoints
-    )
+    assert back.log_retention_ms == 7 * 24 * 3600 * 1000
+    assert back.endpoints == load(overrides=pairs).endpoints
     after = content(directory)
-    assert {name: after[name] for name in before} == before and after.keys() - before.keys() == {
+    assert {name: after[name] for name in before} == before
+    assert after.keys() - before.keys() == {
         "kafka.properties",
         "raftlog.properties",
     }
@@ -196,10 +193,8 @@ def test_what_stands_in_the_way(tmp_path: Path, capsys: pytest.CaptureFixture[st
     )
     with_metadata(directory, r.BeginTransactionRecord(), small)
     error = refusal(directory, "to-kafka", capsys)
-    assert (
-        "has a part of a metadata transaction" in error
-        and "`--set metadata.log.max.record.bytes.between.snapshots=100`" in error
-    )
+    assert "has a part of a metadata transaction" in error
+    assert "`--set metadata.log.max.record.bytes.between.snapshots=100`" in error
     with_metadata(directory, r.FeatureLevelRecord(name="metadata.version", feature_level=34))
     assert "the log needs metadata.version 34, but this release supports 19 to 33" in refusal(
         directory, "from-kafka", capsys
@@ -238,8 +233,10 @@ def test_settings_without_effect_are_named(
     )
     assert run(["migrate", "from-kafka", str(directory)]) == 1
     notes, error = capsys.readouterr()
-    assert all(name in notes for name in (*plugins, "metric.reporters")) and "their ACLs" in notes
-    assert "broker.rack has ${env:ZONE}" in error and "RAFTLOG_BROKER_RACK" in error
+    assert all(name in notes for name in (*plugins, "metric.reporters"))
+    assert "their ACLs" in notes
+    assert "broker.rack has ${env:ZONE}" in error
+    assert "RAFTLOG_BROKER_RACK" in error
     assert not (directory / "raftlog.properties").exists()
     monkeypatch.setenv("RAFTLOG_BROKER_RACK", "a")
     assert run(["migrate", "from-kafka", str(directory)]) == 0
@@ -359,11 +356,9 @@ def test_the_archive_goes_there_and_back(
         else os.path.normpath(store["archive.url"])
     }
     said = capsys.readouterr().out
-    assert (
-        "left out: archive.interval.ms, log.remote.storage.enable\n" in said
-        and "makes no backup" in said
-        and "top-secret" not in said
-    )
+    assert "left out: archive.interval.ms, log.remote.storage.enable\n" in said
+    assert "makes no backup" in said
+    assert "top-secret" not in said
 
 
 @pytest.mark.parametrize(

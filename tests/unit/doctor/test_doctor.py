@@ -668,7 +668,8 @@ def test_no_advice_starts_one_broker_of_a_machine(name: str) -> None:
     fixes = [
         fix for finding in examine(facts, ignored=CHECKS.keys() - {name}) for fix in finding.fixes
     ]
-    assert fixes and all(
+    assert fixes
+    assert all(
         fix.command.startswith("raftlog start -c DIR") and "container" in str(fix) for fix in fixes
     )
 
@@ -745,7 +746,8 @@ def test_a_store_that_has_just_failed_is_not_up_to_date(answer: Answer, level: L
     archives = dict.fromkeys((1, 2, 3), ArchiveReport(url="/a", interval_ms=300_000))
     facts = changed(archives=archives, failed_stores={2: answer})
     (finding,) = examine(facts)
-    assert finding.level is level and finding.text.endswith(answer.error)
+    assert finding.level is level
+    assert finding.text.endswith(answer.error)
     assert "unknown, because broker 2 could not confirm it" in next(archive_notes(facts))
 
 
@@ -771,7 +773,8 @@ def test_the_report_on_the_archive_fits_a_string_of_the_protocol() -> None:
     text = ArchiveReport(
         url="\0" * 9000, interval_ms=1, problems=(Problem("outage", "w" * 300, "\0" * 9000),) * 100
     ).format()
-    assert len(text.encode()) < 2**15 and ArchiveReport.parse(text).problems
+    assert len(text.encode()) < 2**15
+    assert ArchiveReport.parse(text).problems
 
 
 def test_a_tiered_topic_on_a_full_disk_need_not_lose_records() -> None:
@@ -988,4 +991,5 @@ def test_a_failed_disk_comes_before_the_replicas_that_lag_because_of_it() -> Non
     assert [finding.check for finding in found] == [
         "log-dirs",
         "under-replicated",
-    ] and "full" in found[0].meaning
+    ]
+    assert "full" in found[0].meaning

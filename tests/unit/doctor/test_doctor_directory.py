@@ -245,9 +245,8 @@ def test_no_disk_is_blamed_for_lost_backslashes(node: Path) -> None:
     config = node / "server.properties"
     config.write_text(config.read_text().rstrip() + r",C:\raftlog\new")
     texts = [damage.text for damage in read_directory(node).damages]
-    assert "lost its backslashes" in texts[0] and not any(
-        "missing" in text or "\n" in text for text in texts
-    )
+    assert "lost its backslashes" in texts[0]
+    assert not any("missing" in text or "\n" in text for text in texts)
 
 
 def test_a_tiered_partition_grows_until_its_local_retention() -> None:

@@ -73,18 +73,17 @@ def test_each_file_is_named_without_its_bytes(tmp_path: Path, name: str, voters:
     assert findings(tmp_path) == []
     path.write_bytes(b"\xff\x00secret" * 20)
     (found,) = findings(tmp_path)
-    assert (
-        f"{path.name} is damaged: " in found.text
-        and "secret" not in found.text
-        and found.text.isprintable()
-    )
+    assert f"{path.name} is damaged: " in found.text
+    assert "secret" not in found.text
+    assert found.text.isprintable()
     assert all(fix.command.startswith("raftlog quorum recover") for fix in found.fixes)
 
 
 def test_the_only_controller_is_told_to_keep_its_files(tmp_path: Path) -> None:
     (prepare(tmp_path, [1]) / SEGMENT).write_bytes(b"")
     (found,) = findings(tmp_path)
-    assert "do not delete" in found.meaning and "other controllers" not in found.meaning
+    assert "do not delete" in found.meaning
+    assert "other controllers" not in found.meaning
     assert found.fixes[0].command.startswith("raftlog quorum recover")
 
 
@@ -102,7 +101,8 @@ def test_a_controller_that_waits_for_the_log_names_the_recovery(tmp_path: Path) 
     at_once(healing.run(data_directory=str(data)))
     (found,) = findings(tmp_path)
     (kept,) = (data / LOG).glob("damaged-log-*")
-    assert "does not vote yet" in found.text and kept.name in found.meaning
+    assert "does not vote yet" in found.text
+    assert kept.name in found.meaning
     assert found.fixes[0].command.startswith("raftlog quorum recover")
 
 
@@ -112,4 +112,5 @@ def test_a_directory_with_logs_is_not_called_empty(tmp_path: Path) -> None:
     assert ["The node repairs it" in found.meaning for found in findings(tmp_path)] == [True]
     (data / inventory.INVENTORY).unlink()
     (found,) = findings(tmp_path)
-    assert found.text.endswith("is missing, but the directory has logs") and not found.fixes
+    assert found.text.endswith("is missing, but the directory has logs")
+    assert not found.fixes

@@ -74,7 +74,8 @@ def test_a_record_at_which_a_member_fails() -> None:
     ((reason,), asked) = looks(GroupDescription("g", "stable", members=MEMBERS), *rows)
     partition = TopicPartition("orders", 1)
     assert reason.text == "two stands still in orders-1: it has committed nothing for 20s."
-    assert list(reason.next_records) == [(partition, 5)] and asked == [[partition]]
+    assert list(reason.next_records) == [(partition, 5)]
+    assert asked == [[partition]]
 
 
 def test_a_program_that_crashes_at_a_record_and_starts_again() -> None:
@@ -137,11 +138,9 @@ def test_an_open_transaction() -> None:
     ((reason,), _) = looks(
         GroupDescription("g", "stable", members=MEMBERS), *rows, stable={partition: 5}
     )
-    assert (
-        reason.text == "An open transaction stops two in orders-1."
-        and reason.is_transaction
-        and not reason.next_records
-    )
+    assert reason.text == "An open transaction stops two in orders-1."
+    assert reason.is_transaction
+    assert not reason.next_records
 
 
 def test_a_partition_that_nobody_reads() -> None:
@@ -179,6 +178,5 @@ def test_most_of_the_lag_is_in_one_partition() -> None:
         for look in range(3)
     ]
     first, second = looks(GroupDescription("g", "stable", members=MEMBERS), *rows)[0]
-    assert first.text == "Most of the lag is in orders-0." and second.text.startswith(
-        "It reads 2 records a second"
-    )
+    assert first.text == "Most of the lag is in orders-0."
+    assert second.text.startswith("It reads 2 records a second")

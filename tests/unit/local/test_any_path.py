@@ -45,7 +45,8 @@ def test_lists_of_earlier_releases_keep_their_meaning(text: str) -> None:
 
 def test_a_path_with_a_comma_among_several_disks() -> None:
     settings = load(NODE + 'log.dirs=/a, "/b, c"\ncordoned.log.dirs="/b, c"')
-    assert settings.log_dirs == ("/a", "/b, c") and settings.is_cordoned("/b, c")
+    assert settings.log_dirs == ("/a", "/b, c")
+    assert settings.is_cordoned("/b, c")
     assert text_of(settings.log_dirs) == '/a,"/b, c"'
     assert log_directories({"log.dir": "/b, c"}) == [
         Path(load(NODE + "log.dir=/b, c").data_directory)
@@ -54,9 +55,8 @@ def test_a_path_with_a_comma_among_several_disks() -> None:
 
 def test_files_for_java_have_escapes_for_other_scripts() -> None:
     text = "# Größe\nlog.dirs=/茶/\\\\ü/🙂\n"
-    assert in_ascii(text).partition("\n")[2].isascii() and parse_properties(
-        in_ascii(text)
-    ) == parse_properties(text)
+    assert in_ascii(text).partition("\n")[2].isascii()
+    assert parse_properties(in_ascii(text)) == parse_properties(text)
 
 
 @pytest.mark.parametrize(("first", "second"), list(zip(NAMES, (*NAMES[1:], NAMES[0]), strict=True)))
@@ -81,9 +81,8 @@ def test_a_cluster_is_copied_or_moved(
     how(old, new)
     prepare_cluster(UpOptions(directory=new, nodes=2), warn=pytest.fail)
     one, two = (load(config_of(new, number).read_text(encoding="utf-8")) for number in (1, 2))
-    assert one.log_dirs == (str(new / "node-1" / "data"), str(new / "disk")) and two.log_dirs == (
-        str(new / "node-2" / "data"),
-    )
+    assert one.log_dirs == (str(new / "node-1" / "data"), str(new / "disk"))
+    assert two.log_dirs == (str(new / "node-2" / "data"),)
     assert one.ssl_keystore_location == str(outside)
     assert (
         one.ssl_truststore_location
@@ -125,9 +124,8 @@ def test_a_path_that_no_file_can_name_is_refused(
         )
         == 1
     )
-    assert "has a line break, or is not UTF-8" in capsys.readouterr().err and not any(
-        tmp_path.iterdir()
-    )
+    assert "has a line break, or is not UTF-8" in capsys.readouterr().err
+    assert not any(tmp_path.iterdir())
 
 
 def test_files_of_the_user_do_not_stop_a_moved_node(tmp_path: Path) -> None:
@@ -147,6 +145,5 @@ def test_files_of_the_user_do_not_stop_a_moved_node(tmp_path: Path) -> None:
     old.rename(new)
     correct_paths_of_node(new / "server.properties")
     assert log_directories(read_properties(new / "server.properties")) == [new / "data"]
-    assert (new / "security" / "jaas.conf").read_text() == jaas % new and (
-        new / "security" / "binary.conf"
-    ).read_bytes() == binary
+    assert (new / "security" / "jaas.conf").read_text() == jaas % new
+    assert (new / "security" / "binary.conf").read_bytes() == binary

@@ -103,11 +103,13 @@ def test_a_new_cluster_remembers_its_archive_and_creates_it_only_once(
     shutil.rmtree(place)
     for options in ({}, {"archive": "./backup/"}, {"nodes": 3}):
         assert up(**options).files.notes == (f"archive: {place}",)
-    assert values(URL) == [str(place)] * 3 and not place.exists()
+    assert values(URL) == [str(place)] * 3
+    assert not place.exists()
     for options in ({"archive": "other"}, {"settings": {URL: "/other"}}):
         with pytest.raises(ClientError, match="has the archive"):
             up(**options)
-    assert values(URL) == [str(place)] * 3 and not Path("other").exists()
+    assert values(URL) == [str(place)] * 3
+    assert not Path("other").exists()
 
 
 def test_the_doctor_finds_a_missing_archive_and_a_broker_without_it(up: Up, tmp_path: Path) -> None:
@@ -216,11 +218,9 @@ def test_keys_are_stored_but_neither_passed_nor_printed(up: Up, unchecked: None)
         "s3://bucket/shop",
         *options,
     )[0]
-    assert (
-        "hidden" not in printed
-        and f"with --set: {', '.join(KEYS)}" in printed
-        and "--set archive.s3.endpoint=" in printed
-    )
+    assert "hidden" not in printed
+    assert f"with --set: {', '.join(KEYS)}" in printed
+    assert "--set archive.s3.endpoint=" in printed
 
 
 def test_a_secret_in_a_variable_stays_out_of_the_files(
@@ -232,9 +232,8 @@ def test_a_secret_in_a_variable_stays_out_of_the_files(
         nodes=1,
         settings={"archive.s3.endpoint": "http://127.0.0.1:1", KEYS[0]: "id"},
     ).files.notes
-    assert "each start needs RAFTLOG_ARCHIVE_S3_SECRET_ACCESS_KEY" in notes[1] and values(
-        KEYS[1]
-    ) == [None]
+    assert "each start needs RAFTLOG_ARCHIVE_S3_SECRET_ACCESS_KEY" in notes[1]
+    assert values(KEYS[1]) == [None]
     assert (
         settings_of_store(read_properties(config_of(Path("shop"), 1))).archive_s3_secret_access_key
         == "hidden"
@@ -272,7 +271,8 @@ def test_the_other_machines_get_the_archive_and_do_not_create_it(tmp_path: Path)
     shutil.rmtree(place)
     assert "the archive can't be used" in run_here(*shlex.split(line)[1:])[1]
     configs = list(tmp_path.rglob("server.properties"))
-    assert len(configs) == 4 and not place.exists()
+    assert len(configs) == 4
+    assert not place.exists()
     assert all(
         read_properties(config).items() >= (NEW_CLUSTER | {URL: str(place)}).items()
         for config in configs
@@ -295,7 +295,8 @@ def test_a_node_that_joins_inherits_the_archive(
             listener="127.0.0.1:1",
             overrides={"metrics.listener": "127.0.0.1:2"},
         )
-    assert read_properties(node.config).items() >= settings.items() and node.archive_problem is None
+    assert read_properties(node.config).items() >= settings.items()
+    assert node.archive_problem is None
 
 
 def test_a_tilde_in_the_path_of_the_authorities_is_the_home() -> None:

@@ -173,7 +173,8 @@ def test_a_further_broker_beside_a_node_without_a_machine_gets_a_warning(
         add_node(brokers, home / "node-b"),
         prepare_joining_node(brokers, home / "node-4", node_id=4),
     ):
-        assert machine_in(node.config.parent) is None and node.warning is None
+        assert machine_in(node.config.parent) is None
+        assert node.warning is None
 
 
 @pytest.mark.parametrize("given", ["b", "b/node-5002"])

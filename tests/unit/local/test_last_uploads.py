@@ -71,7 +71,8 @@ def test_a_refused_cluster_is_not_told_to_archive(tmp_path: Path) -> None:
     uploads = LastUploads(tmp_path)
     (tmp_path / LAST_STOP_FILE).write_bytes(LastStop(stopped_ms=1, lacks=REFUSED).encode())
     warning = uploads.warning() or ""
-    assert "keep this directory" in warning and "cluster archive" not in warning
+    assert "keep this directory" in warning
+    assert "cluster archive" not in warning
 
 
 def test_up_names_the_restore_if_only_the_archive_is_left(tmp_path: Path) -> None:

@@ -301,7 +301,8 @@ def test_a_new_certificate_names_the_brokers_that_have_another_one(tmp_path: Pat
     )
     warnings: list[str] = []
     issue_node_certificate(tmp_path, warn=warnings.append)
-    assert len(warnings) == 1 and "node-2002" in warnings[0]
+    assert len(warnings) == 1
+    assert "node-2002" in warnings[0]
 
 
 def test_a_node_that_is_added_in_the_directory_belongs_to_the_machine(tmp_path: Path) -> None:
@@ -388,10 +389,8 @@ def test_preparing_a_machine_again_keeps_its_further_brokers(tmp_path: Path) -> 
     edit_properties(further / "server.properties", {"log.dirs": str(tmp_path / "big")})
     (tmp_path / "server.properties").unlink()
     prepare_node(tmp_path, node_id=2, voters=VOTERS, brokers=3, cluster_id=cluster_id)
-    assert (
-        Path(nodes_in(tmp_path)[1].data_directory) == tmp_path / "big"
-        and not (further / "data").exists()
-    )
+    assert Path(nodes_in(tmp_path)[1].data_directory) == tmp_path / "big"
+    assert not (further / "data").exists()
 
 
 def test_a_folder_without_settings_is_a_failed_broker(tmp_path: Path) -> None:
@@ -461,7 +460,8 @@ def scripted() -> Iterator[Scripted]:
 def test_only_a_node_that_has_crashed_starts_again(scripted: Scripted) -> None:
     nodes = scripted.start(REPORTS, "raise SystemExit(1)", "raise SystemExit(2)", "pass")
     scripted.wait_for("node 2: restarting; node 3: failed; node 4: stopped")
-    assert scripted.machine.has_started and not scripted.machine.is_over
+    assert scripted.machine.has_started
+    assert not scripted.machine.is_over
     first = nodes[0].process
     nodes[1].command = nodes[0].command
     scripted.now_s += RESTART_PAUSE_S
@@ -483,5 +483,6 @@ def test_a_node_that_hangs_is_killed_but_not_one_that_is_starting(scripted: Scri
 def test_the_service_fails_for_good_if_no_node_can_run(scripted: Scripted) -> None:
     scripted.start("raise SystemExit(2)", "pass")
     scripted.wait_for("node 1: failed; node 2: stopped")
-    assert scripted.machine.is_over and not scripted.machine.has_started
+    assert scripted.machine.is_over
+    assert not scripted.machine.has_started
     assert scripted.machine.stop() == 2

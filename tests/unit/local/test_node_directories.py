@@ -189,10 +189,8 @@ def test_more_nodes_are_brokers_with_ports_of_their_own(tmp_path: Path) -> None:
     assert {found["controller.quorum.voters"] for found in settings.values()} == {
         "1@127.0.0.1:7001"
     }
-    assert (
-        settings[3]["process.roles"] == "broker"
-        and settings[3]["log.dirs"] == f"{tmp_path}/node-3/data"
-    )
+    assert settings[3]["process.roles"] == "broker"
+    assert settings[3]["log.dirs"] == f"{tmp_path}/node-3/data"
     assert settings[3]["advertised.listeners"] == "PLAINTEXT://kafka.example.com:7005"
     ports = [port for found in settings.values() for port in ports_of(found)]
     assert sorted(ports) == ["7000", "7001", "7002", "7003", "7004", "7005", "7006"]
@@ -261,11 +259,9 @@ def test_the_commands_for_other_nodes_have_the_shared_settings(
         == 0
     )
     printed = capsys.readouterr().out
-    assert (
-        f"--set {settings[0]}" in printed
-        and "hidden" not in printed
-        and "with --set: delegation.token.secret.key, log.dirs" in printed
-    )
+    assert f"--set {settings[0]}" in printed
+    assert "hidden" not in printed
+    assert "with --set: delegation.token.secret.key, log.dirs" in printed
     own, other = (
         line
         for line in (tmp_path / "m1" / "server.properties").read_text().splitlines()

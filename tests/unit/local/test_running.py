@@ -37,7 +37,8 @@ def test_down_waits_for_the_nodes_of_a_killed_up(
         running.time, "sleep", lambda pause_s: pause_s == running.POLL_S and stop_node()
     ):
         assert stop_cluster(tmp_path) == 4711
-    assert stop_cluster(tmp_path) is None and not (tmp_path / RUNNING_FILE).exists()
+    assert stop_cluster(tmp_path) is None
+    assert not (tmp_path / RUNNING_FILE).exists()
 
 
 def test_up_waits_for_the_nodes_of_a_killed_up(

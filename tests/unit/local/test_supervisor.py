@@ -80,7 +80,8 @@ def test_restarts_have_longer_pauses_and_a_limit(tmp_path: Path) -> None:
         supervisor.tick()
     assert node.state is NodeState.GIVEN_UP
     assert len(pauses) == CRASHES_IN_A_ROW_MAX - 1
-    assert pauses == sorted(pauses) and pauses[0] == RESTART_PAUSE_S_FIRST
+    assert pauses == sorted(pauses)
+    assert pauses[0] == RESTART_PAUSE_S_FIRST
 
 
 def test_earlier_crashes_do_not_count_after_a_long_run(tmp_path: Path) -> None:
@@ -116,10 +117,12 @@ def test_nodes_that_do_not_stop_are_killed(tmp_path: Path) -> None:
     )
     supervisor, node, _ = make(tmp_path, stubborn)
     while "up" not in node.last_log_line():
-        assert node.process is not None and node.process.poll() is None
+        assert node.process is not None
+        assert node.process.poll() is None
     (event,) = supervisor.stop(impatient=lambda: True)
     assert event.kind == "killed"
-    assert node.process is not None and node.process.returncode == -signal.SIGKILL
+    assert node.process is not None
+    assert node.process.returncode == -signal.SIGKILL
 
 
 def test_the_last_log_line_of_a_long_log(tmp_path: Path) -> None:

@@ -107,7 +107,8 @@ def test_the_unit_of_a_copied_or_moved_node_names_its_new_place(tmp_path: Path) 
         (shutil.move, tmp_path / "elsewhere"),
     ):
         bring(old, place)
-        assert given_away(place) == [place] and old.name not in unit_of(place, user="raftlog")
+        assert given_away(place) == [place]
+        assert old.name not in unit_of(place, user="raftlog")
         assert (place / "server.properties").read_bytes() == settings
 
 
@@ -129,6 +130,8 @@ def test_there_is_no_unit_for_a_node_that_would_not_start(
         capsys.readouterr()
         assert run(["service", *map(str, arguments)]) == status
         out, err = capsys.readouterr()
-        assert not out and problem in err and err.count("\n") == 1
+        assert not out
+        assert problem in err
+        assert err.count("\n") == 1
     assert run(["service", str(node), "--insecure", "--user", "kafka"]) == 0
     assert re.search(r"\nUser=kafka\n.*\nExecStart=.* --insecure\n", capsys.readouterr().out)

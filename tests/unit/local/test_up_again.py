@@ -92,11 +92,11 @@ def test_what_a_person_wrote_stays(tmp_path: Path, up: Up) -> None:
     assert up("--nodes", "2", "--durable") == 0
     assert config.read_bytes() == before[config] + b"log.flush.interval.messages=1\n"
     added = read_properties(config_of(tmp_path, 2))
-    assert added["listeners"] == "SASL_SSL://0.0.0.0:7003,SECOND://127.0.0.1:7004" and added[
-        "super.users"
-    ].startswith("User:anna")
+    assert added["listeners"] == "SASL_SSL://0.0.0.0:7003,SECOND://127.0.0.1:7004"
+    assert added["super.users"].startswith("User:anna")
     grown = contents(tmp_path)
-    assert up("--base-port", "7000") == 0 and contents(tmp_path) == grown
+    assert up("--base-port", "7000") == 0
+    assert contents(tmp_path) == grown
 
     assert up("--base-port", "7003") == 2 and contents(tmp_path) == grown, (
         "one of its ports is that of a further listener"
@@ -109,7 +109,8 @@ def test_what_a_person_wrote_stays(tmp_path: Path, up: Up) -> None:
         .replace(":8005", ":7005")
         .replace("listeners = ", "listeners=")
     )
-    assert config.read_text() == moved and config.stat().st_mode & 0o777 == 0o640
+    assert config.read_text() == moved
+    assert config.stat().st_mode & 0o777 == 0o640
     native = read_properties(security / "app.conf")
     assert (native["bootstrap.servers"], native["linger.ms"]) == (
         "localhost:8000,localhost:8003",
@@ -138,7 +139,8 @@ def test_a_port_and_a_directory_that_were_changed_stay(
         (tmp_path / "up.json").unlink()
     before = config.read_text()
     assert up("--base-port", "7000") == 0
-    assert config.read_text() == before and not (config.parent / "data").exists()
+    assert config.read_text() == before
+    assert not (config.parent / "data").exists()
     config.write_text(f"{before}log.flush.interval.messages=500\n")
     assert up("--durable") == 2
     assert read_properties(config)["log.flush.interval.messages"] == "500"
@@ -191,7 +193,8 @@ def test_a_cluster_without_a_majority_is_not_begun_again(
         shutil.rmtree(path)
     before = contents(tmp_path)
     assert up("--replace", "1", "--replace", "2") == 1
-    assert advice in capsys.readouterr().err and contents(tmp_path) == before
+    assert advice in capsys.readouterr().err
+    assert contents(tmp_path) == before
 
 
 def test_the_ports_of_the_console_and_the_registry_stay(
@@ -223,7 +226,8 @@ def test_an_accepted_disk_needs_no_further_step(tmp_path: Path, up: Up) -> None:
     assert up("--base-port", "7000") == 0
     meta = tmp_path / "node-2" / "data" / "meta.properties"
     meta.rename(meta.with_name("raftlog-accept"))
-    assert up() == 0 and read_properties(meta)["node.id"] == "2"
+    assert up() == 0
+    assert read_properties(meta)["node.id"] == "2"
 
 
 def recover_on(node: int, directory: Path, former: dict[int, int]) -> None:
@@ -250,14 +254,17 @@ def recover_on(node: int, directory: Path, former: dict[int, int]) -> None:
 def test_the_voters_are_those_of_the_metadata_log(
     tmp_path: Path, up: Up, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert up("--base-port", "7000") == 0 and up("--nodes", "4") == 0
+    assert up("--base-port", "7000") == 0
+    assert up("--nodes", "4") == 0
     recover_on(3, tmp_path, {1: 7003, 2: 7004, 3: 7005, 4: 7100})
     for lost in ("node-1/data", "node-2/data", "node-4"):
         shutil.rmtree(tmp_path / lost)
-    assert up() == 1 and "--replace 1 --replace 2 --replace 4`" in capsys.readouterr().err
+    assert up() == 1
+    assert "--replace 1 --replace 2 --replace 4`" in capsys.readouterr().err
     assert up("--replace", "1", "--replace", "2", "--replace", "4") == 0
     added = load(config_of(tmp_path, 4).read_text())
-    assert added.is_controller and added.controller_endpoint.port == 7100
+    assert added.is_controller
+    assert added.controller_endpoint.port == 7100
     shutil.rmtree(tmp_path / "node-1" / "data")
     assert up("--replace", "1") == 0
 

@@ -42,11 +42,13 @@ def test_a_program_runs_a_cluster_and_an_error_leaves_no_node(
 
     with open_cluster(options) as cluster, pytest.raises(LookupError, match=f"127.0.0.1:{port}"):
         run_cluster(cluster, Failing(), Stop())
-    assert cluster.files.is_new and not is_running(cluster.supervisor.nodes[0].process)
+    assert cluster.files.is_new
+    assert not is_running(cluster.supervisor.nodes[0].process)
     with open_cluster(options) as cluster:
         assert not cluster.files.is_new  # It was ready, so its files stay.
         assert run_cluster(cluster, Stopping(), stop)
-    assert seen[0].bootstrap_servers == f"127.0.0.1:{port}" and seen[0].process is not None
+    assert seen[0].bootstrap_servers == f"127.0.0.1:{port}"
+    assert seen[0].process is not None
     assert kinds == ["stopping", "stopped"]
     assert cluster_status(tmp_path).state == "stopped"
     assert capfd.readouterr() == ("", "")
@@ -83,4 +85,5 @@ def test_a_process_outlives_the_thread_that_started_it(tmp_path: Path) -> None:
     thread.start()
     thread.join()
     assert wait_for_end(started, timeout_s=0.2) == started
-    assert stop_processes([*started, None]) == [] and not is_running(started[0])
+    assert stop_processes([*started, None]) == []
+    assert not is_running(started[0])

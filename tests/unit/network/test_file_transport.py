@@ -167,15 +167,12 @@ def test_unsent_ranges_keep_a_limited_number_of_files_open(
         ours, theirs = socket.socketpair()
         with ours, theirs, closing(OsFiles().open(str(tmp_path / "log"))) as again:
             for each in ranges:
-                assert (
-                    await again.is_in_flight(0)
-                    and again.zero_copy_range(0, 1000, CONTENT[:HEAD_BYTES]) == b""
-                )
+                assert await again.is_in_flight(0)
+                assert again.zero_copy_range(0, 1000, CONTENT[:HEAD_BYTES]) == b""
                 assert [each.send(ours.fileno(), 600) for _ in range(2)] == [600, 400]
                 assert theirs.recv(1000, socket.MSG_WAITALL) == CONTENT[:1000]
-            assert not await again.is_in_flight(0) and isinstance(
-                again.zero_copy_range(0, 1000, CONTENT[:HEAD_BYTES]), FileRange
-            )
+            assert not await again.is_in_flight(0)
+            assert isinstance(again.zero_copy_range(0, 1000, CONTENT[:HEAD_BYTES]), FileRange)
 
     run(main())
 
@@ -242,10 +239,8 @@ def test_slow_clients_take_no_further_descriptors(run: Any, file: OsFile) -> Non
                         and all(each.connection._is_write_paused for each in server.contexts)
                     )
                 )
-            assert (
-                not duplicate.called
-                and len(full_sockets._selectors[asyncio.get_running_loop()].get_map()) == 4
-            )
+            assert not duplicate.called
+            assert len(full_sockets._selectors[asyncio.get_running_loop()].get_map()) == 4
             for each, other in [*others, (reader, writer)]:
                 assert await read_response(each) == (1, EXPECTED[RANGE])
                 other.close()

@@ -203,10 +203,8 @@ def test_right_and_wrong_passwords(
             assert server.users == ["User:alice"]
 
     run(main())
-    assert (
-        "refuses the connection of 127.0.0.1" in caplog.text
-        and "the login failed: wrong username or password, as 'mallory'" in caplog.text
-    )
+    assert "refuses the connection of 127.0.0.1" in caplog.text
+    assert "the login failed: wrong username or password, as 'mallory'" in caplog.text
     assert PASSWORD not in caplog.text
 
 
@@ -292,11 +290,9 @@ def test_strangers_do_not_learn_who_exists(mechanism: str) -> None:
     unknown = challenge("mallory")
     other = challenge("eve")
     assert (challenge("alice"), challenge("mallory")) == (known, unknown)
-    assert (
-        known[0] == unknown[0]
-        and known[1][1] == unknown[1][1]
-        and len({known[1][0], unknown[1][0], other[1][0]}) == 3
-    )
+    assert known[0] == unknown[0]
+    assert known[1][1] == unknown[1][1]
+    assert len({known[1][0], unknown[1][0], other[1][0]}) == 3
 
 
 def test_a_login_with_a_delegation_token() -> None:
@@ -333,10 +329,8 @@ def test_a_login_with_a_delegation_token() -> None:
         return step
 
     step = log_in("valid", token_hmac("secret", "valid"))
-    assert (
-        step.principal == Principal("User", "alice", is_token=True)
-        and 0 < (step.lifetime_ms or 0) <= 600_000
-    )
+    assert step.principal == Principal("User", "alice", is_token=True)
+    assert 0 < (step.lifetime_ms or 0) <= 600_000
     for name, code, more in (
         ("valid", b"another code", {}),
         ("old", token_hmac("secret", "old"), {}),
@@ -470,7 +464,8 @@ def test_strangers_can_not_fill_the_log(run: Any, caplog: pytest.LogCaptureFixtu
 
     run(main())
     lines = [record.getMessage() for record in caplog.records]
-    assert len(lines) == refusals.LINES_MAX and max(map(len, lines)) < 500
+    assert len(lines) == refusals.LINES_MAX
+    assert max(map(len, lines)) < 500
 
 
 def test_strangers_can_not_add_lines_to_the_log(run: Any, caplog: pytest.LogCaptureFixture) -> None:

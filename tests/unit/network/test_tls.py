@@ -303,10 +303,8 @@ def test_nodes_that_do_not_trust_each_other(run: Any, caplog: pytest.LogCaptureF
             await server.ask(settings(as_text(ALICE)))
 
     run(main())
-    assert (
-        "refuses the connection of 127.0.0.1" in caplog.text
-        and "peer did not return a certificate" in caplog.text
-    )
+    assert "refuses the connection of 127.0.0.1" in caplog.text
+    assert "peer did not return a certificate" in caplog.text
 
 
 def test_tls_and_plaintext_do_not_mix(run: Any, caplog: pytest.LogCaptureFixture) -> None:
@@ -443,12 +441,10 @@ def test_a_large_response_is_encrypted_in_parts(run: Any, tmp_path: Path) -> Non
             socket.writes.clear()
         tls.writelines(response)
         tls.close()
-        assert (
-            len(socket.writes) == 1
-            and connection.is_paused
-            and tls.is_closing()
-            and not socket.is_closed
-        )
+        assert len(socket.writes) == 1
+        assert connection.is_paused
+        assert tls.is_closing()
+        assert not socket.is_closed
         tls.pause_writing()
         for _ in range(5):
             await asyncio.sleep(0)
@@ -458,7 +454,8 @@ def test_a_large_response_is_encrypted_in_parts(run: Any, tmp_path: Path) -> Non
             before = len(socket.writes)
             await asyncio.sleep(0)
             assert len(socket.writes) <= before + 2  # The last one is the end of the encryption.
-        assert max(map(len, socket.writes)) < 1.1 * PART_BYTES and not connection.is_paused
+        assert max(map(len, socket.writes)) < 1.1 * PART_BYTES
+        assert not connection.is_paused
         received.write(b"".join(socket.writes))
         found = bytearray()
         while part := peer.read(PART_BYTES):

@@ -98,9 +98,8 @@ def claims_of(found: str) -> dict[str, Any]:
 
 def test_tokens_of_a_provider_and_of_a_file(provider: Provider, tmp_path: Path) -> None:
     found = client(provider.url, scope="a b").fetch()
-    assert (
-        claims_of(found.text)["scope"] == "a b" and time.time() < found.ends_s <= time.time() + 600
-    )
+    assert claims_of(found.text)["scope"] == "a b"
+    assert time.time() < found.ends_s <= time.time() + 600
     (tmp_path / "token").write_text(token(scope="file") + "\n")
     assert claims_of(client((tmp_path / "token").as_uri()).fetch().text)["scope"] == "file"
     for wrong, problem in (

@@ -94,7 +94,8 @@ def test_what_a_token_must_say(tmp_path: Path) -> None:
         provider = issuer(tmp_path / "keys")
         for signed in (token(), token(EC, "ES256"), token(aud="kafka")):
             step = await log_in(provider, signed, user=b"alice")
-            assert str(step.principal) == "User:alice" and 0 < step.lifetime_ms <= 600_000
+            assert str(step.principal) == "User:alice"
+            assert 0 < step.lifetime_ms <= 600_000
         assert (
             str((await log_in(provider, token(sub="x²=,"), user="x²=3D=2C".encode())).principal)
             == "User:x²=,"
@@ -181,7 +182,8 @@ def test_keys_that_cant_be_read_are_tried_again(
         await log_in(provider, token())
 
     asyncio.run(main())
-    assert len(caplog.records) == 1 and problem in caplog.text
+    assert len(caplog.records) == 1
+    assert problem in caplog.text
 
 
 def test_a_key_of_an_unknown_kind_does_not_hide_the_others(tmp_path: Path) -> None:

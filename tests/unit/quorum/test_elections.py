@@ -28,7 +28,8 @@ def test_a_voter_that_misses_the_leader_does_not_depose_it() -> None:
     for _ in range(5):
         ask(bench, 3)
         bench.run()
-    assert bench.voters[1].raft.is_leader and terms(bench) == {1}
+    assert bench.voters[1].raft.is_leader
+    assert terms(bench) == {1}
 
 
 def test_a_voter_that_is_behind_does_not_start_elections() -> None:
@@ -43,7 +44,8 @@ def test_a_voter_that_is_behind_does_not_start_elections() -> None:
     assert bench.voters[3].raft.term == 1
     ask(bench, 2)
     bench.run({2, 3})
-    assert bench.voters[2].raft.is_leader and bench.values[2].records == [b"a", b"b"]
+    assert bench.voters[2].raft.is_leader
+    assert bench.values[2].records == [b"a", b"b"]
 
 
 def test_a_closed_connection_to_the_leader_counts_at_once() -> None:
@@ -65,7 +67,8 @@ def test_a_voter_in_a_later_term_joins_again() -> None:
     assert bench.voters[3].raft.term == 9
     ask(bench, 3)
     bench.run()
-    assert bench.voters[3].raft.is_leader and terms(bench) == {10}
+    assert bench.voters[3].raft.is_leader
+    assert terms(bench) == {10}
 
 
 @pytest.mark.parametrize("old", [(1, 2), (1,)])

@@ -158,9 +158,8 @@ def test_reconciled_first(guarded: bool) -> None:
     for number in range(8):
         bench.propose(1, b"value %d" % number)
         bench.voters[1].turn()
-    assert (
-        bench.voters[1].journal.start_offset == 0 and bench.voters[1].snapshots.latest is not None
-    )
+    assert bench.voters[1].journal.start_offset == 0
+    assert bench.voters[1].snapshots.latest is not None
     bench.start(1).turn()
     assert (len(bench.values[1].records) == 8) == guarded
 
@@ -194,9 +193,8 @@ def test_answers_carry_term(guarded: bool) -> None:
     bench.run({1, 2}, keep=lambda sent: sent.message["type"] == "next_node_idx")
     late = [sent for sent in bench.sent if sent.message["success"]]
     bench.sent.clear()
-    assert {sent.sender for sent in late} == {2} and all(
-        sent.message["term"] == first_term for sent in late
-    )
+    assert {sent.sender for sent in late} == {2}
+    assert all(sent.message["term"] == first_term for sent in late)
     bench.elect(4, by={3, 5})
     bench.heartbeat(4)
     bench.run()

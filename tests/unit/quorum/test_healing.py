@@ -131,7 +131,8 @@ def test_damage_before_a_snapshot_and_a_snapshot_that_the_log_covers_lose_nothin
     path = add_snapshot(files, 7, 1)
     files.replace(path, files.read(path)[:-10])
     heal(files)
-    assert not files.exists(path) and files.read(SEGMENT) == content
+    assert not files.exists(path)
+    assert files.read(SEGMENT) == content
     add_snapshot(files, 7, 1)
     files.replace(SEGMENT, bytes(100) + content[100:])
     heal(files)
@@ -196,7 +197,9 @@ def test_a_power_loss_at_each_step_of_setting_a_log_aside() -> None:
             files.crash(random.Random(last))
         heal(files)
         found = surveyed(files)
-        assert found.has_lost_log and not found.losses and found.end_offset == 0
+        assert found.has_lost_log
+        assert not found.losses
+        assert found.end_offset == 0
         assert any(
             files.exists(SEGMENT.replace(DIRECTORY, kept)) for kept in kept_logs(files, DIRECTORY)
         )

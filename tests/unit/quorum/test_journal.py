@@ -86,11 +86,9 @@ def test_entries_are_batches_with_offsets_and_epochs() -> None:
         == content[: headers[0].size_bytes + headers[1].size_bytes]
     )
     change = next(iter(decode_batch(content)))
-    assert (
-        change.key == b"\x00\x00\x00\x02"
-        and change.value is not None
-        and change.value[:6] == b"\x00\x00\x00\x00\x00\x01"
-    )
+    assert change.key == b"\x00\x00\x00\x02"
+    assert change.value is not None
+    assert change.value[:6] == b"\x00\x00\x00\x00\x00\x01"
 
 
 def test_the_state_file_is_kafkas_quorum_state() -> None:
@@ -177,7 +175,9 @@ def test_a_proposal_of_another_epoch_becomes_a_no_op() -> None:
     journal = opened(MemoryFiles())
     journal.add(propose_command([b"a"], epoch=3, now_ms=0), 2, 4)
     command, _, term = journal.entries[-1]
-    assert command[:1] == KIND_NO_OP and term == 4 and journal.end_offset == 1
+    assert command[:1] == KIND_NO_OP
+    assert term == 4
+    assert journal.end_offset == 1
 
 
 def test_entries_with_a_gap_are_refused() -> None:
@@ -205,9 +205,11 @@ def test_truncation_at_any_place(position: int, synced: bool) -> None:
     kept = journal.entries[:position]
     journal.truncate_from(position)
     fill(journal, 3, term=2)
-    assert journal.entries[:position] == kept and len(journal.entries) == position + 3
+    assert journal.entries[:position] == kept
+    assert len(journal.entries) == position + 3
     again = opened(files, segment_bytes=200)
-    assert again.entries == journal.entries and again.end_offset == journal.end_offset
+    assert again.entries == journal.entries
+    assert again.end_offset == journal.end_offset
 
 
 def test_after_any_crash_all_synced_entries_are_read_again() -> None:

@@ -80,5 +80,6 @@ def test_a_long_entry_counts_only_when_all_of_it_is_applied() -> None:
         [b"first", b"second"],
         2,
     )
-    assert (0, [], 0) in seen and (1, [b"first"], 1) in seen
+    assert (0, [], 0) in seen
+    assert (1, [b"first"], 1) in seen
     assert all(answered <= offset == len(records) for offset, records, answered in seen)

@@ -96,10 +96,8 @@ def test_a_large_entry_reaches_a_voter_behind_a_slow_link(is_alone: bool) -> Non
     link = SlowLink(bench)
     link.run(10)
     assert bench.values[3].records == [b"x" * 1_000_000, b"next"]
-    assert (
-        bench.voters[1].raft.is_leader
-        and bench.voters[1].raft.term == bench.voters[3].raft.term == 1
-    )
+    assert bench.voters[1].raft.is_leader
+    assert bench.voters[1].raft.term == bench.voters[3].raft.term == 1
     assert len(answers) == 2
 
 
@@ -112,7 +110,8 @@ def test_a_voter_of_the_first_release_gets_whole_entries() -> None:
     bench.propose(1, b"x" * 1_000_000)
     kinds = {sent.message["type"] for sent in bench.sent if sent.receiver == 3}
     bench.run()
-    assert kinds == {"append_entries"} and len(bench.values[2].records) == 1
+    assert kinds == {"append_entries"}
+    assert len(bench.values[2].records) == 1
     bench.heartbeat(1)
     bench.run()
     assert bench.values[3].records == bench.values[2].records

@@ -292,11 +292,9 @@ def test_an_early_snapshot_shortens_the_start_and_keeps_the_log(
         await voters.stop(node)
         await voters.restart(node)
         await until(lambda: node.quorum.high_watermark >= end_offset)
-        assert (
-            node.values.loaded
-            and node.values.records == records
-            and node.quorum.log_start_offset == 0
-        )
+        assert node.values.loaded
+        assert node.values.records == records
+        assert node.quorum.log_start_offset == 0
 
     run(1, directory, test, **{"metadata.log.max.record.bytes.between.snapshots": "10000"})
 
@@ -313,11 +311,13 @@ def test_a_voter_far_behind_gets_a_snapshot(directory: Path) -> None:
         for number in range(30):
             await voters.commit(b"%d" % number + b"x" * 200)
         leader = await voters.leader()
-        assert leader.quorum.latest_snapshot() is not None and leader.quorum.log_start_offset > 2
+        assert leader.quorum.latest_snapshot() is not None
+        assert leader.quorum.log_start_offset > 2
         end_offset = await voters.commit(b"last")
         await voters.restart(behind)
         await until(lambda: behind.quorum.high_watermark >= end_offset)
-        assert behind.values.loaded and behind.values.records == leader.values.records
+        assert behind.values.loaded
+        assert behind.values.records == leader.values.records
         snapshot = leader.quorum.latest_snapshot()
         assert snapshot is not None
         data, total_bytes = leader.quorum.read_snapshot(snapshot, position=0, size_bytes_max=10**6)
@@ -376,7 +376,8 @@ def test_a_voter_without_its_disk_does_not_vote_while_another_is_down(
                     "there is no active controller" in message for message in caplog.messages
                 )
             )
-        assert not leader.quorum.leadership.active and not wiped.quorum.leadership.active
+        assert not leader.quorum.leadership.active
+        assert not wiped.quorum.leadership.active
         await voters.restart(other)
         await voters.commit(b"b")
 

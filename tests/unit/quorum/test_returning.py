@@ -26,7 +26,8 @@ def test_a_voter_that_has_forgotten_its_vote_does_not_help_the_old_leader() -> N
     bench = led(3)
     bench.elect(2, by={2, 3})
     bench.lose_disk(3)
-    assert bench.voters[1].raft.is_leader and bench.voters[2].raft.is_leader
+    assert bench.voters[1].raft.is_leader
+    assert bench.voters[2].raft.is_leader
     answers = bench.propose(1, b"too late")
     bench.run({1, 3})
     bench.heartbeat(1)

@@ -160,10 +160,12 @@ def test_log_and_snapshots_have_the_voters() -> None:
     voters = bench.voters[1].journal.voters.in_force
     assert voters.members == (member(1), member(2))
     content = SnapshotStore(bench.files[1], DIRECTORY).open()
-    assert content is not None and content.voters == voters
+    assert content is not None
+    assert content.voters == voters
     bench.voters[1].close()
     again = bench.start(1)
-    assert again.journal.voters.in_force == voters and again.journal.has_committed_voters
+    assert again.journal.voters.in_force == voters
+    assert again.journal.has_committed_voters
     assert bench.voters[1].journal.start_offset > 0
 
 
@@ -172,7 +174,8 @@ def test_an_address_or_directory_that_changes_is_written_to_the_log() -> None:
     moved = Member(2, uuid.UUID(int=77), (Address("CONTROLLER", "elsewhere", 1),))
     bench.voters[1].members.known[2] = moved
     voters = bench.voters[1].changes.refreshed()
-    assert voters is not None and voters.get(2) == moved
+    assert voters is not None
+    assert voters.get(2) == moved
     assert change(bench, 1, lambda changes: voters) == []
     bench.run()
     assert all(
@@ -193,7 +196,8 @@ def test_an_empty_journal_has_the_voters_of_the_settings() -> None:
         bench.files[1], "/elsewhere", node_id=1, voters=VoterSet.of([1, 2]), wall_ms=lambda: 0
     )
     at_once(journal.open(None))
-    assert journal.voters.in_force.ids == {1, 2} and journal.has_committed_voters
+    assert journal.voters.in_force.ids == {1, 2}
+    assert journal.has_committed_voters
 
 
 def test_a_node_that_is_no_voter_connects_only_if_the_voters_are_in_the_log() -> None:

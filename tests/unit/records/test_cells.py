@@ -179,7 +179,8 @@ def test_cells(schema: Schema, cells: tuple[str, ...], value: Any) -> None:
 def test_an_error_names_the_column_and_the_type(schema: Schema, cell: str, reason: str) -> None:
     with pytest.raises(Unconvertible, match=reason) as raised:
         stored(schema, cell)
-    assert raised.value.mismatch is not None and raised.value.mismatch.path == ("c",)
+    assert raised.value.mismatch is not None
+    assert raised.value.mismatch.path == ("c",)
 
 
 @pytest.mark.parametrize(

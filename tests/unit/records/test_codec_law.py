@@ -112,9 +112,8 @@ def test_protobuf(seed: int) -> None:
                     except Unconvertible as error:
                         assert "declare nested messages before the maps" in str(error)
                         continue
-                    assert written[: start - 1] == data[: start - 1] and codec.decode(
-                        written
-                    ) == codec.decode(data)
+                    assert written[: start - 1] == data[: start - 1]
+                    assert codec.decode(written) == codec.decode(data)
                 found = kind.FromString(written[start:])
                 assert found.SerializeToString(deterministic=True) == message.SerializeToString(
                     deterministic=True

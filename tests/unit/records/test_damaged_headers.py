@@ -200,7 +200,8 @@ def test_a_broker_that_sends_nothing_is_named(
     assert read_until_error(
         broker, f"t-0: {BROKER} sends no records for offset 3", follows_other=follows_other
     ) == [0, 1, 2]
-    assert broker.now_s > reader.SILENCE_S_MAX + stalls.STALL_S and len(broker.warnings) == 1
+    assert broker.now_s > reader.SILENCE_S_MAX + stalls.STALL_S
+    assert len(broker.warnings) == 1
 
 
 @pytest.mark.parametrize("per_fetch", [1, 2, BATCH_COUNT])
@@ -216,7 +217,8 @@ def test_the_gaps_of_compaction_are_valid(
         per_entry=per_entry,
     )
     broker.is_compacted = True
-    assert list(broker.read()) == offsets and not broker.warnings
+    assert list(broker.read()) == offsets
+    assert not broker.warnings
 
 
 def test_a_batch_may_be_compacted_away_before_it_is_confirmed(

@@ -81,16 +81,12 @@ def test_neither_spelling_matches(where: str, change: Consumed) -> None:
 
 
 def test_key_and_grep_know_both_spellings(change: Consumed) -> None:
-    assert (
-        is_found(change, key='{"id": 1}')
-        and is_found(change, key='{"shop.Closed": {"id": 1}}')
-        and not is_found(change, key='{"id": 2}')
-    )
-    assert (
-        is_found(change, grep='"n": 7')
-        and is_found(change, grep='"long": 7')
-        and not is_found(change, grep='"n": 8')
-    )
+    assert is_found(change, key='{"id": 1}')
+    assert is_found(change, key='{"shop.Closed": {"id": 1}}')
+    assert not is_found(change, key='{"id": 2}')
+    assert is_found(change, grep='"n": 7')
+    assert is_found(change, grep='"long": 7')
+    assert not is_found(change, grep='"n": 8')
 
 
 def test_the_field_of_a_key_is_found_in_a_branch() -> None:
@@ -126,4 +122,5 @@ def test_bytes_that_may_have_their_length_get_one_warning() -> None:
             decode(Consumed("t", 0, offset, 0, None, prefix_of(3) + payload, [])).value
             == json.dumps(payload.decode()).encode()
         )
-    assert len(warnings) == 1 and "offset 2: the value begins with its own length" in warnings[0]
+    assert len(warnings) == 1
+    assert "offset 2: the value begins with its own length" in warnings[0]

@@ -292,9 +292,8 @@ def test_a_schema_that_only_imports_another() -> None:
         'syntax = "proto3"; import public "a.proto";',
         {"a.proto": 'syntax = "proto3"; package p; message A { string a = 1; }'},
     )
-    assert (
-        found.to_json(b"\0\n\1x") == b'{"a": "x"}' and found.from_json(b'{"a": "x"}') == b"\0\n\1x"
-    )
+    assert found.to_json(b"\0\n\1x") == b'{"a": "x"}'
+    assert found.from_json(b'{"a": "x"}') == b"\0\n\1x"
 
 
 def test_nested_messages_after_a_map() -> None:
@@ -324,10 +323,8 @@ def test_nested_messages_after_a_map() -> None:
         "string value = 2; } "
     )
     written_out = Protobuf('syntax = "proto3"; message O { ' + entry + nested, {})
-    assert (
-        written_out.to_json(b"\4\0\2\n\1x") == b'{"a": "x"}'
-        and written_out.from_json(b'{"a": "x"}') == b"\4\0\2\n\1x"
-    )
+    assert written_out.to_json(b"\4\0\2\n\1x") == b'{"a": "x"}'
+    assert written_out.from_json(b'{"a": "x"}') == b"\4\0\2\n\1x"
 
 
 def test_a_long_value_is_not_compared_with_each_branch() -> None:

@@ -120,8 +120,10 @@ def test_patterns_are_those_of_ecma_262(pattern: str, matching: str, other: str)
         schema({"pattern": pattern}),
         schema({"patternProperties": {pattern: True}, "additionalProperties": False}),
     )
-    assert values.problem_of(matching) is None and names.problem_of({matching: 1}) is None
-    assert values.problem_of(other) is not None and names.problem_of({other: 1}) is not None
+    assert values.problem_of(matching) is None
+    assert names.problem_of({matching: 1}) is None
+    assert values.problem_of(other) is not None
+    assert names.problem_of({other: 1}) is not None
 
 
 def test_random_patterns_match_as_in_python() -> None:
@@ -192,7 +194,8 @@ def test_random_patterns_match_as_in_python() -> None:
 )
 def test_values_are_checked(value: Any, allowed: Any, refused: Any) -> None:
     parsed = schema(value)
-    assert parsed.problem_of(allowed) is None and parsed.problem_of(refused) is not None
+    assert parsed.problem_of(allowed) is None
+    assert parsed.problem_of(refused) is not None
     assert not schema(value).problems_reading(parsed)
 
 

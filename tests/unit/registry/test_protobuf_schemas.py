@@ -87,9 +87,8 @@ def test_a_schema_has_one_text_however_it_is_sent(text: str, tmp_path: Path) -> 
     assert str(parsed.files[-1]) == str(compiled)
     assert places(again) == places(compiled)
     written_out = Protobuf(encoded(compiled), {})  # It differs only if a message follows a map.
-    assert (written_out.text == parsed.text) == (text != EVERYTHING) and written_out.formatted(
-        FOLDED
-    ) == parsed.formatted(FOLDED)
+    assert (written_out.text == parsed.text) == (text != EVERYTHING)
+    assert written_out.formatted(FOLDED) == parsed.formatted(FOLDED)
     assert places(Protobuf(written_out.text, {}).files[-1]) == places(compiled)
     for first, others in (
         (parsed, (text.replace("; ", "; // Why.\n"), parsed.text)),
@@ -125,7 +124,8 @@ def test_a_forgotten_import_of_a_well_known_type_is_added() -> None:
     imports = 'import "google/protobuf/timestamp.proto"; import "confluent/type/decimal.proto"; '
     message = "message M { google.protobuf.Timestamp at = 1; .confluent.type.Decimal price = 2; }"
     parsed = Protobuf(PROTO3 + message, {})
-    assert parsed.text == Protobuf(PROTO3 + imports + message, {}).text and parsed.pool()
+    assert parsed.text == Protobuf(PROTO3 + imports + message, {}).text
+    assert parsed.pool()
 
 
 def test_normalization_sorts_all_but_messages() -> None:
@@ -148,7 +148,8 @@ def test_normalization_sorts_all_but_messages() -> None:
 
     first = Protobuf(text(1), {})
     second = Protobuf(text(-1), {})
-    assert first.fingerprint() != second.fingerprint() and first.normalized() == second.normalized()
+    assert first.fingerprint() != second.fingerprint()
+    assert first.normalized() == second.normalized()
     assert (
         Protobuf(PROTO3 + "message B {} message A {}", {}).normalized().endswith("message A {\n}\n")
     )
@@ -180,7 +181,8 @@ def test_texts_of_earlier_releases_are_read_and_found_again() -> None:
     missing = Protobuf(
         PROTO3 + 'import "gone.proto"; message M { a.Gone g = 1; }', {}, is_new=False
     )
-    assert 'import "gone.proto";' in missing.text and not missing.problems_reading(missing)
+    assert 'import "gone.proto";' in missing.text
+    assert not missing.problems_reading(missing)
 
 
 @pytest.mark.parametrize(

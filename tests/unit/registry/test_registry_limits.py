@@ -110,11 +110,14 @@ def test_each_version_of_a_history_is_parsed_once(
     parser = Parser()
     for _ in range(2):
         new = Candidate(parser, state, "p", NewSchema(text(count + 1), "PROTOBUF"), normalize=False)
-        assert new.registered() is None and new.problems(new.living) == []
+        assert new.registered() is None
+        assert new.problems(new.living) == []
     oldest = Candidate(
         parser, state, "p", NewSchema(f" {text(1)}", "PROTOBUF"), normalize=False
     ).registered()
-    assert oldest is not None and oldest.version == 1 and len(calls) == count + 3
+    assert oldest is not None
+    assert oldest.version == 1
+    assert len(calls) == count + 3
 
 
 def test_the_cache_is_bounded_by_bytes() -> None:
@@ -157,7 +160,8 @@ def test_what_the_topic_would_refuse_is_not_parsed(
             ):
                 with pytest.raises(RegistryError, match=r"max\.message\.bytes") as refused:
                     await request
-                assert refused.value.code == errors.SCHEMA_TOO_LARGE and not calls
+                assert refused.value.code == errors.SCHEMA_TOO_LARGE
+                assert not calls
             assert (
                 await registry.register("a", NewSchema('"int"' + " " * 2_000_000), normalize=False)
             ).schema == '"int"'
@@ -229,7 +233,5 @@ def test_a_batch_that_unpacks_to_too_much_is_left_out(caplog: pytest.LogCaptureF
 
     log = SchemaLog(Topic("", "_schemas", None))
     list(log._apply(memoryview(batch(0, " " * UNPACKED_BYTES_MAX) + batch(1, '"int"'))))
-    assert (
-        list(log.state.subjects()) == ["s1"]
-        and "offset 0 is not a batch of a schema registry" in caplog.text
-    )
+    assert list(log.state.subjects()) == ["s1"]
+    assert "offset 0 is not a batch of a schema registry" in caplog.text

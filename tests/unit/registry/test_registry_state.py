@@ -73,7 +73,8 @@ def test_deletion() -> None:
     ]
     state.replay(encode_key(Key(SCHEMA, "b", 1)), b"")  # As Karapace deletes.
     state.replay(encode_key(Key(CLEAR_SUBJECT, "a")), b'{"subject":"a"}')
-    assert not list(state.subjects(deleted=True)) and not state.places(".", 2)
+    assert not list(state.subjects(deleted=True))
+    assert not state.places(".", 2)
     assert state.next_id(".") == 4
 
 
@@ -90,7 +91,8 @@ def test_other_registries_write_keys_in_another_order() -> None:
 
 def test_ids_are_counted_in_each_context() -> None:
     state = replayed(schema("a", 1, 5), schema(":.shop:a", 1, 1))
-    assert state.next_id(".") == 6 and state.next_id(".shop") == 2
+    assert state.next_id(".") == 6
+    assert state.next_id(".shop") == 2
     (found,) = state.places(".shop", 1)
     assert state.id_of(".", content_of(found)) == 5
 

@@ -140,7 +140,8 @@ def test_a_schema_reads_older_data(kind: str, old: str, new: str, is_compatible:
     before = parse(kind, old, {})
     after = parse(kind, new, {})
     assert (not after.problems_reading(before)) == is_compatible
-    assert not before.problems_reading(before) and not after.problems_reading(after)
+    assert not before.problems_reading(before)
+    assert not after.problems_reading(after)
 
 
 def test_levels() -> None:
@@ -240,9 +241,8 @@ def test_protobuf_is_stored_as_text() -> None:
     found = parse("PROTOBUF", ORDER.replace("\n\n", "\n// A comment.\n"), {})
     assert found.text == ORDER
     compiled = found.formatted("serialized")
-    assert (
-        base64.b64decode(compiled) and parse("PROTOBUF", compiled, {}).formatted("folded") == ORDER
-    )
+    assert base64.b64decode(compiled)
+    assert parse("PROTOBUF", compiled, {}).formatted("folded") == ORDER
 
 
 def test_maps_as_confluent_writes_them() -> None:

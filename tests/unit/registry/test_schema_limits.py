@@ -99,7 +99,8 @@ def test_long_chains_of_types_need_no_recursion() -> None:
     new = chains("double")
     for kind in KINDS:
         found = compared(kind, old[kind], new[kind])
-        assert found and max(map(len, found)) < 1000
+        assert found
+        assert max(map(len, found)) < 1000
 
 
 def test_alternatives_are_found_at_other_places_and_with_other_titles() -> None:
@@ -184,7 +185,8 @@ def test_large_schemas_are_within_the_limit_of_work(
 @pytest.mark.parametrize("keyword", ["allOf", "anyOf"])
 def test_definitions_that_are_used_twice_check_a_value_once(keyword: str) -> None:
     schema = JsonSchema(json.dumps(doubled(keyword, "string")), {})
-    assert schema.problem_of("a") is None and schema.problem_of(1)
+    assert schema.problem_of("a") is None
+    assert schema.problem_of(1)
 
 
 @pytest.mark.parametrize(
@@ -205,9 +207,8 @@ def test_alternatives_are_found_by_their_constants(value_of: Any) -> None:
         {},
     )
     assert schema.problem_of([None, *(value_of(f"C{1 + n % 249}") for n in range(1000))]) is None
-    assert "fits none" in str(schema.problem_of([value_of("D")])) and "fits 2" in str(
-        schema.problem_of([value_of("C0")])
-    )
+    assert "fits none" in str(schema.problem_of([value_of("D")]))
+    assert "fits 2" in str(schema.problem_of([value_of("C0")]))
 
 
 def test_many_patterns_that_repeat_large_classes() -> None:
@@ -217,11 +218,9 @@ def test_many_patterns_that_repeat_large_classes() -> None:
         ),
         {},
     )
-    assert (
-        schema.problem_of(["héllo"] * 70) is None
-        and schema.problem_of(["a" * 101])
-        and schema.problem_of(["a b"])
-    )
+    assert schema.problem_of(["héllo"] * 70) is None
+    assert schema.problem_of(["a" * 101])
+    assert schema.problem_of(["a b"])
 
 
 def test_long_lists_of_types_and_long_numbers_are_counted() -> None:

@@ -48,7 +48,8 @@ class Client:
                 return json.loads(answer.read())
         except urllib.error.HTTPError as error:
             problem = json.loads(error.read())
-            assert str(problem["error_code"]).startswith(str(error.code)) and problem["message"]
+            assert str(problem["error_code"]).startswith(str(error.code))
+            assert problem["message"]
             return problem["error_code"]
 
     def register(self, subject: str, schema: str, **more: Any) -> Any:
@@ -69,7 +70,8 @@ def ask(started: Cluster) -> Iterator[Client]:
 
 
 def test_versions(ask: Client) -> None:
-    assert ask("GET", "/subjects") == [] and ask("GET", "/schemas/types") == [
+    assert ask("GET", "/subjects") == []
+    assert ask("GET", "/schemas/types") == [
         "JSON",
         "PROTOBUF",
         "AVRO",
@@ -89,17 +91,14 @@ def test_versions(ask: Client) -> None:
     )
     assert (found["subject"], found["version"], found["id"], found["schema"]) == ("a", 2, 2, SECOND)
     assert ask("GET", "/subjects/a/versions/1/schema") == json.loads(FIRST)
-    assert (
-        {**ask("GET", "/schemas/ids/2"), "id": 2} == found
-        and (found["schemaType"], found["deleted"]) == ("AVRO", False)
-        and found["ts"] > 0
-    )
+    assert {**ask("GET", "/schemas/ids/2"), "id": 2} == found
+    assert (found["schemaType"], found["deleted"]) == ("AVRO", False)
+    assert found["ts"] > 0
     assert ask("GET", f"/schemas/guids/{found['guid']}") == {
         name: found[name] for name in ("guid", "schemaType", "schema", "ts")
     }
-    assert ask("GET", "/schemas/ids/1?subject=b")["subject"] == "b" and ask(
-        "GET", "/v1/metadata/version"
-    )["version"].startswith("8.3")
+    assert ask("GET", "/schemas/ids/1?subject=b")["subject"] == "b"
+    assert ask("GET", "/v1/metadata/version")["version"].startswith("8.3")
     assert ask("GET", "/schemas/ids/1/versions") == [
         {"subject": "a", "version": 1},
         {"subject": "b", "version": 1},
@@ -120,18 +119,15 @@ def test_compatibility(ask: Client) -> None:
     check = "/compatibility/subjects/a/versions"
     assert ask("POST", f"{check}/latest", {"schema": OTHER}) == {"is_compatible": False}
     problems = ask("POST", f"{check}?verbose=true", {"schema": OTHER})["messages"]
-    assert "n" in problems[0] and problems[-1] == "{compatibility: 'BACKWARD'}"
+    assert "n" in problems[0]
+    assert problems[-1] == "{compatibility: 'BACKWARD'}"
     assert ask("PUT", "/config/a", {"compatibility": "none"}) == {"compatibility": "NONE"}
-    assert (
-        ask("GET", "/config/a") == {"compatibilityLevel": "NONE"} and ask.register("a", OTHER) == 2
-    )
-    assert ask("GET", "/config/b") == 40408 and ask("GET", "/config/b?defaultToGlobal=true") == {
-        "compatibilityLevel": "BACKWARD"
-    }
-    assert (
-        ask("DELETE", "/config/a") == {"compatibilityLevel": "NONE"}
-        and ask("GET", "/config/a") == 40408
-    )
+    assert ask("GET", "/config/a") == {"compatibilityLevel": "NONE"}
+    assert ask.register("a", OTHER) == 2
+    assert ask("GET", "/config/b") == 40408
+    assert ask("GET", "/config/b?defaultToGlobal=true") == {"compatibilityLevel": "BACKWARD"}
+    assert ask("DELETE", "/config/a") == {"compatibilityLevel": "NONE"}
+    assert ask("GET", "/config/a") == 40408
 
 
 def test_deletion(ask: Client) -> None:
@@ -139,24 +135,18 @@ def test_deletion(ask: Client) -> None:
     reference = {"name": "Part", "subject": "part", "version": -1}
     assert ask.register("a", '{"type":"array","items":"Part"}', references=[reference]) == 2
     assert ask("GET", "/subjects/a/versions/1")["references"] == [{**reference, "version": 1}]
-    assert (
-        ask("GET", "/subjects/part/versions/1/referencedby") == [2]
-        and ask("DELETE", "/subjects/part") == 42206
-    )
+    assert ask("GET", "/subjects/part/versions/1/referencedby") == [2]
+    assert ask("DELETE", "/subjects/part") == 42206
     assert ask("DELETE", "/subjects/a?permanent=true") == 40405
     assert [
         ask("DELETE", "/subjects/a"),
         ask("DELETE", "/subjects/a"),
         ask("GET", "/subjects"),
     ] == [[1], 40404, ["part"]]
-    assert (
-        ask("GET", "/subjects?deleted=true") == ["a", "part"]
-        and ask("GET", "/schemas/ids/2")["schema"]
-    )
-    assert (
-        ask("DELETE", "/subjects/part") == [1]
-        and ask("DELETE", "/subjects/part?permanent=true") == 42206
-    )
+    assert ask("GET", "/subjects?deleted=true") == ["a", "part"]
+    assert ask("GET", "/schemas/ids/2")["schema"]
+    assert ask("DELETE", "/subjects/part") == [1]
+    assert ask("DELETE", "/subjects/part?permanent=true") == 42206
     assert [ask("DELETE", "/subjects/a?permanent=true"), ask("GET", "/schemas/ids/2")] == [
         [1],
         40403,
@@ -167,24 +157,20 @@ def test_deletion(ask: Client) -> None:
 
 
 def test_modes(ask: Client) -> None:
-    assert (
-        ask("GET", "/mode") == {"mode": "READWRITE"} and ask("PUT", "/mode", {"mode": "x"}) == 42204
-    )
+    assert ask("GET", "/mode") == {"mode": "READWRITE"}
+    assert ask("PUT", "/mode", {"mode": "x"}) == 42204
     ask("PUT", "/mode/a", {"mode": "READONLY"})
     assert [
         ask.register("a", FIRST),
         ask.register("b", FIRST),
         ask.register("b", SECOND, id=9),
     ] == [42205, 1, 42205]
-    assert ask("PUT", "/mode/b", {"mode": "IMPORT"}) == 42205 and ask(
-        "PUT", "/mode/c", {"mode": "IMPORT"}
-    ) == {"mode": "IMPORT"}
-    assert ask.register("c", SECOND, id=70, version=5) == 70 and ask(
-        "GET", "/subjects/c/versions"
-    ) == [5]
-    assert ask.register("c", OTHER, id=70) == 42205 and ask("DELETE", "/mode/a") == {
-        "mode": "READONLY"
-    }
+    assert ask("PUT", "/mode/b", {"mode": "IMPORT"}) == 42205
+    assert ask("PUT", "/mode/c", {"mode": "IMPORT"}) == {"mode": "IMPORT"}
+    assert ask.register("c", SECOND, id=70, version=5) == 70
+    assert ask("GET", "/subjects/c/versions") == [5]
+    assert ask.register("c", OTHER, id=70) == 42205
+    assert ask("DELETE", "/mode/a") == {"mode": "READONLY"}
     assert ask.register("a", OTHER) == 71
 
 
@@ -194,12 +180,10 @@ def test_contexts_and_slashes(ask: Client) -> None:
         ask.register(":.shop:a", SECOND),
         ask.register("a%2Fb.proto", SECOND),
     ] == [1, 1, 2]
-    assert ask("GET", "/contexts") == [".", ".shop"] and ask("GET", "/contexts/.shop/subjects") == [
-        ":.shop:a"
-    ]
-    assert ask("GET", "/contexts/.shop/schemas/ids/1")["schema"] == SECOND and ask(
-        "GET", "/subjects/a%2Fb.proto/versions"
-    ) == [1]
+    assert ask("GET", "/contexts") == [".", ".shop"]
+    assert ask("GET", "/contexts/.shop/subjects") == [":.shop:a"]
+    assert ask("GET", "/contexts/.shop/schemas/ids/1")["schema"] == SECOND
+    assert ask("GET", "/subjects/a%2Fb.proto/versions") == [1]
 
 
 def test_contexts_in_lists_and_look_ups(ask: Client) -> None:
@@ -271,7 +255,8 @@ def test_a_deleted_version_is_replaced_unless_a_schema_refers_to_it(ask: Client)
     assert [ask("DELETE", f"/subjects/a/versions/2{more}") for more in ("", "?permanent=true")] == [
         2,
         2,
-    ] and ask("GET", "/config/a") == 40408
+    ]
+    assert ask("GET", "/config/a") == 40408
 
 
 def test_metadata_is_inherited(ask: Client) -> None:
@@ -282,10 +267,8 @@ def test_metadata_is_inherited(ask: Client) -> None:
         ask("POST", "/subjects/a", {"schema": FIRST})["id"],
     ] == [1, 1, 1]
     assert ask.register("a", FIRST, metadata=billing | {"tags": {}, "sensitive": []}) == 1
-    assert (
-        ask.register("a", SECOND) == 2
-        and ask("GET", "/subjects/a/versions/2")["metadata"] == billing
-    )
+    assert ask.register("a", SECOND) == 2
+    assert ask("GET", "/subjects/a/versions/2")["metadata"] == billing
     assert [
         ask("POST", "/subjects/a/versions", {"metadata": sales})["schema"] for _ in range(2)
     ] == [SECOND] * 2
@@ -293,9 +276,8 @@ def test_metadata_is_inherited(ask: Client) -> None:
         ask("GET", f"/subjects/a/metadata?key=owner&value={name}")["version"]
         for name in ("billing", "sales")
     ] == [2, 3]
-    assert ask.register("a", SECOND, metadata={}) == 4 and "metadata" not in ask(
-        "GET", "/subjects/a/versions/4"
-    )
+    assert ask.register("a", SECOND, metadata={}) == 4
+    assert "metadata" not in ask("GET", "/subjects/a/versions/4")
 
 
 def test_the_version_minus_one_makes_an_old_schema_the_newest(ask: Client) -> None:
@@ -376,7 +358,8 @@ def test_what_the_tools_for_confluent_send_is_accepted(ask: Client) -> None:
         ask("PUT", "/config", {"compatibility": "FULL", "alias": "other"})["compatibility"]
         == "FULL"
     )
-    assert ask.register("c", FIRST) == 1 and ask("GET", "/subjects") == ["c"]
+    assert ask.register("c", FIRST) == 1
+    assert ask("GET", "/subjects") == ["c"]
 
 
 def test_a_wrong_version_in_the_metadata_adds_only_one_version(ask: Client) -> None:
@@ -430,9 +413,8 @@ def test_each_setting_has_its_effect(ask: Client) -> None:
     ask("PUT", "/config/d", {"validateNewSchemas": False})
     assert [ask.register("e", wrong), ask.register("d", wrong)] == [42201, 5]
     ask("PUT", "/config/e", {"alias": "a"})
-    assert ask("GET", "/subjects/e/versions/1")["subject"] == "a" and ask(
-        "GET", "/schemas?aliases=true&subjectPrefix=e"
-    )[0]["aliases"] == ["e"]
+    assert ask("GET", "/subjects/e/versions/1")["subject"] == "a"
+    assert ask("GET", "/schemas?aliases=true&subjectPrefix=e")[0]["aliases"] == ["e"]
     ask("PUT", "/config/f", {"normalize": True})
     assert [
         ask.register("f", text, schemaType="JSON")
@@ -450,7 +432,8 @@ def test_a_schema_is_found_with_its_references_written_out(ask: Client) -> None:
         )
         == 2
     )
-    assert ask.register("a", f'["null",{FIRST}]') == 2 and ask("GET", "/subjects/a/versions") == [1]
+    assert ask.register("a", f'["null",{FIRST}]') == 2
+    assert ask("GET", "/subjects/a/versions") == [1]
 
 
 def test_what_others_have_stored_breaks_nothing(started: Cluster, ask: Client) -> None:
@@ -664,9 +647,8 @@ def test_a_setting_does_not_change_the_inherited_level(ask: Client) -> None:
 
 def test_a_context_may_lack_its_last_colon(ask: Client) -> None:
     ask("PUT", "/mode/:.prod", {"mode": "READONLY"})
-    assert ask.register(":.prod:a", FIRST) == 42205 and ask("GET", "/mode/:.prod:") == {
-        "mode": "READONLY"
-    }
+    assert ask.register(":.prod:a", FIRST) == 42205
+    assert ask("GET", "/mode/:.prod:") == {"mode": "READONLY"}
 
 
 def test_a_new_schema_may_not_refer_to_a_deleted_one(ask: Client) -> None:

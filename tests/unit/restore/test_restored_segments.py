@@ -178,7 +178,8 @@ def test_the_moment_wins_over_a_later_leader_that_has_lost_its_records(tmp_path:
         (0, 20),
         [],
         1,
-    ) and "a leader has lost records" in found.notices[0]
+    )
+    assert "a leader has lost records" in found.notices[0]
 
 
 def test_a_cut_within_a_segment_downloads_only_that_one(tmp_path: Path) -> None:
@@ -213,17 +214,16 @@ def test_a_wiped_replica_shadows_all(tmp_path: Path) -> None:
     put(tmp_path, 0, 100)
     put(tmp_path, 0, 5, {3: 0})
     found = read(tmp_path)
-    assert ends(found) == (0, 5) and "offsets 0 to 99" in found.notices[0]
+    assert ends(found) == (0, 5)
+    assert "offsets 0 to 99" in found.notices[0]
 
 
 def test_a_segment_of_another_history_fills_no_gap(tmp_path: Path) -> None:
     put(tmp_path, 0, 30)
     put(tmp_path, 20, 30, {0: 0, 1: 10})
     found = read(tmp_path)
-    assert (
-        downloaded(found) == [*range(10), *range(20, 30)]
-        and "the offsets 10 to 19" in found.losses[0]
-    )
+    assert downloaded(found) == [*range(10), *range(20, 30)]
+    assert "the offsets 10 to 19" in found.losses[0]
 
 
 def test_what_lies_below_the_start_is_not_missed(tmp_path: Path) -> None:
@@ -250,14 +250,16 @@ def test_a_damaged_object_is_no_loss_if_others_have_its_records(tmp_path: Path) 
     put(tmp_path, 20, 30)
     put(tmp_path, 10, 25).with_suffix(LOG).unlink()
     found = read(tmp_path)
-    assert (ends(found), found.losses) == ((0, 30), []) and "is missing" in found.notices[0]
+    assert (ends(found), found.losses) == ((0, 30), [])
+    assert "is missing" in found.notices[0]
 
 
 def test_an_unreadable_manifest_after_the_end_is_a_loss_until_it_is_deleted(tmp_path: Path) -> None:
     put(tmp_path, 0, 10)
     (manifest := put(tmp_path, 10, 20).with_suffix(MANIFEST)).write_bytes(b"")
     advice, problem = read(tmp_path).losses
-    assert manifest.name in problem and "delete its manifest" in advice
+    assert manifest.name in problem
+    assert "delete its manifest" in advice
     manifest.unlink()
     assert not read(tmp_path).losses
 
@@ -285,7 +287,8 @@ def test_a_transaction_that_reaches_into_a_hole_is_aborted(tmp_path: Path) -> No
     assert (downloaded(found), found.download.aborted_count) == (
         [0, 1, 2, 3],
         1,
-    ) and "the offsets 1 to 1" in found.losses[0]
+    )
+    assert "the offsets 1 to 1" in found.losses[0]
 
 
 @pytest.mark.parametrize("offset", [10, 11, 12, 13])
@@ -426,7 +429,8 @@ def test_a_manifest_of_kafka_with_a_number_out_of_range_is_damaged(
         10,
         None,
         [],
-    ) and field in found.notices[0]
+    )
+    assert field in found.notices[0]
 
 
 def test_a_producer_id_near_the_limit_is_refused() -> None:

@@ -68,10 +68,8 @@ def test_a_denied_request_is_one_line_in_the_log(log: Path) -> None:
         sent_by("mallory"), Operation.DESCRIBE, ResourceType.TOPIC, "seen", is_logged=False
     )
     (line,) = log.read_text().splitlines()
-    assert (
-        "'User:mallory\\ndenied User:admin' from 10.0.0.1: WRITE on TOPIC 'orders\\nxxx" in line
-        and line.endswith("for Produce")
-    )
+    assert "'User:mallory\\ndenied User:admin' from 10.0.0.1: WRITE on TOPIC 'orders\\nxxx" in line
+    assert line.endswith("for Produce")
     assert len(line) < 1000
 
 
@@ -80,7 +78,8 @@ def test_the_log_of_denied_requests_is_limited(log: Path) -> None:
     for number in range(200):
         access.allows(sent_by("mallory"), Operation.WRITE, ResourceType.TOPIC, f"orders-{number}")
     sizes = [path.stat().st_size for path in log.parent.iterdir()]
-    assert len(sizes) == 2 and max(sizes) <= 2000
+    assert len(sizes) == 2
+    assert max(sizes) <= 2000
     assert "orders-199" in log.read_text()
 
 
@@ -122,8 +121,6 @@ def test_an_item_with_an_empty_name_is_refused() -> None:
     )
     (api,) = (api for api in APIS if api.key == ApiKey.DELETE_RECORDS)
     items = rule_of(api.needs).items
-    assert (
-        items is not None
-        and len(items.take_denied(Access(SETTINGS), sent_by("mallory"), request)) == 1
-    )
+    assert items is not None
+    assert len(items.take_denied(Access(SETTINGS), sent_by("mallory"), request)) == 1
     assert request.topics == ()

@@ -187,7 +187,8 @@ def test_the_result_of_the_first_request_is_not_an_error_of_the_second(
             ApiKey(api_key), "results"
         ),
     )
-    assert items and all(item.error_code == ErrorCode.none for item in items)
+    assert items
+    assert all(item.error_code == ErrorCode.none for item in items)
 
 
 def test_a_topic_deleted_by_id(image: MetadataImage) -> None:

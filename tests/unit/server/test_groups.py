@@ -712,10 +712,8 @@ def test_consumer_group_heartbeat(key: ApiKey, version: int) -> None:
             )
             assert (again.error_code, again.assignment) == (ErrorCode.none, None)
         fenced = await client.ask(key, version, member_epoch=9, **beat)
-        assert (
-            fenced.error_code == ErrorCode.fenced_member_epoch
-            and "greater member epoch (9)" in fenced.error_message
-        )
+        assert fenced.error_code == ErrorCode.fenced_member_epoch
+        assert "greater member epoch (9)" in fenced.error_message
         second = await client.ask(key, version, member_id="n" if version >= 1 else "", **said)
         assert second.member_id not in ("", joined.member_id)
         refused = await client.ask(key, version, member_id="x", server_assignor="none", **said)
@@ -822,10 +820,8 @@ def test_consumer_group_describe(key: ApiKey, version: int) -> None:
             "old versions must report a dead group"
         )
         new = await client.ask(ApiKey.DESCRIBE_GROUPS, 6, groups=[GROUP])
-        assert (
-            new.groups[0].error_code == ErrorCode.group_id_not_found
-            and "is not a classic group" in new.groups[0].error_message
-        )
+        assert new.groups[0].error_code == ErrorCode.group_id_not_found
+        assert "is not a classic group" in new.groups[0].error_message
         listed = await client.ask(
             ApiKey.LIST_GROUPS, 5, states_filter=["STABLE"], types_filter=["Consumer"]
         )

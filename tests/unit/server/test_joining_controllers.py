@@ -121,10 +121,8 @@ def test_a_new_controller_replaces_the_first(tmp_path: Path) -> None:
 
 
 def test_a_sole_voter_without_a_file_grows_only_when_it_names_another(tmp_path: Path) -> None:
-    assert (
-        not load(overrides=MINIMAL, host_name="raftlog-1").has_file
-        and load(overrides=MINIMAL).has_file
-    )
+    assert not load(overrides=MINIMAL, host_name="raftlog-1").has_file
+    assert load(overrides=MINIMAL).has_file
 
     async def main() -> None:
         alone = replace(settings(tmp_path / "1"), has_file=False)
@@ -132,10 +130,8 @@ def test_a_sole_voter_without_a_file_grows_only_when_it_names_another(tmp_path: 
         named = f"2@127.0.0.1:{second_settings.controller_endpoint.port}"
         async with running(alone) as first, running(second_settings) as second:
             refused = await change(first, ApiKey.ADD_RAFT_VOTER, second)
-            assert (
-                refused.error_code == ErrorCode.invalid_request
-                and f"Add {named} to that variable" in refused.error_message
-            )
+            assert refused.error_code == ErrorCode.invalid_request
+            assert f"Add {named} to that variable" in refused.error_message
         both = replace(alone, controller_quorum_voters=(*alone.controller_quorum_voters, named))
         async with running(both) as first, running(second_settings) as second:
             assert (await change(first, ApiKey.ADD_RAFT_VOTER, second)).error_code == ErrorCode.none

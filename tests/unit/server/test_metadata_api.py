@@ -227,9 +227,8 @@ def test_a_topic_is_encoded_once_for_many_clients(monkeypatch: pytest.MonkeyPatc
             lambda *arguments: encoded.append(arguments) or right(*arguments),
         )  # type: ignore[func-returns-value]
         answers = [setup.ask(topics=[{"name": "events"}, {"name": "none"}]) for _ in range(100)]
-        assert len(encoded) == 1 and all(
-            answer["topics"] == answers[0]["topics"] for answer in answers
-        )
+        assert len(encoded) == 1
+        assert all(answer["topics"] == answers[0]["topics"] for answer in answers)
         in_full = setup.ask(version=12, include_topic_authorized_operations=True)["topics"][0]
         assert in_full | {"topic_authorized_operations": -(2**31)} == answers[0]["topics"][0]
         setup.publish(image(2, leader=2))
@@ -265,6 +264,7 @@ def test_all_topics_are_described_in_slices_from_one_image(monkeypatch: pytest.M
             if len(described) == 3:
                 setup.publish(image(3, leader=3))
         assert [topic["name"] for topic in (await asking)["topics"]] == sorted(topics)
-        assert sum(described) == 1000 and max(described) <= PARTITIONS_PER_SLICE
+        assert sum(described) == 1000
+        assert max(described) <= PARTITIONS_PER_SLICE
 
     run(main())

@@ -157,7 +157,8 @@ def test_every_request_passes_the_authorization_check(tmp_path: Path) -> None:
 
     async def main() -> None:
         async with running(settings(tmp_path)) as node:
-            assert node.broker is not None and node.controller is not None
+            assert node.broker is not None
+            assert node.controller is not None
             routers = {"PLAINTEXT": node.broker.router, "CONTROLLER": node.controller.router}
             peers = {listener: await connect(node, listener) for listener in routers}
             checked: list[tuple[str, int]] = []
@@ -227,10 +228,8 @@ def test_configs_are_described_as_kafka_does(tmp_path: Path) -> None:
                 ["log.segment.bytes"],
             )
             of_broker = {config.name: config for config in broker.configs}
-            assert (
-                of_broker["sasl.jaas.config"].value is None
-                and of_broker["sasl.jaas.config"].is_sensitive
-            )
+            assert of_broker["sasl.jaas.config"].value is None
+            assert of_broker["sasl.jaas.config"].is_sensitive
             threads = of_broker["num.io.threads"]
             assert (threads.value, [each.value for each in threads.synonyms]) == ("6", ["6", "5"])
             assert "num.network.threads" not in of_broker  # Nobody has set it.

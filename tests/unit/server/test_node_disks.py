@@ -57,7 +57,8 @@ def test_a_node_goes_on_without_a_failed_directory_and_uses_it_again_after_a_res
                 lambda image: image.topics["lost"].partitions[0].leader == -1, timeout_ms=60_000
             )
             assert [directory.path for directory in node.logs.offline] == [str(disk)]
-            assert await produce(node, "kept", b"two") == 1 and not node.failed.done()
+            assert await produce(node, "kept", b"two") == 1
+            assert not node.failed.done()
         async with running(node_settings) as node:  # The disk is still out of reach.
             assert await produce(node, "kept", b"three") == 2
             assert node.image.topics["lost"].partitions[0].leader == -1
@@ -82,10 +83,8 @@ def test_the_only_copy_waits_for_its_disk_and_needs_no_consent_when_it_is_back(
                 assert await produce(node, topic, b"one") == 0
         async with running(dataclasses.replace(both, log_dirs=(f"{tmp_path}/a",))) as node:
             assert await produce(node, "kept", b"two") == 1
-            assert (
-                node.image.topics["lost"].partitions[0].leader == -1
-                and not (tmp_path / "a" / "lost-0").exists()
-            )
+            assert node.image.topics["lost"].partitions[0].leader == -1
+            assert not (tmp_path / "a" / "lost-0").exists()
         async with running(
             dataclasses.replace(both, log_dirs=(*both.log_dirs, f"{tmp_path}/added"))
         ) as node:
@@ -114,9 +113,8 @@ def test_the_source_of_a_move_does_not_lead_without_consent(tmp_path: Path, is_b
         disk.rename(tmp_path / "away")
         disk.write_text("not a directory")
         async with running(both) as node:
-            assert node.broker is not None and node.broker.replicas.is_offline(
-                TopicPartition("t", 0)
-            )
+            assert node.broker is not None
+            assert node.broker.replicas.is_offline(TopicPartition("t", 0))
             assert node.image.topics["t"].partitions[0].leader == -1
         disk.unlink()
         (tmp_path / "away").rename(disk)
@@ -268,9 +266,8 @@ def test_a_log_that_has_lost_records_does_not_lead_without_consent(
             (disk / "raftlog-accept").touch()
         async with running(both) as node:
             assert await fetch_values(node, "kept") == [b"one"]
-            assert node.logs is not None and node.logs.log_trust.untrusted == {
-                TopicPartition("lost", 0)
-            }
+            assert node.logs is not None
+            assert node.logs.log_trust.untrusted == {TopicPartition("lost", 0)}
             assert node.image.topics["lost"].partitions[0].leader == -1
 
     asyncio.run(main())

@@ -71,9 +71,8 @@ def test_surplus_metrics_are_dropped() -> None:
         )
     )
     points = otlp.decode(data)
-    assert (
-        len(points) == otlp.POINTS_PER_PUSH_MAX and len(points[0].attributes) == otlp.ATTRIBUTES_MAX
-    )
+    assert len(points) == otlp.POINTS_PER_PUSH_MAX
+    assert len(points[0].attributes) == otlp.ATTRIBUTES_MAX
     assert (
         max(map(len, (points[0].name, *(text for pair in points[0].attributes for text in pair))))
         == otlp.TEXT_CHARACTERS_MAX

@@ -113,10 +113,12 @@ def test_doctor_and_the_node_name_the_command(
     first = json.loads(capsys.readouterr().out)["findings"][0]
     assert first["check"] == "certificates"
     (flaw,) = flaws(config)
-    assert flaw.stops_node and flaw.command == first["cures"][0]["command"]
+    assert flaw.stops_node
+    assert flaw.command == first["cures"][0]["command"]
     before = config.read_text()
     assert run(shlex.split(flaw.command)[1:]) == 0
-    assert flaws(config) == [] and config.read_text() == before
+    assert flaws(config) == []
+    assert config.read_text() == before
 
 
 def test_doctor_names_a_refused_certificate_first() -> None:
@@ -125,10 +127,8 @@ def test_doctor_names_a_refused_certificate_first() -> None:
         "certificate is not valid for 'west'."
     )
     finding, *_ = examine(Facts(brokers={4: Broker(4, "west", 9092, silence=silence)}))
-    assert (
-        finding.check == "certificates"
-        and finding.fixes[0].command == "raftlog certificates issue -c FILE"
-    )
+    assert finding.check == "certificates"
+    assert finding.fixes[0].command == "raftlog certificates issue -c FILE"
 
 
 def test_the_end_of_a_certificate_is_foreseen(config: Path) -> None:
@@ -169,15 +169,11 @@ def test_an_authority_that_expires_is_renewed(
         config.with_name("node.pem").read_bytes(),
     )
     trusted.write_text(foreign + trusted.read_text())
-    assert (
-        run(["certificates", "issue", "-c", str(config)]) == 0
-        and f"the authority in {trusted} expires" in capsys.readouterr().err
-    )
+    assert run(["certificates", "issue", "-c", str(config)]) == 0
+    assert f"the authority in {trusted} expires" in capsys.readouterr().err
     for _ in range(2):
-        assert (
-            run(shlex.split(flaws(config, days=VALID_DAYS)[0].command)[1:]) == 0
-            and flaws(config, days=100) == []
-        )
+        assert run(shlex.split(flaws(config, days=VALID_DAYS)[0].command)[1:]) == 0
+        assert flaws(config, days=100) == []
     renewed = trusted.read_text().removeprefix(foreign)
     x509.load_pem_x509_certificate(old).verify_directly_issued_by(
         x509.load_pem_x509_certificate(renewed.encode())
@@ -197,18 +193,23 @@ def test_what_the_command_keeps_and_refuses(
     assert run([*issue, "--host", "old", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["hosts"] == ["127.0.0.1", "old", "localhost"]
     key = (config.parent / "security" / "ca.key").rename(tmp_path / "safe.key")
-    assert run(issue) == 1 and "--authority-key" in capsys.readouterr().err
+    assert run(issue) == 1
+    assert "--authority-key" in capsys.readouterr().err
     issue += ["--authority-key", str(key)]
-    assert run(issue) == 0 and "old" in hosts_in(certificate.read_bytes())
-    assert run([*issue, "--drop-old-names"]) == 0 and set(hosts_in(certificate.read_bytes())) == {
+    assert run(issue) == 0
+    assert "old" in hosts_in(certificate.read_bytes())
+    assert run([*issue, "--drop-old-names"]) == 0
+    assert set(hosts_in(certificate.read_bytes())) == {
         "127.0.0.1",
         "localhost",
     }
     foreign = Authority.create("the company")
     certificate.write_text(text := foreign.issue("node"))
-    assert run(issue) == 1 and "so it stays" in capsys.readouterr().err
+    assert run(issue) == 1
+    assert "so it stays" in capsys.readouterr().err
     foreign.save(key)
-    assert run(issue) == 1 and "is not the key of the authority" in capsys.readouterr().err
+    assert run(issue) == 1
+    assert "is not the key of the authority" in capsys.readouterr().err
     assert certificate.read_text() == text
 
 
@@ -217,10 +218,8 @@ def test_the_files_for_clients_work_elsewhere(config: Path, tmp_path: Path) -> N
     alone = Path(shutil.copy(laptop / "app.properties", tmp_path))
     for path in (alone, laptop / "app.conf"):
         login = Session("", config=path).login
-        assert (
-            login is not None
-            and login.librdkafka()["ssl.ca.pem"] == (laptop / "ca.pem").read_text()
-        )
+        assert login is not None
+        assert login.librdkafka()["ssl.ca.pem"] == (laptop / "ca.pem").read_text()
         assert "PRIVATE KEY" not in path.read_text()
 
 
@@ -241,4 +240,5 @@ def test_a_forgotten_cluster_id_is_noticed(
     ]
     assert run(init) == 2
     cluster_id = capsys.readouterr().err.partition("add --cluster-id ")[2][:22]
-    assert cluster_id in config.read_text() and run([*init, "--cluster-id", cluster_id]) == 0
+    assert cluster_id in config.read_text()
+    assert run([*init, "--cluster-id", cluster_id]) == 0

@@ -130,7 +130,8 @@ def test_a_client_that_takes_too_much_time_has_to_wait(cluster: Cluster) -> None
         answer = await busy.request(
             ApiKey.METADATA, {"topics": None}, version=12, timeout_ms=TIMEOUT_MS
         )
-        assert answer.throttle_time > 0 and [topic.name for topic in answer.topics] == ["t"]
+        assert answer.throttle_time > 0
+        assert [topic.name for topic in answer.topics] == ["t"]
         busy.close()
 
     asyncio.run(main())
@@ -157,17 +158,16 @@ def test_topics_beyond_the_quota_are_refused(cluster: Cluster) -> None:
             timeout_ms=TIMEOUT_MS,
         )
         codes = {topic.name: topic.error_code for topic in answer.topics}
-        assert (
-            codes == {"a": ErrorCode.none, "b": ErrorCode.throttling_quota_exceeded}
-            and answer.throttle_time > 0
-        )
+        assert codes == {"a": ErrorCode.none, "b": ErrorCode.throttling_quota_exceeded}
+        assert answer.throttle_time > 0
         older = await creator.request(
             ApiKey.CREATE_TOPICS,
             {"topics": topics[1:], "timeout": 5000, "validate_only": False},
             version=5,
             timeout_ms=TIMEOUT_MS,
         )
-        assert older.topics[0].error_code is ErrorCode.none and older.throttle_time > 0
+        assert older.topics[0].error_code is ErrorCode.none
+        assert older.throttle_time > 0
 
     asyncio.run(main())
 

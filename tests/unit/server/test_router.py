@@ -502,7 +502,8 @@ def test_no_version_is_served_that_can_not_be_read() -> None:
         <= api.versions[1]
         <= API_VERSIONS[api.key][1]
     }
-    assert len(APIS) > 60 and not unreadable
+    assert len(APIS) > 60
+    assert not unreadable
 
 
 def test_an_api_that_nothing_answers_stops_the_start() -> None:

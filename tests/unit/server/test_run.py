@@ -83,7 +83,8 @@ def test_two_signals_at_once_stop_the_node_cleanly(directory: Path) -> None:
     process.process.send_signal(signal.SIGTERM)
     process.process.send_signal(signal.SIGINT)
     status, err = process.end()
-    assert status == 0 and err.rstrip().endswith("stopped")
+    assert status == 0
+    assert err.rstrip().endswith("stopped")
     assert (directory / "data" / ".kafka_cleanshutdown").exists()
 
 
@@ -114,7 +115,8 @@ def test_a_signal_during_the_start_stops_the_node(directory: Path) -> None:
     node.wait_for("recovering")
     node.process.send_signal(signal.SIGTERM)
     status, err = node.end()
-    assert status == 0 and "stopping on SIGTERM before the start was complete" in err
+    assert status == 0
+    assert "stopping on SIGTERM before the start was complete" in err
     assert not (directory / "data" / ".kafka_cleanshutdown").exists()
 
 
@@ -129,7 +131,8 @@ def test_a_busy_thread_does_not_delay_the_exit(directory: Path) -> None:
     node.wait_until_serving()
     node.process.send_signal(signal.SIGTERM)
     status, err = node.end()
-    assert status == 0 and err.rstrip().endswith("stopped")
+    assert status == 0
+    assert err.rstrip().endswith("stopped")
     assert (directory / "data" / ".kafka_cleanshutdown").exists()
 
 
@@ -224,9 +227,9 @@ def test_a_node_that_everybody_could_use_does_not_start(tmp_path: Path) -> None:
     )
     command = [sys.executable, "-m", "raftlog.server", "-c", str(tmp_path / "server.properties")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.returncode == 2
     assert (
-        done.returncode == 2
-        and "everybody who can reach PLAINTEXT://0.0.0.0:1 and CONTROLLER://h:2 would have access"
+        "everybody who can reach PLAINTEXT://0.0.0.0:1 and CONTROLLER://h:2 would have access"
         in done.stderr
     )
 
@@ -243,4 +246,5 @@ def test_the_log_as_json(capsys: pytest.CaptureFixture[str]) -> None:
         own.exception("broker %d is gone", 2)
     event = json.loads(capsys.readouterr().err)
     assert (event["level"], event["node"], event["message"]) == ("ERROR", 3, "broker 2 is gone")
-    assert event["time"].endswith("+00:00") and "two\nlines" in event["traceback"]
+    assert event["time"].endswith("+00:00")
+    assert "two\nlines" in event["traceback"]

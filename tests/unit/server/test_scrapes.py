@@ -86,10 +86,8 @@ def test_users_with_a_password(caplog: pytest.LogCaptureFixture) -> None:
         "connection_failed_authentication_delay_ms": "1",
     }
     assert scrape([request(login) for login in logins], **settings) == [*[UNAUTHORIZED] * 6, OK]
-    assert (
-        "listener METRICS refuses the connection of 127.0.0.1" in caplog.text
-        and "as 'prometheus'" in caplog.text
-    )
+    assert "listener METRICS refuses the connection of 127.0.0.1" in caplog.text
+    assert "as 'prometheus'" in caplog.text
 
 
 def test_client_certificates(tmp_path: Path) -> None:

@@ -228,7 +228,8 @@ def test_the_watchdog_watches_only_between_recovery_and_stop(manager: Manager) -
         (503, "stopping"),
     )
     node.communicate("\n", timeout=WAIT_S)
-    assert node.returncode == 0 and not manager.has_more()
+    assert node.returncode == 0
+    assert not manager.has_more()
     assert (manager.directory / "data" / ".kafka_cleanshutdown").exists()
 
 
@@ -236,12 +237,11 @@ def test_only_failures_that_a_restart_can_fix_have_status_1(manager: Manager) ->
     manager.prepare(f"1@{manager.controller}")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         busy = manager.start("--health-listener", f"127.0.0.1:{taken.getsockname()[1]}")
-        assert (
-            "--health-listener: can't listen on" in busy.communicate(timeout=WAIT_S)[1]
-            and busy.returncode == 1
-        )
+        assert "--health-listener: can't listen on" in busy.communicate(timeout=WAIT_S)[1]
+        assert busy.returncode == 1
     empty = manager.start("--set", f"log.dirs={manager.directory / 'unmounted'}")
-    assert "is not prepared" in empty.communicate(timeout=WAIT_S)[1] and empty.returncode == 2
+    assert "is not prepared" in empty.communicate(timeout=WAIT_S)[1]
+    assert empty.returncode == 2
 
 
 def test_a_broker_of_another_cluster_is_not_restarted(manager: Manager) -> None:
@@ -253,7 +253,8 @@ def test_a_broker_of_another_cluster_is_not_restarted(manager: Manager) -> None:
         )
     )
     eventually(lambda: manager.receive() and stranger.poll() is not None)
-    assert "wrong cluster id" in stranger.communicate()[1] and stranger.returncode == 2
+    assert "wrong cluster id" in stranger.communicate()[1]
+    assert stranger.returncode == 2
 
 
 @pytest.mark.soak
@@ -267,12 +268,12 @@ def test_a_broker_that_was_replaced_is_not_restarted(manager: Manager) -> None:
                 directory=manager.prepare_second(f"1@{manager.controller}", number)
             )
         )
-        assert broker.stderr is not None and any(
-            "accepts requests" in line for line in broker.stderr
-        )
+        assert broker.stderr is not None
+        assert any("accepts requests" in line for line in broker.stderr)
         brokers[0].send_signal(signal.SIGCONT if number else signal.SIGSTOP)
     eventually(lambda: manager.receive() and brokers[0].poll() is not None)
-    assert "This process was replaced" in brokers[0].communicate()[1] and brokers[0].returncode == 2
+    assert "This process was replaced" in brokers[0].communicate()[1]
+    assert brokers[0].returncode == 2
 
 
 def test_a_node_with_a_metadata_snapshot_outwaits_the_other_machines(manager: Manager) -> None:
@@ -485,7 +486,8 @@ def test_a_sole_voter_may_have_had_a_larger_quorum(
     evidence: Evidence, prepares: bool, reason: str
 ) -> None:
     verdict = decide(load(environ=SOLE, host_name="raftlog-0"), [], evidence)
-    assert (verdict.cluster_id is not None) == prepares and reason in verdict.reason
+    assert (verdict.cluster_id is not None) == prepares
+    assert reason in verdict.reason
 
 
 def test_a_controller_that_only_the_variable_names_is_told_how_to_vote() -> None:
@@ -552,7 +554,8 @@ def test_a_waiting_voter_answers_waiting_nodes_and_notices_controllers(manager: 
                         client_id=client_id,
                         timeout_ms=int(WAIT_S * 1000),
                     )
-            assert voter.is_dialled and voter.is_observed
+            assert voter.is_dialled
+            assert voter.is_observed
 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 

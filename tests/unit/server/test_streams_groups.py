@@ -169,7 +169,8 @@ def test_a_member_joins_gets_its_tasks_and_leaves(version: int) -> None:
         assert [(tasks.subtopology_id, tasks.partitions) for tasks in told.active_tasks] == [
             ("0", (0, 1))
         ]
-        assert told.status == () and told.acceptable_recovery_lag == 10_000
+        assert told.status == ()
+        assert told.acceptable_recovery_lag == 10_000
         same = await client.beat(version, member_epoch=told.member_epoch)
         assert (same.active_tasks, same.standby_tasks, same.warmup_tasks) == (None, None, None)
         (group,) = (

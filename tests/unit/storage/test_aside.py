@@ -77,10 +77,10 @@ def test_a_power_loss_at_any_step_leaves_one_whole_copy_after_the_next_attempt()
         assert done is None or offsets_in(files, done) == list(range(2, 12))
         log = open_log(files)
         path, found = run(set_aside_logs.copy_tail(files, log, 3, reason="test", now_ms=T0))
-        assert set_aside_logs.find(files, "/data") == [path] and offsets_in(files, path) == list(
-            range(2, 12)
-        )
-        assert set_aside_logs.read(files, path, now_ms=0) == found and (
+        assert set_aside_logs.find(files, "/data") == [path]
+        assert offsets_in(files, path) == list(range(2, 12))
+        assert set_aside_logs.read(files, path, now_ms=0) == found
+        assert (
             found.start_offset,
             found.end_offset,
         ) == (2, 12)
@@ -95,9 +95,8 @@ def test_a_large_copy_has_several_segments(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(set_aside_logs, "SEGMENT_BYTES_MAX", 200)
     files = MemoryFiles()
     path, found = run(set_aside_logs.copy_tail(files, filled(files), 0, reason="test", now_ms=T0))
-    assert len(set_aside_logs.segments_in(files, path)) == 3 and offsets_in(files, path) == list(
-        range(12)
-    )
+    assert len(set_aside_logs.segments_in(files, path)) == 3
+    assert offsets_in(files, path) == list(range(12))
     files.remove(f"{path}/{set_aside_logs.DESCRIPTION}")
     guessed = set_aside_logs.read(files, path, now_ms=T0)
     assert (guessed.name, guessed.topic_id, guessed.size_bytes) == (

@@ -109,7 +109,8 @@ def test_the_dirtiest_log_is_first_and_clean_offsets_are_remembered(tmp_path: Pa
             assert not await world.cleaner.clean_dirtiest()
             first = world.fill("first", keys=60)
             second = world.fill("second", count=30)
-            assert await world.cleaner.clean_dirtiest() and await world.cleaner.clean_dirtiest()
+            assert await world.cleaner.clean_dirtiest()
+            assert await world.cleaner.clean_dirtiest()
             assert not await world.cleaner.clean_dirtiest()
             assert len(await offsets(kept)) == 60
             bases = {
@@ -237,7 +238,8 @@ def test_a_damaged_log_does_not_stop_the_cleaning_of_others(
         for record in caplog.records
         if "is closed to readers" in record.getMessage()
     ]
-    assert len(messages) == 1 and "at byte 0" in messages[0]
+    assert len(messages) == 1
+    assert "at byte 0" in messages[0]
 
 
 def test_a_failing_disk_is_reported_but_a_deleted_log_is_not(tmp_path: Path) -> None:

@@ -162,7 +162,8 @@ def test_the_last_record_of_each_key_stays() -> None:
         log.segments.active.base_offset,
         0,
     )
-    assert dirt.ratio == 1.0 and dirt.dirty_bytes > 3 * SEGMENT_BYTES
+    assert dirt.ratio == 1.0
+    assert dirt.dirty_bytes > 3 * SEGMENT_BYTES
     assert clean(log, files, dirt=dirt) == dirt.end_offset
     after = records(log)
     assert table(log) == whole
@@ -217,7 +218,8 @@ def test_every_offset_can_be_read_from() -> None:
                 if data is None:
                     data = run(log.read_cold(offset, **arguments))
                 headers = [header for _, header in iterate_headers(data)]
-                assert headers and headers[0].end_offset > offset
+                assert headers
+                assert headers[0].end_offset > offset
                 following = [
                     record.offset for record in decode_records(data) if record.offset >= offset
                 ]
@@ -241,9 +243,8 @@ def test_timestamps_epochs_and_producers_are_still_found() -> None:
             (record.offset for record in left if record.timestamp_ms >= time_ms), None
         )
     largest = run(offset_of_max_timestamp(log))
-    assert largest is not None and largest.timestamp_ms == max(
-        record.timestamp_ms for record in left
-    )
+    assert largest is not None
+    assert largest.timestamp_ms == max(record.timestamp_ms for record in left)
     # Read everything again from the batches, without snapshots, epochs and indexes.
     run(log.flush())
     log.abandon()

@@ -40,10 +40,12 @@ def test_reserved_room_does_not_change_the_file_size(tmp_path: Path) -> None:
     file = OsFiles().open(str(path), create=True)
     file.reserve(1 << 20)
     file.write_at(0, (b"abc",))
-    assert file.size() == 3 and file.read_at(0, 10) == b"abc"
+    assert file.size() == 3
+    assert file.read_at(0, 10) == b"abc"
     assert path.stat().st_blocks * 512 >= 1 << 20
     file.truncate(3)
-    assert file.size() == 3 and path.stat().st_blocks * 512 <= 1 << 16
+    assert file.size() == 3
+    assert path.stat().st_blocks * 512 <= 1 << 16
     file.close()
 
 

@@ -101,7 +101,8 @@ def test_a_log_works_although_its_mark_can_be_neither_written_nor_read() -> None
     files.on_operation = refuse
     append(log, batch(b"v" * flush_marks.AT_START_BYTES_MIN))
     run(log.flush_and_mark())
-    assert not log.failed and log.flusher.recovery_point == log.log_end_offset
+    assert not log.failed
+    assert log.flusher.recovery_point == log.log_end_offset
     run(log.close())
     for is_clean in (True, False):
         assert open_log(files, clean_shutdown=is_clean, recovery_point=5).log_end_offset == 5
@@ -182,7 +183,8 @@ def test_a_mark_does_not_replace_the_producer_snapshot_of_a_roll() -> None:
     log.roll()
     append(log, batch())
     run(log.flush_and_mark())
-    assert files.exists(f"{DIRECTORY}/{1:020d}.snapshot") and files.exists(MARK)
+    assert files.exists(f"{DIRECTORY}/{1:020d}.snapshot")
+    assert files.exists(MARK)
 
 
 @pytest.mark.parametrize(("cut", "read_from"), [(298, []), (250, [200])])
@@ -205,7 +207,8 @@ def test_a_cut_below_the_mark_does_not_read_the_whole_segment(
         lambda segment, offset: starts.append(offset) or batches_from(segment, offset),
     )
     log.truncate_to(cut)
-    assert starts == read_from and log.producers.get(5).last_sequence == cut - 1
+    assert starts == read_from
+    assert log.producers.get(5).last_sequence == cut - 1
     assert sum(name.endswith(".snapshot") for name in files.list(DIRECTORY)) == 1
 
 
@@ -224,7 +227,8 @@ def test_a_cut_below_the_mark_is_prepared_in_slices(
     run(log.flush_and_mark())
     log.abandon()
     log = reopened(files, 200)
-    assert log.needs_preparation(121) and not log.needs_preparation(198)
+    assert log.needs_preparation(121)
+    assert not log.needs_preparation(198)
 
     async def prepare() -> None:
         preparing = asyncio.ensure_future(log.prepare_cut(121))

@@ -80,7 +80,8 @@ def test_advancing_the_clock_of_the_test_kit_is_no_hang() -> None:
         for _ in range(100):
             clock.skip(86_400_000)
             watch.look()
-        assert files.waits() and watch.hang is None
+        assert files.waits()
+        assert watch.hang is None
         sync.cancel()
 
     asyncio.run(main())

@@ -115,16 +115,15 @@ async def test_a_held_log_keeps_new_ones_from_its_name_until_it_is_deleted(
     hold(files, filled(manager.create(NAME, TOPIC_ID, CONFIG)).segments.active.path())
     manager.delete(NAME)
     await asyncio.sleep(LONG_S - 1)
-    assert manager.get(NAME) is None and not manager.is_vacant(NAME)
+    assert manager.get(NAME) is None
+    assert not manager.is_vacant(NAME)
     for name in (NAME, TopicPartition(NAME.topic.upper(), NAME.partition)):
         with pytest.raises(FilesHeld):
             manager.create(name, uuid.UUID(int=7), CONFIG)
     await asyncio.sleep(3)
-    assert (
-        manager.is_vacant(NAME)
-        and not manager.offline
-        and not [name for name in files.list("/data") if NAME.topic in name]
-    )
+    assert manager.is_vacant(NAME)
+    assert not manager.offline
+    assert not [name for name in files.list("/data") if NAME.topic in name]
     assert manager.create(NAME, uuid.UUID(int=7), CONFIG).log_end_offset == 0
     await manager.close()
 
@@ -167,7 +166,8 @@ async def test_a_former_log_keeps_its_checkpoints_until_it_is_renamed(files: Win
     assert (manager.logs[NAME].log_start_offset, manager.high_watermarks[NAME]) == (2, 4)
     manager.delete(NAME)
     await asyncio.sleep(LONG_S)
-    assert manager.is_vacant(NAME) and checkpointed(files) == {}
+    assert manager.is_vacant(NAME)
+    assert checkpointed(files) == {}
     await manager.close()
 
 
@@ -183,7 +183,8 @@ async def test_a_log_with_a_hole_stays_whole_if_a_stop_comes_before_it_is_set_as
         manager = await opened(files)
         directory = manager.directories[0]
         log = manager.logs[NAME]
-        assert list(log.segments.bases) == [0, 2, 3] and directory.logs_missing_segments.pop(NAME)
+        assert list(log.segments.bases) == [0, 2, 3]
+        assert directory.logs_missing_segments.pop(NAME)
         hold(files, log.segments.active.path())
         directory.keep_as(log, set_aside_logs.path_for(log, b""))
         directory.vanished[NAME] = 0
@@ -243,6 +244,5 @@ async def test_compaction_gives_up_a_round_if_an_old_segment_stays_held(
     old = log.segments.from_offset(0)[:2]
     hold(files, old[1].path())
     assert not await log.replace_segments(log.segments.begin_cleaned(0), old)
-    assert await read_whole(log) == records and not [
-        name for name in files.list(log.directory) if name.endswith((".swap", ".cleaned"))
-    ]
+    assert await read_whole(log) == records
+    assert not [name for name in files.list(log.directory) if name.endswith((".swap", ".cleaned"))]

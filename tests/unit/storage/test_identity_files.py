@@ -47,7 +47,8 @@ def test_what_the_operator_has_changed_stays(files: MemoryFiles, edited: MetaPro
 def test_a_scrub_writes_nothing_to_a_bare_mount_point() -> None:
     files = MemoryFiles()
     (damage,) = asyncio.run(scrub_identity(files, "/d", WRITTEN))
-    assert not damage.is_repaired and files.list("/d") == []
+    assert not damage.is_repaired
+    assert files.list("/d") == []
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EMFILE])

@@ -45,5 +45,6 @@ def test_no_mapping_is_kept_if_addresses_are_limited(
     monkeypatch.setattr("resource.getrlimit", lambda _: (limit_bytes, -1))
     (path := tmp_path / "segment").write_bytes(bytes(100))
     with contextlib.closing(OsFiles().open(str(path))) as file:
-        assert file.is_cached(0, 100) and file.is_cached(0, 100)
+        assert file.is_cached(0, 100)
+        assert file.is_cached(0, 100)
         assert (str(path) in Path("/proc/self/maps").read_text()) == is_kept

@@ -130,15 +130,18 @@ def test_room_for_a_segment_is_kept_until_it_is_rolled(tmp_path: Path) -> None:
         return (directory / f"{base_offset:020d}.log").stat().st_blocks * 512
 
     append(log, batch(b"a" * 100))
-    assert room(0) >= 1 << 20 and log.segments.size_bytes < 200
+    assert room(0) >= 1 << 20
+    assert log.segments.size_bytes < 200
     log.roll()
     append(log, batch(b"b" * 100))
-    assert room(0) < 1 << 17 and room(1) >= 1 << 20
+    assert room(0) < 1 << 17
+    assert room(1) >= 1 << 20
     log.reconfigure(config_of(preallocate=False, segment_bytes=1 << 20))
     expected = read_all(log)
     log.abandon()  # As by `kill -9`.
     again = open_log(OsFiles(), str(directory))
-    assert read_all(again) == expected and room(1) >= 1 << 20
+    assert read_all(again) == expected
+    assert room(1) >= 1 << 20
     run(again.close())
     assert room(1) < 1 << 17
     assert read_all(open_log(OsFiles(), str(directory), clean_shutdown=True)) == expected

@@ -255,9 +255,9 @@ class LogMachine(RuleBasedStateMachine):
                 self.files.reserved_bytes(segment.path()) > 0
                 for segment in self.log.segments._segments[:-1]
             ]
-            assert not any(kept) and (
-                self.config.preallocate
-                or not self.files.reserved_bytes(self.log.segments.active.path())
+            assert not any(kept)
+            assert self.config.preallocate or not self.files.reserved_bytes(
+                self.log.segments.active.path()
             )
 
     @invariant()
@@ -308,7 +308,8 @@ class LogMachine(RuleBasedStateMachine):
             assert bytes(got) == b""
             return
         expected = b"".join(whole for _, whole in wanted)
-        assert len(got) and expected.startswith(bytes(got))
+        assert len(got)
+        assert expected.startswith(bytes(got))
         assert len(got) <= max(size, len(wanted[0][1]))
         last_end_offset(got)
         more = expected[len(got) :]

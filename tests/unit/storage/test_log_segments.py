@@ -104,7 +104,9 @@ def test_jitter_rolls_segments_at_different_times() -> None:
             append(log, batch(timestamp_ms=T0 + step))
             step += 25
         rolled_after.add(step)
-    assert min(rolled_after) >= 500 and max(rolled_after) <= 1050 and len(rolled_after) > 5
+    assert min(rolled_after) >= 500
+    assert max(rolled_after) <= 1050
+    assert len(rolled_after) > 5
 
 
 def test_a_flush_is_due_when_records_have_waited() -> None:

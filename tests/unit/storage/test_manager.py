@@ -569,7 +569,8 @@ def test_a_failed_directory_does_not_affect_the_others(tmp_path: Path) -> None:
                 and all(log.flusher.recovery_point == 1 for log in good.logs.values())
             )
         )
-        assert good.failure is None and not bad.logs
+        assert good.failure is None
+        assert not bad.logs
         assert [("/a/" in problem, count) for problem, count in failures] == [(True, 3)]
         for name in names:
             if name in good.logs:
@@ -583,9 +584,8 @@ def test_a_failed_directory_does_not_affect_the_others(tmp_path: Path) -> None:
         )
         assert TopicPartition("new", 0) in good.logs
         await manager.close()
-        assert files.exists("/b/.kafka_cleanshutdown") and not files.exists(
-            "/a/.kafka_cleanshutdown"
-        )
+        assert files.exists("/b/.kafka_cleanshutdown")
+        assert not files.exists("/a/.kafka_cleanshutdown")
         files.on_operation = None
         manager = LogManager(environment, settings)
         await manager.open(CLUSTER, 1)
@@ -616,7 +616,8 @@ def test_the_directory_of_another_node_is_refused(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with opened(tmp_path):
             line = await asyncio.to_thread(open_fails, tmp_path)
-            assert ".lock" in line and "locked" in line
+            assert ".lock" in line
+            assert "locked" in line
 
     run(scenario())
     assert "wrong cluster id" in open_fails(tmp_path, cluster_id="another")
@@ -678,7 +679,8 @@ def test_deleting_and_creating_again(tmp_path: Path) -> None:
             await manager.checkpoint_high_watermarks({NAME: 30})
             manager.delete(NAME)
             manager.delete(NAME)
-            assert manager.get(NAME) is None and NAME not in manager.high_watermarks
+            assert manager.get(NAME) is None
+            assert NAME not in manager.high_watermarks
             other_id = uuid.UUID(int=4242)
             log = manager.create(NAME, other_id, CONFIG)
             assert (log.log_end_offset, log.topic_id) == (0, other_id)

@@ -106,4 +106,5 @@ def test_compaction_keeps_the_tombstones_after_a_batch_that_is_too_large() -> No
             bytes(at_once(survival.filter(parse_header(one), one, is_last=False)) or b"")
             for one in batches
         ]
-    assert batches[0] == large and [record.value for record in decode_records(batches[1])] == [None]
+    assert batches[0] == large
+    assert [record.value for record in decode_records(batches[1])] == [None]

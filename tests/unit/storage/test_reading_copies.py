@@ -87,7 +87,9 @@ def test_an_older_head_is_used_if_the_newest_is_of_no_use(suffix: str) -> None:
     store.objects[SECOND + suffix] = store.objects[FIRST + suffix][:-1]
     store.objects.pop(SECOND + MANIFEST if suffix == MANIFEST else "", None)
     assert read(store, notices) == [SMALL]
-    assert len(notices) == 1 and SECOND in notices[0] and "ends before offset 1" in notices[0]
+    assert len(notices) == 1
+    assert SECOND in notices[0]
+    assert "ends before offset 1" in notices[0]
 
 
 def test_damage_and_newer_formats_are_clear_errors() -> None:
@@ -114,7 +116,8 @@ def test_a_trickle_makes_few_pieces_and_is_uploaded_only_a_few_times() -> None:
         ]
         uploaded = uploaded + pieces[-1].size_bytes
         most = max(most, len(pieces))
-    assert most < 50 and uploaded < 5 * 5000
+    assert most < 50
+    assert uploaded < 5 * 5000
 
 
 def test_the_latest_leader_says_where_a_partition_begins() -> None:

@@ -109,9 +109,8 @@ def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, gap):
             (tmp_path / CLEAN_SHUTDOWN).unlink()
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
-        assert manager.directories[0].shortened == [NAME] and bool(
-            manager.directories[0].logs_missing_segments
-        ) == (gap == "removed")
+        assert manager.directories[0].shortened == [NAME]
+        assert bool(manager.directories[0].logs_missing_segments) == (gap == "removed")
         await manager.close(broker_epoch=NO_BROKER_EPOCH)
 
     run(main())

@@ -230,11 +230,9 @@ def test_obstore_is_left_without_keys_only_for_instance() -> None:
         ),
     ):
         access = access_of(settings, environ)
-        assert (
-            access.credentials["access_key_id"]
-            and access.credentials["secret_access_key"]
-            and "aws_role_arn" not in access.credentials
-        )
+        assert access.credentials["access_key_id"]
+        assert access.credentials["secret_access_key"]
+        assert "aws_role_arn" not in access.credentials
         assert access.region == (
             "eu-west-1" if settings.archive_s3_credentials == "environment" else "us-east-1"
         )

@@ -67,7 +67,8 @@ def test_a_segment_may_be_deleted_while_its_indexes_are_synced() -> None:
     log = log_with_segments(files)
     during_the_next_sync(files, "00.index", lambda: delete_a_segment(log), fails=False)
     run(log.flush())
-    assert not log.failed and len(log.segments) == 2
+    assert not log.failed
+    assert len(log.segments) == 2
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])

@@ -61,22 +61,16 @@ def test_every_name_of_a_log_works(
     file.write_at(0, [content[:2]])
     file.truncate(len(content))
     asyncio.run(file.sync_later())
-    assert (
-        file.read_at(0, 99) == asyncio.run(file.read_at_cold(0, 99)) == content
-        and file.read_at(99, 1) == b""
-    )
+    assert file.read_at(0, 99) == asyncio.run(file.read_at_cold(0, 99)) == content
+    assert file.read_at(99, 1) == b""
     file.close()
     disk.replace(f"data/{name}/small", content)
     disk.set_modified_ms(f"data/{name}/small", 1_700_000_000_000)
-    assert (
-        disk.modified_ms(f"data/{name}/small") == 1_700_000_000_000
-        and disk.read(f"data/{name}/small") == content
-    )
-    assert (
-        disk.list(f"{tmp_path}/data") == [name]
-        and disk.exists(f"data/{name}/")
-        and not disk.exists(f"data/{name}/small/")
-    )
+    assert disk.modified_ms(f"data/{name}/small") == 1_700_000_000_000
+    assert disk.read(f"data/{name}/small") == content
+    assert disk.list(f"{tmp_path}/data") == [name]
+    assert disk.exists(f"data/{name}/")
+    assert not disk.exists(f"data/{name}/small/")
     assert disk.space(f"data/{name}").usable_bytes > 0
     disk.rename(f"data/{name}", f"data/{name}x")
     disk.remove_tree(f"data/{name}x")
@@ -86,13 +80,15 @@ def test_every_name_of_a_log_works(
 def test_a_lock_excludes_others_until_it_is_released(tmp_path: Path) -> None:
     path = f"{tmp_path}/.lock"
     release = OsFiles().lock(path)
-    assert is_locked(path) and OsFiles().read(path) == b""
+    assert is_locked(path)
+    assert OsFiles().read(path) == b""
     with pytest.raises(WrongDirectory):
         OsFiles().lock(path)
     release()
     assert not is_locked(path)
     first = locks.try_lock_directory(str(tmp_path))
-    assert first is not None and locks.try_lock_directory(str(tmp_path)) is None
+    assert first is not None
+    assert locks.try_lock_directory(str(tmp_path)) is None
     os.close(first)
 
 
@@ -146,10 +142,12 @@ def test_a_file_that_another_program_reads_is_held(
     disk = OsFiles()
     path = f"{tmp_path}/0.log"
     own = disk.open(path, create=True)
-    assert not disk.is_held(path) and not disk.is_held(f"{path}.missing")
+    assert not disk.is_held(path)
+    assert not disk.is_held(f"{path}.missing")
     own.close()
     with open(path, "rb") as scanner:
-        assert disk.is_held(path) and not disk.try_rename(path, f"{path}.deleted")
+        assert disk.is_held(path)
+        assert not disk.try_rename(path, f"{path}.deleted")
         monkeypatch.setattr(files, "time", type("Time", (), {"sleep": lambda _: scanner.close()}))
         disk.remove(path)
     assert not disk.exists(path)

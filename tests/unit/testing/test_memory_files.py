@@ -22,10 +22,13 @@ def test_reads_back_what_was_written() -> None:
     files.make_directory("/d/e")
     file = files.open("/d/e/f", create=True)
     file.write_at(3, [b"abc", b"de"])
-    assert file.read_at(0, 100) == b"\x00\x00\x00abcde" and file.size() == 8
+    assert file.read_at(0, 100) == b"\x00\x00\x00abcde"
+    assert file.size() == 8
     file.truncate(4)
     assert files.read("/d/e/f") == b"\x00\x00\x00a"
-    assert files.list("/d") == ["e"] and files.exists("/d/e") and not files.exists("/d/x")
+    assert files.list("/d") == ["e"]
+    assert files.exists("/d/e")
+    assert not files.exists("/d/x")
     files.rename("/d/e/f", "/d/e/g")
     assert files.list("/d/e") == ["g"]
     files.remove_tree("/d")
@@ -55,7 +58,8 @@ def test_unsynced_data_survives_fully_partly_or_not() -> None:
         crashed(files, seed)
         lengths.add(len(files.read("/d/f").strip(b"\x00")))
         names.add(files.exists("/d/new"))
-    assert {0, 2000} < lengths and names == {True, False}
+    assert {0, 2000} < lengths
+    assert names == {True, False}
 
 
 def test_a_small_write_loses_its_end_first() -> None:

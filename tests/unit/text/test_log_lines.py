@@ -34,7 +34,8 @@ def logged(directory: Path, set_up: str, log_format: str = "") -> list[str]:
 def test_the_logs_of_a_node(tmp_path: Path) -> None:
     event, *traceback = logged(tmp_path, NODE)
     assert event.endswith(f"aborted {ESCAPED}")
-    assert traceback and all(line.startswith(" ") for line in traceback)
+    assert traceback
+    assert all(line.startswith(" ") for line in traceback)
     (denial,) = (tmp_path / "denials").read_text(encoding="utf-8").splitlines()
     assert denial.endswith(f"denied {ESCAPED}")
 

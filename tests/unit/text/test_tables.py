@@ -153,4 +153,5 @@ def test_rows_are_returned_as_they_come():
 
 def test_empty_lines_at_the_end_of_one_column_are_left_out_with_a_note():
     rows, notes = read("name\n\ntea\n\n\n")
-    assert rows == [{"name": ""}, {"name": "tea"}] and "from line 4 to the end" in notes[0]
+    assert rows == [{"name": ""}, {"name": "tea"}]
+    assert "from line 4 to the end" in notes[0]

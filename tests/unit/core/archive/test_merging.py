@@ -83,7 +83,8 @@ class Partition:
 
     def check_adjacent(self) -> None:
         starts, ends = zip(*self.ranges(), strict=True)
-        assert starts[1:] == ends[:-1] and ends[-1] == 10 * self.count
+        assert starts[1:] == ends[:-1]
+        assert ends[-1] == 10 * self.count
 
 
 def test_a_year_of_slow_writes_to_100_partitions_needs_less_than_100_mib() -> None:

@@ -116,7 +116,8 @@ def test_the_retention_never_takes_what_it_should_keep(seed: int) -> None:
             start = at_once(
                 start_after_retention(parts, config, local_bytes=local_bytes, now_ms=END)
             )
-            assert (start or 0) <= END - kept and (kept or start == parts[-1].end_offset)
+            assert (start or 0) <= END - kept
+            assert kept or start == parts[-1].end_offset
 
 
 def test_only_a_deletion_moves_the_start_over_a_gap() -> None:
@@ -186,7 +187,8 @@ def test_a_manifest_describes_its_segment_and_guards_its_indexes() -> None:
     )
     content, encoded = encode_objects(NAME, segment, indexes, (1,), broker_id=1)
     manifest = Manifest.parse(encoded)
-    assert manifest.described() == (NAME, segment) and Indexes.parse(manifest, content) == indexes
+    assert manifest.described() == (NAME, segment)
+    assert Indexes.parse(manifest, content) == indexes
     with pytest.raises(ValueError, match="checksum"):
         Indexes.parse(manifest, content[:-1])
     with pytest.raises(ValueError, match="its version is 2"):

@@ -112,7 +112,8 @@ def test_an_acl_that_exists_is_not_created_again() -> None:
     image = with_acls(creation(), creation(), creation(operation=Operation.WRITE))
     answer, after = ask(image, ApiKey.CREATE_ACLS, creations=[creation(), creation("new")])
     assert [result.error_code for result in answer.results] == [ErrorCode.none] * 2
-    assert len(image.acls) == 2 and sorted(acl.resource_name for acl in after.acls.values()) == [
+    assert len(image.acls) == 2
+    assert sorted(acl.resource_name for acl in after.acls.values()) == [
         "new",
         "orders",
         "orders",
@@ -143,7 +144,8 @@ def test_an_invalid_acl_is_refused_and_the_others_are_created(
     )
     refused, created = answer.results
     assert (refused.error_code, refused.error_message) == (ErrorCode.invalid_request, problem)
-    assert created.error_code is ErrorCode.none and len(image.acls) == 1
+    assert created.error_code is ErrorCode.none
+    assert len(image.acls) == 1
 
 
 PRESENT = (
@@ -235,8 +237,6 @@ def test_a_snapshot_keeps_the_acls() -> None:
     copy, delta = apply_batch(
         MetadataImage(), image.snapshot_records(), offset=image.offset, epoch=1
     )
-    assert (
-        copy.acls == image.acls
-        and copy.acl_ids == image.acl_ids
-        and delta.changed_acls == set(image.acls)
-    )
+    assert copy.acls == image.acls
+    assert copy.acl_ids == image.acl_ids
+    assert delta.changed_acls == set(image.acls)

@@ -74,7 +74,8 @@ def test_min_insync_replicas_is_the_same_on_all_brokers() -> None:
     }
     for problem, asked in problems.items():
         ((code, message),), _ = alter(image, asked)
-        assert code is ErrorCode.invalid_config and message.startswith(problem)
+        assert code is ErrorCode.invalid_config
+        assert message.startswith(problem)
 
 
 def with_topic() -> MetadataImage:
@@ -130,15 +131,17 @@ def test_alter_configs_replaces_all_configs() -> None:
 def test_lists() -> None:
     answers, image = alter(with_topic(), resource(("cleanup.policy", "delete", APPEND)))
     # "compact" is removed from the default list.
-    assert answers == [OK] and image.topic_configs("t") == {"cleanup.policy": "delete"}
+    assert answers == [OK]
+    assert image.topic_configs("t") == {"cleanup.policy": "delete"}
     answers, image = alter(image, resource(("cleanup.policy", "delete,delete", APPEND)))
-    assert answers == [OK] and image.topic_configs("t") == {"cleanup.policy": "delete"}
+    assert answers == [OK]
+    assert image.topic_configs("t") == {"cleanup.policy": "delete"}
     answers, after = alter(image, resource(("cleanup.policy", "zip", APPEND)))
-    assert answers[0][0] is ErrorCode.invalid_config and after.topic_configs("t") == {
-        "cleanup.policy": "delete"
-    }
+    assert answers[0][0] is ErrorCode.invalid_config
+    assert after.topic_configs("t") == {"cleanup.policy": "delete"}
     answers, image = alter(image, resource(("cleanup.policy", "zip, delete", SUBTRACT)))
-    assert answers == [OK] and image.topic_configs("t") == {"cleanup.policy": ""}
+    assert answers == [OK]
+    assert image.topic_configs("t") == {"cleanup.policy": ""}
 
 
 @pytest.mark.parametrize(
@@ -265,7 +268,8 @@ def test_invalid_changes_are_refused(asked: Any, code: ErrorCode, message: str) 
         if asked.resource_name != "t"
         else resource(kind=BROKER, name=""),
     )
-    assert answers[0][0] is code and message in answers[0][1]
+    assert answers[0][0] is code
+    assert message in answers[0][1]
     assert answers[1] == OK  # The other resource in the request is still changed.
     assert after.configs.get((asked.resource_type, asked.resource_name)) is None
 
@@ -477,7 +481,8 @@ def test_create_topics_returns_the_configs_and_their_sources() -> None:
     assert told["max.message.bytes"] == ("5", ConfigSource.DYNAMIC_DEFAULT_BROKER)
     assert told["segment.ms"] == ("3600000", ConfigSource.STATIC_BROKER)
     assert told["min.insync.replicas"] == ("1", ConfigSource.DEFAULT)
-    assert told.keys() == TOPIC_KEYS.keys() and list(told) == sorted(told)
+    assert told.keys() == TOPIC_KEYS.keys()
+    assert list(told) == sorted(told)
 
 
 NUMBERS = st.integers(-3, 2**40).map(str)
@@ -637,6 +642,5 @@ def check_effective_configs(image: MetadataImage, model: Model) -> None:
             key.parse(overrides[name]) if name in overrides else key.default_by(in_force)
         )
         sources = [each.source for each in configs.topic(key, image.topic_configs("t"))]
-        assert sources == sorted(sources) and (
-            not sources or (sources[0] is ConfigSource.TOPIC) == (name in overrides)
-        )
+        assert sources == sorted(sources)
+        assert not sources or (sources[0] is ConfigSource.TOPIC) == (name in overrides)

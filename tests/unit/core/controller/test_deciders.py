@@ -198,7 +198,8 @@ class TestElections:
 
     def test_the_last_member_stays_in_the_isr(self) -> None:
         change = self.change(partition((1, 2), isr=(1,)), {2}, isr=())
-        assert change.leader == -1 and change.isr is None
+        assert change.leader == -1
+        assert change.isr is None
         assert self.change(partition((1, 2), isr=(1,), leader=-1), {2}, isr=()) is None
 
     def test_unclean(self) -> None:
@@ -219,7 +220,8 @@ class TestElections:
 
     def test_eligible_leader_replicas_are_cleared_by_any_change(self) -> None:
         change = self.change(partition((1, 2), elr=(2,), last_known_elr=(2,)), {2})
-        assert change.eligible_leader_replicas == () and change.last_known_elr == ()
+        assert change.eligible_leader_replicas == ()
+        assert change.last_known_elr == ()
 
     def test_leadership_returns_to_preferred_leaders(self, image: MetadataImage) -> None:
         moved = applied(
@@ -289,7 +291,8 @@ class TestElections:
             for item in reply["replica_election_results"]
             for part in item["partition_result"]
         ]
-        assert {reply["error_code"], *codes} == {ErrorCode.invalid_request} and len(codes) == 3
+        assert {reply["error_code"], *codes} == {ErrorCode.invalid_request}
+        assert len(codes) == 3
         reply = at_once(
             decide_elect_leaders(
                 image, fields(election_type=2, topic_partitions=None), settings=SETTINGS, reports={}
@@ -328,10 +331,8 @@ class TestBrokers:
         assert all(
             2 not in each.isr and each.leader != 2 for each in after.topics["t"].partitions.values()
         )
-        assert (
-            after.brokers[2].fenced
-            and after.brokers[2].epoch == image.offset == decision.reply["broker_epoch"]
-        )
+        assert after.brokers[2].fenced
+        assert after.brokers[2].epoch == image.offset == decision.reply["broker_epoch"]
 
     def test_the_epoch_grows_even_if_the_offset_did_not(self, image: MetadataImage) -> None:
         request = registration(2, incarnation_id=uuid.UUID(int=999))
@@ -365,10 +366,10 @@ class TestBrokers:
         )
         decision = heartbeat(four, 4, offline_log_dirs=(directory(4, 1),))
         after = applied(four, decision.records)
-        assert after.brokers[4].directories == (directory(4),) and not after.brokers[4].fenced
-        assert after.topics["u"].partitions[0].leader == 1 and after.topics["u"].partitions[
-            0
-        ].isr == (1,)
+        assert after.brokers[4].directories == (directory(4),)
+        assert not after.brokers[4].fenced
+        assert after.topics["u"].partitions[0].leader == 1
+        assert after.topics["u"].partitions[0].isr == (1,)
         assert heartbeat(after, 4, offline_log_dirs=(directory(4, 1),)).records == []
 
     def test_a_broker_with_cordoned_directories_only_gets_no_replicas(
@@ -376,10 +377,8 @@ class TestBrokers:
     ) -> None:
         own = image.brokers[1].directories
         cordoned = applied(image, heartbeat(image, 1, cordoned_log_dirs=own).records)
-        assert (
-            cordoned.brokers[1].cordoned == own
-            and heartbeat(cordoned, 1, cordoned_log_dirs=own).records == []
-        )
+        assert cordoned.brokers[1].cordoned == own
+        assert heartbeat(cordoned, 1, cordoned_log_dirs=own).records == []
         assert all(
             1 not in replicas
             for replicas in at_once(
@@ -400,10 +399,8 @@ class TestBrokers:
 
     def test_fencing_a_fenced_broker_changes_nothing(self, image: MetadataImage) -> None:
         down = applied(image, at_once(decide_fence(image, 1, settings=SETTINGS)).records)
-        assert (
-            not at_once(decide_fence(down, 1, settings=SETTINGS)).records
-            and not at_once(decide_fence(down, 77, settings=SETTINGS)).records
-        )
+        assert not at_once(decide_fence(down, 1, settings=SETTINGS)).records
+        assert not at_once(decide_fence(down, 77, settings=SETTINGS)).records
 
     def test_controllers_register(self, image: MetadataImage) -> None:
         listener = fields(name="CONTROLLER", host="h", port=9093, security_protocol=0)
@@ -418,10 +415,8 @@ class TestBrokers:
         after = applied(image, decide_register_controller(image, request).records)
         assert after.controllers[9].endpoints["CONTROLLER"].port == 9093
         gone = decide_unregister_controller(after, fields(controller_id=9))
-        assert (
-            not applied(after, gone.records).controllers
-            and gone.reply["error_code"] == ErrorCode.none
-        )
+        assert not applied(after, gone.records).controllers
+        assert gone.reply["error_code"] == ErrorCode.none
         assert (
             decide_unregister_controller(image, fields(controller_id=9)).reply["error_code"] == 136
         )
@@ -436,13 +431,14 @@ class TestBrokers:
         assert sessions.is_alive(1, now_ms=99) and not sessions.is_held(1, now_ms=99), (
             "no heartbeat has arrived yet"
         )
-        assert sessions.expired([1, 2], now_ms=99) == [2] and sessions.expired([1], now_ms=100) == [
-            1
-        ]
+        assert sessions.expired([1, 2], now_ms=99) == [2]
+        assert sessions.expired([1], now_ms=100) == [1]
         session = sessions.touch(1, 5, now_ms=50, timeout_ms=100)
-        assert sessions.is_held(1, now_ms=149) and not sessions.is_held(1, now_ms=150)
+        assert sessions.is_held(1, now_ms=149)
+        assert not sessions.is_held(1, now_ms=150)
         session.gone = True
-        assert sessions.is_alive(1, now_ms=60) and not sessions.is_held(1, now_ms=60)
+        assert sessions.is_alive(1, now_ms=60)
+        assert not sessions.is_held(1, now_ms=60)
         assert sessions.touch(1, 6, now_ms=70, timeout_ms=100) is not session
 
     @pytest.mark.parametrize(
@@ -550,10 +546,8 @@ class TestTopics:
         result = create(
             image, "new", partitions=1, factor=1, configs=(fields(name="retention.ms", value=None),)
         ).reply["topics"][0]
-        assert (
-            result["error_code"] is ErrorCode.invalid_config
-            and "Null value not supported" in result["error_message"]
-        )
+        assert result["error_code"] is ErrorCode.invalid_config
+        assert "Null value not supported" in result["error_message"]
 
     def test_too_many_partitions(self, image: MetadataImage) -> None:
         assert (
@@ -569,7 +563,8 @@ class TestTopics:
                 down, "new", assignments=(fields(partition_index=0, broker_ids=(1, 2)),)
             ).records,
         )
-        assert after.partition(("new", 0)).isr == (2,) and after.partition(("new", 0)).leader == 2
+        assert after.partition(("new", 0)).isr == (2,)
+        assert after.partition(("new", 0)).leader == 2
         lone = create(
             down, "lone", assignments=(fields(partition_index=0, broker_ids=(1,)),)
         ).reply["topics"][0]
@@ -662,13 +657,16 @@ def test_a_broker_reports_the_directories_of_its_replicas(image: MetadataImage) 
     place = before.replicas.index(1)
     after, code = assign(directory(1, 1))
     found = after.topics["t"].partitions[0]
-    assert code is ErrorCode.none and found.directories[place] == directory(1, 1)
+    assert code is ErrorCode.none
+    assert found.directories[place] == directory(1, 1)
     assert (found.isr, found.leader) == (before.isr, before.leader)
 
     after, code = assign(directory(1, 7))  # Not one of its directories that are online.
     found = after.topics["t"].partitions[0]
-    assert code is ErrorCode.none and found.directories[place] == directory(1, 7)
-    assert 1 not in found.isr and found.leader in found.isr
+    assert code is ErrorCode.none
+    assert found.directories[place] == directory(1, 7)
+    assert 1 not in found.isr
+    assert found.leader in found.isr
 
     assert assign(directory(1), topic=NO_ID)[1] is ErrorCode.unknown_topic_id
     assert assign(directory(1), partition_id=99)[1] is ErrorCode.unknown_topic_or_partition

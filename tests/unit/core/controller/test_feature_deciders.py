@@ -107,7 +107,8 @@ def ask(
 def refusal(image: MetadataImage, *update: tuple[str, int, int], version: int = 2) -> str:
     """Return the full error message of a refused update."""
     answer, _, records = ask(image, *update, version=version)
-    assert answer.error_code is ErrorCode.invalid_update_version and not records
+    assert answer.error_code is ErrorCode.invalid_update_version
+    assert not records
     assert not answer.results
     assert answer.error_message.startswith(PREFIX)
     return str(answer.error_message.removeprefix(PREFIX))
@@ -160,7 +161,8 @@ def test_a_downgrade_needs_its_upgrade_type(version: int) -> None:
         "Can't downgrade to a newer version."
     )
     _, after, _ = ask(image, (GROUPS, 0, SAFE), version=version)
-    assert after.features == {METADATA: 25} and level_of(after, GROUPS) == 0
+    assert after.features == {METADATA: 25}
+    assert level_of(after, GROUPS) == 0
 
 
 def test_metadata_version_can_be_lowered_while_the_record_formats_stay_the_same() -> None:
@@ -237,7 +239,8 @@ def test_one_invalid_update_refuses_all() -> None:
         "Invalid update version 7 for feature group.version."
     )
     _, after, records = ask(image, (METADATA, 25, UPGRADE), (GROUPS, 1, UPGRADE))
-    assert after.features == {METADATA: 25, GROUPS: 1} and len(records) == 2
+    assert after.features == {METADATA: 25, GROUPS: 1}
+    assert len(records) == 2
     assert ask(image)[0].error_code is ErrorCode.none
 
 

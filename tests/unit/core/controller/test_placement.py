@@ -198,10 +198,8 @@ def test_replicas_are_on_different_machines_and_in_as_many_racks_as_possible(
         )
         assert 10 not in replicas
     leaders = Counter(replicas[0] for replicas in placed)
-    assert (
-        len(leaders) == len(image.brokers) - 1
-        and max(leaders.values()) - min(leaders.values()) <= 1
-    )
+    assert len(leaders) == len(image.brokers) - 1
+    assert max(leaders.values()) - min(leaders.values()) <= 1
 
 
 @pytest.mark.parametrize("sizes", [(4, 4, 4), (2, 2, 2, 2, 2), (3, 3, 2, 2, 1, 1)])

@@ -59,7 +59,9 @@ def c(text: str) -> bytes:
 def test_keys(key, expected):
     assert encode_key(key) == expected
     found = decode(expected, None)
-    assert found is not None and type(found.key) is type(key) and found == (key, None)
+    assert found is not None
+    assert type(found.key) is type(key)
+    assert found == (key, None)
 
 
 def test_values():
@@ -153,13 +155,15 @@ def test_unknown_fields_of_later_releases_are_skipped():
         encode_key(ConsumerGroupKey("g")),
         b"\0\0\0\0\0\x05\x02\0\x08" + struct.pack(">q", 8) + b"\x01\x08" + struct.pack(">q", 1),
     )
-    assert group is not None and group.value == ConsumerGroupValue(5, 8)
+    assert group is not None
+    assert group.value == ConsumerGroupValue(5, 8)
     # In Kafka 4.0 this record has topics with partitions and racks.
     metadata = decode(
         encode_key(PartitionMetadataKey("g")),
         b"\0\0\x02" + T.bytes + c("t") + b"\0\0\0\x03\x01\0\0",
     )
-    assert metadata is not None and metadata.value == PartitionMetadataValue()
+    assert metadata is not None
+    assert metadata.value == PartitionMetadataValue()
 
 
 @pytest.mark.parametrize(

@@ -92,7 +92,8 @@ def test_group_is_written_as_kafka_4_does():
 )
 def test_other_versions_of_offsets_are_read(raw: bytes, expected: OffsetValue):
     record = decode(encode_key(OffsetKey("g", "t", 0)), raw)
-    assert record is not None and record.value == expected
+    assert record is not None
+    assert record.value == expected
 
 
 def test_other_versions_of_groups_are_read():
@@ -102,9 +103,8 @@ def test_other_versions_of_groups_are_read():
         key, b"\0\0" + s("consumer") + b"\0\0\0\x05" + s("range") + s("m-1") + b"\0\0\0\x01" + tail
     )
     member = MemberValue("m-1", None, "client", "/h", -1, 10_000, b"sub", b"as")
-    assert record is not None and record.value == GroupValue(
-        "consumer", 5, "range", "m-1", -1, (member,)
-    )
+    assert record is not None
+    assert record.value == GroupValue("consumer", 5, "range", "m-1", -1, (member,))
     flexible = (
         b"\0\x04"
         + b"\x09consumer"
@@ -116,7 +116,8 @@ def test_other_versions_of_groups_are_read():
         + b"\0"
     )
     record = decode(key, flexible)
-    assert record is not None and record.value == GroupValue("consumer", 5, None, None, 77, ())
+    assert record is not None
+    assert record.value == GroupValue("consumer", 5, None, None, 77, ())
 
 
 def test_tombstones_and_unknown_kinds():

@@ -73,18 +73,15 @@ def test_tasks_move_to_a_new_member_without_stopping_the_others():
     second = bench.beat(member_id="b", member_epoch=0)
     assert second.tasks == TaskSets(), "the first member still has all tasks"
     told = bench.beat(member_id="a", member_epoch=first.member_epoch)
-    assert (
-        told.tasks is not None
-        and len(told.tasks.active) == 2
-        and told.member_epoch == first.member_epoch
-    )
+    assert told.tasks is not None
+    assert len(told.tasks.active) == 2
+    assert told.member_epoch == first.member_epoch
     assert bench.beat(member_id="b", member_epoch=second.member_epoch).tasks is None, (
         "they are not given up yet"
     )
     tasks = settle(bench, "a", "b")
-    assert (
-        tasks["a"].active | tasks["b"].active == ALL and not tasks["a"].active & tasks["b"].active
-    )
+    assert tasks["a"].active | tasks["b"].active == ALL
+    assert not tasks["a"].active & tasks["b"].active
     assert {task for each in tasks.values() for task in each.standby} == {
         Task("1", 0),
         Task("1", 1),
@@ -175,7 +172,8 @@ def test_an_application_can_be_stopped_changed_and_started():
     bench.beat(member_id="a", member_epoch=0)
     bench.beat(member_id="a", member_epoch=-1)
     reply = bench.beat(member_id="b", member_epoch=0, topology=replace(NEWER, epoch=0))
-    assert reply.tasks is not None and len(reply.tasks.active) == 6
+    assert reply.tasks is not None
+    assert len(reply.tasks.active) == 6
 
 
 def test_static_members_keep_their_tasks():
@@ -251,7 +249,8 @@ def test_one_member_can_stop_the_application():
 def test_members_without_the_wanted_tags_are_told():
     bench = bench_with(group_streams_rack_aware_assignment_tags=("zone", "rack"))
     reply = bench.beat(member_id="a", member_epoch=0, client_tags=(ClientTag("zone", "z"),))
-    assert codes(reply) == [StatusCode.MISSING_CLIENT_TAGS] and "[rack]" in reply.statuses[0].detail
+    assert codes(reply) == [StatusCode.MISSING_CLIENT_TAGS]
+    assert "[rack]" in reply.statuses[0].detail
     assert codes(bench.beat(member_id="b", member_epoch=0, version=0)) == []
 
 

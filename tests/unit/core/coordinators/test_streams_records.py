@@ -40,7 +40,9 @@ def c(text: str) -> bytes:
 def test_keys(key, expected):
     assert encode_key(key) == expected
     found = decode(expected, None)
-    assert found is not None and type(found.key) is type(key) and found == (key, None)
+    assert found is not None
+    assert type(found.key) is type(key)
+    assert found == (key, None)
 
 
 def i(*numbers: int) -> bytes:
@@ -169,4 +171,5 @@ def test_members_in_an_unknown_state_are_kept():
     encoded = bytearray(encode_value(r.CurrentAssignment()))
     encoded[10] = 9
     found = decode(encode_key(r.CurrentAssignmentKey("g", "m")), bytes(encoded))
-    assert found is not None and found.value == r.CurrentAssignment(state=r.MemberState.UNKNOWN)
+    assert found is not None
+    assert found.value == r.CurrentAssignment(state=r.MemberState.UNKNOWN)

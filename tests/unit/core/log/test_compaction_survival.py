@@ -229,7 +229,8 @@ def test_batches_that_are_not_changed() -> None:
     keys = learn(batches, end_offset=5)
     assert keys.end_offset == 5
     left = clean(batches, keys)
-    assert left[1] is batches[1] and left[3] is batches[3]
+    assert left[1] is batches[1]
+    assert left[3] is batches[3]
     assert [record.offset for record in records_of((left[0], left[2]))] == [1, 3, 4]
 
 

@@ -146,7 +146,8 @@ def test_sequences_wrap_around() -> None:
     appended(other, header(SEQUENCE_MAX, count=3), 0)  # SEQUENCE_MAX, 0, 1.
     appended(other, header(2), 3)
     duplicate = other.check(header(SEQUENCE_MAX, count=3))
-    assert duplicate is not None and duplicate.first_offset == 0
+    assert duplicate is not None
+    assert duplicate.first_offset == 0
 
 
 def test_an_unknown_producer_may_begin_anywhere() -> None:
@@ -236,7 +237,8 @@ def test_idle_producers_are_forgotten() -> None:
     states.update(header(0, producer=78), base_offset=1, now_ms=500)
     states.update(header(0, producer=79, transactional=True), base_offset=2, now_ms=0)
     at_once(states.expire(1000, expiration_ms=1000))
-    assert states.get(PRODUCER) is None and len(states) == 2
+    assert states.get(PRODUCER) is None
+    assert len(states) == 2
 
 
 def test_truncation_returns_to_the_batch_before() -> None:

@@ -75,15 +75,16 @@ def image() -> MetadataImage:
 
 
 def test_topics_and_partitions(image: MetadataImage) -> None:
-    assert image.topics["t"].topic_id == T and image.topic_names[T] == "t"
-    assert image.topic_by_id(T) is image.topics["t"] and image.topic_by_id(U) is None
+    assert image.topics["t"].topic_id == T
+    assert image.topic_names[T] == "t"
+    assert image.topic_by_id(T) is image.topics["t"]
+    assert image.topic_by_id(U) is None
     assert image.partition(("t", 1)).replicas == (1, 2, 3)
-    assert image.partition(("t", 2)) is None and image.partition(("no", 0)) is None
-    assert (
-        tuple(image.load(1)) == (2, 2, 2)
-        and tuple(image.load(3)) == (0, 0, 2)
-        and tuple(image.load(9)) == (0, 0, 0)
-    )
+    assert image.partition(("t", 2)) is None
+    assert image.partition(("no", 0)) is None
+    assert tuple(image.load(1)) == (2, 2, 2)
+    assert tuple(image.load(3)) == (0, 0, 2)
+    assert tuple(image.load(9)) == (0, 0, 0)
 
 
 def test_a_change_adds_one_to_the_partition_epoch_and_a_leader_to_the_leader_epoch(
@@ -92,7 +93,8 @@ def test_a_change_adds_one_to_the_partition_epoch_and_a_leader_to_the_leader_epo
     shrunk, delta = after(image, r.PartitionChangeRecord(partition_id=0, topic_id=T, isr=(1, 2)))
     now = shrunk.partition(("t", 0))
     assert (now.isr, now.leader_epoch, now.partition_epoch) == ((1, 2), 0, 1)
-    assert delta.changed_topics == {"t"} and delta.changed_partitions == {"t": {0}}
+    assert delta.changed_topics == {"t"}
+    assert delta.changed_partitions == {"t": {0}}
     led, _ = after(
         shrunk,
         r.PartitionChangeRecord(partition_id=0, topic_id=T, leader=2),
@@ -100,9 +102,11 @@ def test_a_change_adds_one_to_the_partition_epoch_and_a_leader_to_the_leader_epo
     )
     now = led.partition(("t", 0))
     assert (now.leader, now.leader_epoch, now.partition_epoch) == (2, 2, 3)
-    assert tuple(led.load(1)) == (1, 2, 2) and tuple(led.load(2)) == (1, 0, 2)
+    assert tuple(led.load(1)) == (1, 2, 2)
+    assert tuple(led.load(2)) == (1, 0, 2)
     # The older images have not changed.
-    assert image.partition(("t", 0)).isr == (1, 2, 3) and shrunk.partition(("t", 0)).leader == 1
+    assert image.partition(("t", 0)).isr == (1, 2, 3)
+    assert shrunk.partition(("t", 0)).leader == 1
     assert led.topics["t"].partitions[1] is image.topics["t"].partitions[1]
 
 
@@ -113,41 +117,44 @@ def test_a_recreated_topic(image: MetadataImage) -> None:
     new, delta = after(
         image, r.RemoveTopicRecord(topic_id=T), r.TopicRecord(name="t", topic_id=U), partition(U)
     )
-    assert new.topics["t"].topic_id == U and list(new.topics["t"].partitions) == [0]
-    assert dict(new.topic_names) == {U: "t"} and not new.topic_configs("t")
-    assert (
-        delta.deleted_topics == {T: "t"}
-        and delta.changed_topics == {"t"}
-        and delta.changed_configs == {(2, "t")}
-    )
+    assert new.topics["t"].topic_id == U
+    assert list(new.topics["t"].partitions) == [0]
+    assert dict(new.topic_names) == {U: "t"}
+    assert not new.topic_configs("t")
+    assert delta.deleted_topics == {T: "t"}
+    assert delta.changed_topics == {"t"}
+    assert delta.changed_configs == {(2, "t")}
     gone, delta = after(new, r.RemoveTopicRecord(topic_id=U))
-    assert (
-        not gone.topics
-        and not gone.loads
-        and delta.deleted_topics == {U: "t"}
-        and not delta.changed_topics
-    )
+    assert not gone.topics
+    assert not gone.loads
+    assert delta.deleted_topics == {U: "t"}
+    assert not delta.changed_topics
 
 
 def test_brokers(image: MetadataImage) -> None:
     one = image.brokers[1]
-    assert one.endpoints == {"P": BrokerEndpoint("h", 9, 0)} and one.features == {
-        "f": FeatureRange(0, 2)
-    }
-    assert one.fenced and not one.active and one.rack == "a" and one.directories == (DIRECTORY,)
+    assert one.endpoints == {"P": BrokerEndpoint("h", 9, 0)}
+    assert one.features == {"f": FeatureRange(0, 2)}
+    assert one.fenced
+    assert not one.active
+    assert one.rack == "a"
+    assert one.directories == (DIRECTORY,)
     unfenced, delta = after(
         image, r.BrokerRegistrationChangeRecord(broker_id=1, broker_epoch=5, fenced=-1)
     )
-    assert unfenced.brokers[1].active and delta.changed_brokers == {1}
+    assert unfenced.brokers[1].active
+    assert delta.changed_brokers == {1}
     leaving, _ = after(
         unfenced,
         r.BrokerRegistrationChangeRecord(broker_id=1, broker_epoch=5, in_controlled_shutdown=1),
     )
-    assert not leaving.brokers[1].fenced and not leaving.brokers[1].active
+    assert not leaving.brokers[1].fenced
+    assert not leaving.brokers[1].active
     old_form, _ = after(leaving, r.FenceBrokerRecord(id=1, epoch=5))
     assert old_form.brokers[1].fenced
     gone, delta = after(old_form, r.UnregisterBrokerRecord(broker_id=1, broker_epoch=5))
-    assert not gone.brokers and delta.changed_brokers == {1}
+    assert not gone.brokers
+    assert delta.changed_brokers == {1}
 
 
 def test_configs_of_all_brokers_and_of_one() -> None:
@@ -157,12 +164,14 @@ def test_configs_of_all_brokers_and_of_one() -> None:
     image, _ = after(
         MetadataImage(), config("a", "1", ""), config("b", "1", ""), config("b", "2", "7")
     )
-    assert image.broker_configs(7) == {"a": "1", "b": "2"} and image.broker_configs(8) == {
+    assert image.broker_configs(7) == {"a": "1", "b": "2"}
+    assert image.broker_configs(8) == {
         "a": "1",
         "b": "1",
     }
     image, _ = after(image, config("b", None, "7"))
-    assert image.broker_configs(7) == {"a": "1", "b": "1"} and (4, "7") not in image.configs
+    assert image.broker_configs(7) == {"a": "1", "b": "1"}
+    assert (4, "7") not in image.configs
 
 
 def test_features_and_producer_ids(image: MetadataImage) -> None:
@@ -174,7 +183,8 @@ def test_features_and_producer_ids(image: MetadataImage) -> None:
         "share.version": 2,
     }
     bootstrapped = {"metadata.version": 33, **levels}
-    assert image.features == bootstrapped and image.metadata_version == 33
+    assert image.features == bootstrapped
+    assert image.metadata_version == 33
     image, delta = after(image, r.FeatureLevelRecord(name="streams.version", feature_level=0))
     assert delta.changed_features == {"streams.version"}
     image, _ = after(image, r.FeatureLevelRecord(name="streams.version", feature_level=1))
@@ -186,15 +196,17 @@ def test_features_and_producer_ids(image: MetadataImage) -> None:
 
 def test_a_transaction_takes_effect_only_at_its_end(image: MetadataImage) -> None:
     begun, delta = after(image, r.BeginTransactionRecord(), r.TopicRecord(name="u", topic_id=U))
-    assert "u" not in begun.topics and delta.empty and begun.offset == image.offset + 2
+    assert "u" not in begun.topics
+    assert delta.empty
+    assert begun.offset == image.offset + 2
     ended, delta = after(begun, partition(U), r.EndTransactionRecord())
-    assert (
-        list(ended.topics["u"].partitions) == [0]
-        and delta.changed_topics == {"u"}
-        and ended.transaction is None
-    )
+    assert list(ended.topics["u"].partitions) == [0]
+    assert delta.changed_topics == {"u"}
+    assert ended.transaction is None
     aborted, delta = after(begun, partition(U), r.AbortTransactionRecord(reason="no"))
-    assert "u" not in aborted.topics and aborted.transaction is None and delta.empty
+    assert "u" not in aborted.topics
+    assert aborted.transaction is None
+    assert delta.empty
     # A snapshot taken during the transaction contains its records.
     copy, _ = apply_batch(MetadataImage(), begun.snapshot_records(), offset=begun.offset, epoch=1)
     assert copy == begun
@@ -256,10 +268,8 @@ def test_records_of_unsupported_features_are_kept(image: MetadataImage) -> None:
         r.ZkMigrationStateRecord(zk_migration_state=0),
         r.NoOpRecord(),
     )
-    assert (
-        full.quotas == {(("user", None),): {"rate": 1.5}}
-        and full.controllers[3].incarnation_id == U
-    )
+    assert full.quotas == {(("user", None),): {"rate": 1.5}}
+    assert full.controllers[3].incarnation_id == U
     copy, _ = apply_batch(MetadataImage(), full.snapshot_records(), offset=full.offset, epoch=1)
     assert copy == full
     bare, _ = after(
@@ -270,7 +280,11 @@ def test_records_of_unsupported_features_are_kept(image: MetadataImage) -> None:
         r.ClientQuotaRecord(entity=user, key="rate", value=0.0, remove=True),
         r.UnregisterControllerRecord(controller_id=3),
     )
-    assert not (bare.acls or bare.scram or bare.tokens or bare.quotas or bare.controllers)
+    assert not (bare.acls)
+    assert not (bare.scram)
+    assert not (bare.tokens)
+    assert not (bare.quotas)
+    assert not (bare.controllers)
 
 
 def test_eligible_leader_replicas_can_be_cleared(image: MetadataImage) -> None:
@@ -282,7 +296,8 @@ def test_eligible_leader_replicas_can_be_cleared(image: MetadataImage) -> None:
     )
     assert image.partition(("t", 0)).elr == (3,)
     cleared, delta = after(image, r.ClearElrRecord(topic_name=""))
-    assert cleared.partition(("t", 0)).elr == () and delta.changed_partitions == {"t": {0}}
+    assert cleared.partition(("t", 0)).elr == ()
+    assert delta.changed_partitions == {"t": {0}}
 
 
 def test_difference_between_distant_images(image: MetadataImage) -> None:
@@ -290,11 +305,9 @@ def test_difference_between_distant_images(image: MetadataImage) -> None:
         image, r.RemoveTopicRecord(topic_id=T), r.TopicRecord(name="u", topic_id=U), partition(U)
     )
     delta = difference(image, other)
-    assert (
-        delta.changed_topics == {"u"}
-        and delta.deleted_topics == {T: "t"}
-        and not delta.changed_brokers
-    )
+    assert delta.changed_topics == {"u"}
+    assert delta.deleted_topics == {T: "t"}
+    assert not delta.changed_brokers
     assert difference(image, image).empty
     assert difference(MetadataImage(), image).changed_partitions == {"t": {0, 1}}
 
@@ -334,16 +347,15 @@ def test_a_persistent_map_equals_a_dict_and_never_changes(
         model = {key: value for key, value in model.items() if key not in removals} | updates
         history.append((mapping.changed(updates, removals), model))
     for mapping, model in history:
-        assert (
-            dict(mapping) == model == mapping
-            and len(mapping) == len(model)
-            and set(mapping) == model.keys()
-        )
+        assert dict(mapping) == model == mapping
+        assert len(mapping) == len(model)
+        assert set(mapping) == model.keys()
         assert all(
             key in mapping and mapping[key] == mapping.get(key) == value
             for key, value in model.items()
         )
-        assert "long" not in mapping and mapping.get("long", 5) == 5
+        assert "long" not in mapping
+        assert mapping.get("long", 5) == 5
 
 
 def test_a_long_batch_is_applied_in_slices_with_the_same_result(
@@ -386,4 +398,5 @@ def test_a_long_batch_is_applied_in_slices_with_the_same_result(
             result = stop.value
         monkeypatch.undo()
         assert result == apply_batch(image, batch, offset=9, epoch=2)
-        assert sum(applied) == len(records) and max(applied) <= STEPS_PER_SLICE
+        assert sum(applied) == len(records)
+        assert max(applied) <= STEPS_PER_SLICE

@@ -204,9 +204,8 @@ def test_arbitrary_bytes_are_read_or_refused(value: bytes) -> None:
 def test_varints_are_encoded_as_in_kafka(value: int) -> None:
     out = bytearray()
     write_uvarint(out, value)
-    assert read_unsigned_varint(memoryview(bytes(out)), 0) == (value, len(out)) and read_uvarint(
-        bytes(out), 0
-    ) == (value, len(out))
+    assert read_unsigned_varint(memoryview(bytes(out)), 0) == (value, len(out))
+    assert read_uvarint(bytes(out), 0) == (value, len(out))
 
 
 @pytest.mark.parametrize(

@@ -189,13 +189,12 @@ def test_thousands_of_partitions_are_read_in_several_responses() -> None:
     assert session is not None
     places = list(session.partitions.values())
     first = session.take_stale()
-    assert first == places[:PARTITIONS_PER_FETCH_MAX] and session.stale
+    assert first == places[:PARTITIONS_PER_FETCH_MAX]
+    assert session.stale
     session.mark_stale(first[0])  # It has more.
     session.mark_stale(first[1], has_news=False)
-    assert (
-        session.take_stale() == places[PARTITIONS_PER_FETCH_MAX : 2 * PARTITIONS_PER_FETCH_MAX]
-        and session.stale
-    )
+    assert session.take_stale() == places[PARTITIONS_PER_FETCH_MAX : 2 * PARTITIONS_PER_FETCH_MAX]
+    assert session.stale
     assert session.take_stale() == [places[-1], first[0], first[1]]
     session.mark_stale(first[1], has_news=False)
     assert not session.stale  # The response may wait for news.

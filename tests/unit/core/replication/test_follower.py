@@ -117,6 +117,7 @@ def test_the_followers_high_watermark() -> None:
     state = FollowerState(leader=1, leader_epoch=3, partition_epoch=0, high_watermark=4)
     # A new leader's high watermark may lag behind. Committed records stay committed.
     assert not state.learn_high_watermark(3, log_end_offset=9)
-    assert state.learn_high_watermark(12, log_end_offset=9) and state.high_watermark == 9
+    assert state.learn_high_watermark(12, log_end_offset=9)
+    assert state.high_watermark == 9
     state.truncated(5)
     assert state.high_watermark == 5

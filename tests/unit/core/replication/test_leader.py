@@ -184,7 +184,8 @@ def test_a_pending_expansion_counts_and_blocks_other_changes() -> None:
     assert (state.isr, state.pending, state.partition_epoch) == ({1, 2}, None, 21)
     assert not state.change_committed(change, leader_epoch=7, partition_epoch=22, isr=(1, 2, 3))
     both = state.propose_expansion(BROKERS, log_start_offset=0, own_broker_epoch=10)
-    assert both is not None and both.added == {3}
+    assert both is not None
+    assert both.added == {3}
 
 
 def test_a_replica_below_the_log_start_offset_may_not_join() -> None:
@@ -193,7 +194,8 @@ def test_a_replica_below_the_log_start_offset_may_not_join() -> None:
     assert state.propose_expansion(BROKERS, log_start_offset=3, own_broker_epoch=10) is None
     fetch(state, 2, 4, end=4, log_start_offset=3)
     change = state.propose_expansion(BROKERS, log_start_offset=3, own_broker_epoch=10)
-    assert change is not None and change.added == {2}
+    assert change is not None
+    assert change.added == {2}
 
 
 def test_a_lagging_replica_leaves_the_isr_and_a_caught_up_one_never_does() -> None:

@@ -69,8 +69,10 @@ def test_no_period_exceeds_the_rate(seed: int) -> None:
 
 
 def test_the_list_of_throttled_replicas() -> None:
-    assert is_throttled(("0:1", "1:2"), 1, 2) and not is_throttled(("0:1", "1:2"), 1, 1)
-    assert is_throttled(("*",), 7, 7) and not is_throttled((), 0, 1)
+    assert is_throttled(("0:1", "1:2"), 1, 2)
+    assert not is_throttled(("0:1", "1:2"), 1, 1)
+    assert is_throttled(("*",), 7, 7)
+    assert not is_throttled((), 0, 1)
 
 
 @pytest.mark.parametrize("text", ["", "*", "0:1", "0:1,10:22", " 0:1 , 1:2 "])

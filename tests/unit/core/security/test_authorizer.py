@@ -90,9 +90,8 @@ def test_an_acl_that_denies_wins_over_all_that_allow() -> None:
         acl("*", ALL), acl("secret-", pattern=PatternType.PREFIXED, permission=Permission.DENY)
     )
     assert not both.allows(ALICE, HOST, READ, TOPIC, "secret-plan")
-    assert both.allows(ALICE, HOST, WRITE, TOPIC, "secret-plan") and both.allows(
-        ALICE, HOST, READ, TOPIC, "plan"
-    )
+    assert both.allows(ALICE, HOST, WRITE, TOPIC, "secret-plan")
+    assert both.allows(ALICE, HOST, READ, TOPIC, "plan")
 
 
 def test_reading_implies_describing_but_denied_reading_does_not_deny_it() -> None:
@@ -104,16 +103,14 @@ def test_reading_implies_describing_but_denied_reading_does_not_deny_it() -> Non
         ALICE, HOST, DESCRIBE, TOPIC, "t"
     )
     denied = with_acls(acl("t", DESCRIBE), acl("t", READ, permission=Permission.DENY))
-    assert denied.allows(ALICE, HOST, DESCRIBE, TOPIC, "t") and not denied.allows(
-        ALICE, HOST, READ, TOPIC, "t"
-    )
+    assert denied.allows(ALICE, HOST, DESCRIBE, TOPIC, "t")
+    assert not denied.allows(ALICE, HOST, READ, TOPIC, "t")
 
 
 def test_super_users_may_do_everything_also_before_the_acls_are_known() -> None:
     loading = Authorizer(super_users=["User:alice"], allow_without_acl=True)
-    assert loading.allows(ALICE, HOST, READ, TOPIC, "t") and not loading.allows(
-        BOB, HOST, READ, TOPIC, "t"
-    )
+    assert loading.allows(ALICE, HOST, READ, TOPIC, "t")
+    assert not loading.allows(BOB, HOST, READ, TOPIC, "t")
     assert with_acls(acl("*", ALL, permission=Permission.DENY), super_users=("User:alice",)).allows(
         ALICE, HOST, READ, TOPIC, "t"
     )
@@ -121,9 +118,8 @@ def test_super_users_may_do_everything_also_before_the_acls_are_known() -> None:
 
 def test_resources_without_any_acl_can_be_open_to_everybody() -> None:
     lenient = with_acls(acl("t"), allow_without_acl=True)
-    assert lenient.allows(BOB, HOST, READ, TOPIC, "other") and not lenient.allows(
-        BOB, HOST, READ, TOPIC, "t"
-    )
+    assert lenient.allows(BOB, HOST, READ, TOPIC, "other")
+    assert not lenient.allows(BOB, HOST, READ, TOPIC, "t")
 
 
 @pytest.mark.parametrize(
@@ -252,6 +248,5 @@ def test_the_kept_decisions_are_limited(monkeypatch: pytest.MonkeyPatch) -> None
     for number in range(20):
         assert small.allows(ALICE, HOST, READ, TOPIC, f"t{number}")
         assert not small.allows(Principal("User", str(number)), HOST, READ, TOPIC, "t")
-    assert len(small._decisions) <= 3 and all(
-        len(decisions) <= 5 for decisions in small._decisions.values()
-    )
+    assert len(small._decisions) <= 3
+    assert all(len(decisions) <= 5 for decisions in small._decisions.values())

@@ -111,7 +111,8 @@ def test_the_balances_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     found = limited({(ANYBODY,): 10})
     for number in range(50):
         found.of_client(str(number), "", now_ms=0)
-    assert len(found._clients) <= 3 and len(found._buckets) <= 12
+    assert len(found._clients) <= 3
+    assert len(found._buckets) <= 12
 
 
 def alter(
@@ -143,9 +144,8 @@ def test_quotas_are_set_changed_and_removed() -> None:
         (QuotaKey.REQUEST, 1.5),
     )
     entity = (("client-id", None), ("user", "alice"))
-    assert answer["error_code"] is ErrorCode.none and image.quotas == {
-        entity: {PRODUCE: 5.0, QuotaKey.REQUEST: 1.5}
-    }
+    assert answer["error_code"] is ErrorCode.none
+    assert image.quotas == {entity: {PRODUCE: 5.0, QuotaKey.REQUEST: 1.5}}
     assert (
         alter(image, list(reversed(entity)), (PRODUCE, 6.0), validate_only=True)[1].quotas
         == image.quotas
@@ -176,8 +176,6 @@ def test_invalid_quotas_are_refused(
     entity: list[tuple[str, str | None]], op: tuple[str, float], problem: str
 ) -> None:
     answer, image = alter(MetadataImage(), entity, op)
-    assert (
-        answer["error_code"] is ErrorCode.invalid_request
-        and problem in answer["error_message"]
-        and not image.quotas
-    )
+    assert answer["error_code"] is ErrorCode.invalid_request
+    assert problem in answer["error_message"]
+    assert not image.quotas
