@@ -79,7 +79,7 @@ def redirect_output(path: str | os.PathLike[str]) -> None:
                 setattr(
                     sys,
                     name,
-                    open(
+                    open(  # noqa: SIM115
                         fd,
                         "w",
                         buffering=1,
@@ -87,7 +87,7 @@ def redirect_output(path: str | os.PathLike[str]) -> None:
                         errors="backslashreplace",
                         closefd=False,
                     ),
-                )  # noqa: SIM115
+                )
 
 
 def take_output() -> int:

@@ -167,9 +167,9 @@ class Tour:
             eventually(lambda: not is_locked(str(node / "data" / ".lock")), "the end of a node")  # noqa: B023
             log = node / "node.log"
             eventually(
-                lambda: log.read_text("utf-8").rstrip().endswith("raftlog: stopped"),
+                lambda: log.read_text("utf-8").rstrip().endswith("raftlog: stopped"),  # noqa: B023
                 f"the clean stop in {log}",
-            )  # noqa: B023
+            )
 
     def readme(self) -> None:
         step("up, with the registry and the console")

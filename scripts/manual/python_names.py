@@ -16,6 +16,7 @@ from enum import Enum
 from functools import cache, cached_property
 from importlib import import_module
 from importlib.util import resolve_name
+from itertools import takewhile
 from types import ModuleType
 from typing import Any, Final
 
@@ -163,12 +164,14 @@ class Reference:
         for statement in ast.parse(source).body[0].body:
             if isinstance(statement, ast.AnnAssign) and not statement.target.id.startswith("_"):
                 self.note(ast.unparse(statement.annotation), inspect.getmodule(cls))
+                yield from _comment_above(lines, statement)
                 _, hash_sign, comment = lines[statement.end_lineno - 1].partition("  # ")
                 yield (
                     f"{statement.target.id}: "
                     f"{ast.unparse(statement.annotation)}{hash_sign}{comment}"
                 )
             elif isinstance(statement, ast.Assign) and issubclass(cls, Enum):
+                yield from _comment_above(lines, statement)
                 yield lines[statement.lineno - 1].strip()
 
     def members(self, cls: type, declared: Mapping[str, Any], *, level: int) -> Iterator[str]:
@@ -355,3 +358,10 @@ def _prose(thing: Any) -> str:
         code("text", textwrap.dedent(text)) if "   " in text else escaped(text)
         for text in _doc(thing).split("\n\n")
     )
+
+
+def _comment_above(lines: list[str], statement: ast.stmt) -> list[str]:
+    """Return the lines of the comment that stands directly above a statement."""
+    upwards = (line.strip() for line in reversed(lines[: statement.lineno - 1]))
+    comment = list(takewhile(lambda line: line.startswith("#"), upwards))
+    return comment[::-1]

@@ -39,8 +39,10 @@ def test_the_medians_reach_the_page_although_another_workload_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(beside_kafka, "WORKLOADS", {"logins": failing, "tls": made_up})
+    for folder in ("reference", "images"):
+        (tmp_path / folder).mkdir()
     page, saved = (
-        Path(shutil.copy(pages.DOCS / "reference/benchmarks.md", tmp_path)),
+        Path(shutil.copy(pages.DOCS / "reference/benchmarks.md", tmp_path / "reference")),
         tmp_path / "saved.json",
     )
     before = comparison_table.read(page.read_text(encoding="utf-8"))

@@ -123,9 +123,9 @@ class Recorder:
         """
         coordinator_id = archive_coordinator_of(self._metadata.image)
         look_number = (await self._ask(coordinator_id, Question(Step.REQUEST))).look_number
-        while (
+        while (  # noqa: ASYNC110
             await self._ask(coordinator_id, Question(Step.OUTCOME, look_number=look_number))
-        ).holder:  # noqa: ASYNC110 - Only asking tells.
+        ).holder:
             await asyncio.sleep(COLLECT_MS_MIN / 1000)
 
     def behind_ms(self) -> int:

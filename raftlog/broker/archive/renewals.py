@@ -121,8 +121,9 @@ class Renewals:
             with suppress(RequestTimedOut):
                 timeout_ms = max(0, due_ms - archive.clock.monotonic_ms())
                 await self._metadata.wait_for(
-                    lambda _, seen=occasion: self._occasion() != seen, timeout_ms=timeout_ms
-                )  # type: ignore[misc]
+                    lambda _, seen=occasion: self._occasion() != seen,  # type: ignore[misc]
+                    timeout_ms=timeout_ms,
+                )
 
     def _occasion(self) -> tuple[object, ...]:
         """Return what makes the next step due at once if it changes.

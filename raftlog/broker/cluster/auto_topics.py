@@ -222,8 +222,9 @@ class AutoTopics:
                 return min(known_count, wanted_count)
             try:
                 await self._metadata.wait_for(
-                    lambda newer, seen=image: newer is not seen, timeout_ms=RETRY_PAUSE_MS
-                )  # type: ignore[misc]
+                    lambda newer, seen=image: newer is not seen,  # type: ignore[misc]
+                    timeout_ms=RETRY_PAUSE_MS,
+                )
             except ApiError:
                 if self._clock.monotonic_ms() >= deadline_ms + CREATE_TIMEOUT_MS:
                     raise CoordinatorNotAvailable("no broker is live") from None

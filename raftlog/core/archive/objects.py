@@ -158,11 +158,11 @@ class Manifest(Struct, frozen=True, rename="camel", omit_defaults=True):
     @property
     def indexes_bytes(self) -> int:
         """The size of `.indexes`."""
-        return max(
+        return max(  # type: ignore[no-any-return]
             each.position + each.size
             for each in msgspec.structs.astuple(self.segment_indexes)
             if each is not None
-        )  # type: ignore[no-any-return]
+        )
 
     def described(self) -> tuple[ArchiveName, RemoteSegment]:
         """Return the segment as `__remote_log_metadata` has it. Raises ValueError."""

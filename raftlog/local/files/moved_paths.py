@@ -218,8 +218,10 @@ def _changes(settings: Mapping[str, str], places: Mapping[str, str]) -> dict[str
 def _replaced(text: str, places: Mapping[str, str]) -> str:
     for old, new in places.items():
         text = re.sub(
-            rf"(?<![^=,\s\"']){re.escape(old)}(?![^/{re.escape(os.sep)};\"'])", lambda _: new, text
-        )  # noqa: B023
+            rf"(?<![^=,\s\"']){re.escape(old)}(?![^/{re.escape(os.sep)};\"'])",
+            lambda _: new,  # noqa: B023
+            text,
+        )
     return text
 
 

@@ -316,8 +316,8 @@ class ProduceHandler:
 
         for place, name, future in waiting:
             future.add_done_callback(
-                lambda done, place=place, name=name: resolved(place, name, done)
-            )  # type: ignore[misc]
+                lambda done, place=place, name=name: resolved(place, name, done)  # type: ignore[misc]
+            )
         return answer
 
     def encode(

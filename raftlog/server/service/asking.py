@@ -137,8 +137,9 @@ async def read_metadata(
         while not fetcher.is_up_to_date:
             offset = follower.image.offset
             await follower.wait_for(
-                lambda image: image.offset > offset, timeout_ms=METADATA_SILENCE_MS_MAX
-            )  # noqa: B023
+                lambda image: image.offset > offset,  # noqa: B023
+                timeout_ms=METADATA_SILENCE_MS_MAX,
+            )
     except RequestTimedOut:
         if fetching.done():
             fetching.result()

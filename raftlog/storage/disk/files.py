@@ -112,7 +112,7 @@ class _Syncs:
 class OsFile:
     """One open file; see `environment.File`."""
 
-    __slots__ = ("_cached", "_supports_zero_copy", "_fd", "_pin", "_pages", "_path", "_syncs")
+    __slots__ = ("_cached", "_fd", "_pages", "_path", "_pin", "_supports_zero_copy", "_syncs")
 
     def __init__(self, path: str, fd: int) -> None:
         self._path = path

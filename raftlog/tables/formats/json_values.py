@@ -59,9 +59,9 @@ class FastObjects:
         self._columns, self._type = Columns(json_shape(target), target, declared), stored(target)
         self._checked = [CHECKED_BY_PARSER.get(field.type) for field in target]
         fields: Any = [
-            (f"f{index}", Any if kind is None else kind | None, None)
+            (f"f{index}", Any if kind is None else kind | None, None)  # type: ignore[operator]
             for index, kind in enumerate(self._checked)
-        ]  # type: ignore[operator]
+        ]
         names = {f"f{index}": field.name for index, field in enumerate(target)}
         row = msgspec.defstruct("Row", fields, rename=names, forbid_unknown_fields=True, gc=False)
         self._decode = msgspec.json.Decoder(

@@ -36,11 +36,11 @@ class _Inode:
     __slots__ = (
         "content",
         "durable",
-        "zero_copy_bytes",
         "modified_ms",
         "reserved_bytes",
         "unreadable",
         "writes",
+        "zero_copy_bytes",
     )
 
     def __init__(self) -> None:

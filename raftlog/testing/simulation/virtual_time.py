@@ -161,9 +161,9 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         """Continue after `pause`. Everything that became due meanwhile runs now, in order."""
         self._ready.extend(self._paused.pop(owner, []))
 
-    def run_in_executor(
+    def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., Result], *args: Any
-    ) -> asyncio.Future[Result]:  # type: ignore[override]
+    ) -> asyncio.Future[Result]:
         """Run `func` in a later turn of the loop, not in a thread."""
         future: asyncio.Future[Result] = self.create_future()
 

@@ -438,9 +438,9 @@ class Watch:
 
         Never returns if committed metadata was lost.
         """
-        while not all(
+        while not all(  # noqa: ASYNC110
             node.image.offset >= self._latest.offset for node in self._cluster.nodes.values()
-        ):  # noqa: ASYNC110
+        ):
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def check_end(self) -> None:

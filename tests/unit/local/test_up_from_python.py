@@ -73,7 +73,16 @@ def test_a_node_imports_no_tools(tmp_path: Path) -> None:
     ] == []
     assert {name for name in modules if name.startswith("raftlog.local.")} == {
         f"raftlog.local.{name}"
-        for name in ("machine_files", "moved", "node_files", "prometheus", "service_options")
+        for name in (
+            "files",
+            "files.machine_files",
+            "files.moved_paths",
+            "files.node_files",
+            "monitoring",
+            "monitoring.prometheus",
+            "service",
+            "service.service_options",
+        )
     }
 
 

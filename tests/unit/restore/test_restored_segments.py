@@ -61,11 +61,11 @@ def put(
     root: Path,
     start: int,
     end: int,
-    history: dict[int, int] = {0: 0},
+    history: dict[int, int] = {0: 0},  # noqa: B006
     *,
     generation: int = 1,
     batches: list[bytes] | None = None,
-) -> Path:  # noqa: B006
+) -> Path:
     """Write a segment of a log whose leader epochs begin as in `history`.
 
     Return the path of its objects without their suffix.
