@@ -328,12 +328,23 @@ class Quorum:
                 task.cancel()
         await self._links.close()
 
+    async def _sync_mark(self) -> None:
+        """Flush the sync mark. The voter stops if that fails, as after any sync of the log."""
+        try:
+            await self._voter.journal.mark.sync_later()
+        except StorageError as error:
+            # Another attempt would prove nothing: the system may have dropped the unwritten page.
+            if self._is_open:
+                self._fail(error)
+
     async def _look_after_voters(self) -> None:
         """Search for missing voters and report them.
 
         The leader writes to the log what has changed about the voters.
         """
-        await self._voter.journal.mark.sync_later()
+        await self._sync_mark()
+        if not self._is_open:
+            return
         await self._refresh_voters()
         if self.leadership.leader_id == NO_NODE:
             listener = self._settings.controller_listener_names[0]

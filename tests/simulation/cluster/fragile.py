@@ -41,6 +41,7 @@ class DiskFault:
     reason: str
     struck: bool = False
     ended: bool = False
+    first_path: str = ""  # Of the first operation that has failed.
 
 
 @dataclass(slots=True)
@@ -344,6 +345,7 @@ class FragileCluster(SimulatedCluster):
             self._count_down(node_id, disk, operation, path)
         elif disk is not None and operation == disk.operation:
             disk.struck = True
+            disk.first_path = disk.first_path or path
             raise StorageError(f"can't {operation} {path}: {disk.reason}")
         if node_id in self.failed_directories and path.startswith(
             self.failed_directories[node_id] + "/"

@@ -36,6 +36,7 @@ WHOLE_WAIT_S_MAX: Final = 20.0
 LEADERS_MOVE_S_MAX: Final = 15.0
 # The same, and a pause or a restart delays the detection of a hung disk.
 RESIGNS_S_MAX: Final = 40.0
+STOPS_S_MAX: Final = 90.0  # A pause or a hung disk delays the stop after a disk error.
 CALM_WAIT_S_MAX: Final = 10.0  # No other fault starts meanwhile.
 FLAPS: Final = 6
 JUMP_EVERY_S: Final = 0.5
@@ -307,8 +308,15 @@ class Nemesis(nemesis.Nemesis):
         self._cluster.disk_faults[node_id] = disk
         await asyncio.sleep(fault.for_s)
         self._cluster.disk_faults.pop(node_id, None)
-        while disk.struck and not disk.ended and node_id in self._cluster.running:  # noqa: ASYNC110 - there are several ways to stop
-            await asyncio.sleep(LOOK_EVERY_S)  # It is still stopping.
+        try:
+            async with asyncio.timeout(STOPS_S_MAX):
+                while disk.struck and not disk.ended and node_id in self._cluster.running:  # noqa: ASYNC110 - there are several ways to stop
+                    await asyncio.sleep(LOOK_EVERY_S)  # It is still stopping.
+        except TimeoutError:
+            self._cluster.failures.append(
+                f"disk error ignored: node {node_id} still runs {STOPS_S_MAX} s after it could "
+                f"not {disk.operation} {disk.first_path}"
+            )
         self._start([node_id])
 
     async def _hang_disk(self, fault: Fault) -> None:

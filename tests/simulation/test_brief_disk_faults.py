@@ -1,0 +1,49 @@
+"""A disk fails so briefly that only work in the background notices it."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+
+import pytest
+
+from raftlog.quorum.disk.sync_mark import MARK_FILE
+from raftlog.quorum.quorum import REPORT_MS, Quorum
+from raftlog.testing.simulation import virtual_time
+from raftlog.testing.simulation.schedule import Fault
+from tests.simulation.cluster.fragile import FragileCluster
+from tests.simulation.cluster.nemesis import Nemesis
+from tests.simulation.cluster.plans import plan
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+RUN_S_MAX = 200
+
+
+async def fail_syncs_of_the_mark() -> FragileCluster:
+    """Let the syncs of an idle node fail while its mark is flushed for the first time."""
+    cluster = FragileCluster(nodes=1, voters=1, seed=1)
+    cluster.start(1)
+    await cluster.wait_until_ready()
+    at_s = REPORT_MS / 1000 - cluster.loop.time() - 0.05
+    fault = Fault(at_s=at_s, kind="fsync error", for_s=0.1, nodes=(1,), measure=0.0)
+    faults = dataclasses.replace(plan(1), faults=(fault,), until_s=at_s + 1)
+    async with asyncio.timeout(RUN_S_MAX):
+        await Nemesis(cluster, faults).run()
+        await cluster.wait_until_whole()
+    return cluster
+
+
+def test_a_node_stops_if_it_cannot_sync_the_mark() -> None:
+    cluster = virtual_time.run(fail_syncs_of_the_mark())
+    (end,) = (text for _, text in cluster.events if text.startswith("node 1 ends"))
+    assert f"{MARK_FILE}: input/output error" in end
+    assert not cluster.failures
+
+
+def test_a_node_that_ignores_a_disk_error_is_a_problem(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Quorum, "_fail", lambda _quorum, _error: None)
+    cluster = virtual_time.run(fail_syncs_of_the_mark())
+    (problem,) = cluster.failures
+    assert problem.startswith("disk error ignored: node 1")
+    assert MARK_FILE in problem
