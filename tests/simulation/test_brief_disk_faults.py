@@ -47,3 +47,21 @@ def test_a_node_that_ignores_a_disk_error_is_a_problem(monkeypatch: pytest.Monke
     (problem,) = cluster.failures
     assert problem.startswith("disk error ignored: node 1")
     assert MARK_FILE in problem
+
+
+def test_a_node_may_continue_without_its_report_of_missing_voters() -> None:
+    async def main() -> None:
+        cluster = FragileCluster(nodes=3, voters=3, seed=1)
+        for node_id in cluster.node_ids:
+            cluster.start(node_id)
+        await cluster.wait_until_ready()
+        await cluster.kill(2)
+        await cluster.kill(3)
+        fault = Fault(at_s=10.0, kind="disk full", for_s=2.5, nodes=(1,), measure=0.0)
+        faults = dataclasses.replace(plan(1), faults=(fault,), until_s=15.0)
+        node = cluster.nodes[1]
+        await Nemesis(cluster, faults).run()
+        assert not cluster.failures
+        assert cluster.nodes[1] is node
+
+    virtual_time.run(main())

@@ -21,6 +21,8 @@ from raftlog.environment import Environment
 from raftlog.errors import StorageError
 from raftlog.ids import TopicPartition
 from raftlog.network.connection_budget import ConnectionBudget
+from raftlog.quorum.membership import missing
+from raftlog.server.clock.saved_time import CLOCK_FILE
 from raftlog.server.node import Node
 from raftlog.testing.simulation.cluster import LOOK_EVERY_S, SimulatedCluster
 from tests.simulation.cluster.logged import BROKEN, DEAD_DISK
@@ -28,13 +30,16 @@ from tests.simulation.cluster.windows import WindowsMounts
 
 METADATA_DIRECTORY: Final = "/__cluster_metadata-0/"
 FAIL_LINE_CHARACTERS_MAX: Final = 400
+# A node continues if it can't write these files, and replaces them whole the next time.
+HINT_FILES: Final = (missing.FILE, CLOCK_FILE)
 
 
 @dataclass(slots=True)
 class DiskFault:
     """Makes `operation` ("write" or "sync") fail with `reason`.
 
-    `struck` is True once an operation has failed, `ended` once the node has stopped because of it.
+    `struck` is True once an operation has failed on a file other than HINT_FILES, `ended` once the
+    node has stopped because of it.
     """
 
     operation: str
@@ -344,8 +349,9 @@ class FragileCluster(SimulatedCluster):
         if isinstance(disk, CrashPoint):
             self._count_down(node_id, disk, operation, path)
         elif disk is not None and operation == disk.operation:
-            disk.struck = True
-            disk.first_path = disk.first_path or path
+            if not path.removesuffix(".tmp").endswith(HINT_FILES):
+                disk.struck = True
+                disk.first_path = disk.first_path or path
             raise StorageError(f"can't {operation} {path}: {disk.reason}")
         if node_id in self.failed_directories and path.startswith(
             self.failed_directories[node_id] + "/"
