@@ -1,4 +1,4 @@
-"""Follows the runbook, on real processes.
+"""Follows the guides to backup, undoing a mistake and restore, on real processes.
 
 Only the addresses and the time of the mistake are replaced.
 """
@@ -74,7 +74,8 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 
 @pytest.mark.long
 def test_the_runbook(operator: Operator) -> None:
-    operator.follow(page("raftlog/docs/guides/backup.md"))
+    for name in ("backup", "undo-a-mistake", "restore"):
+        operator.follow(page(f"raftlog/docs/guides/{name}.md"))
     assert operator.type("raftlog consume orders").split()[:100] == [
         str(number) for number in range(1, 101)
     ]
