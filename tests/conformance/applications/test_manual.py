@@ -301,7 +301,7 @@ def test_the_producer_with_a_schema(cluster: Cluster) -> None:
 def test_the_producer_with_a_login(reader: Reader, monkeypatch: pytest.MonkeyPatch) -> None:
     (example,) = [
         text
-        for language, text in blocks(page("raftlog/docs/guides/operations.md"))
+        for language, text in blocks(page("raftlog/docs/guides/tls-and-users.md"))
         if language == "python"
     ]
     monkeypatch.chdir(reader.directory)

@@ -28,9 +28,12 @@ import yaml
 from tests.manual_pages import ROOT, blocks
 from tests.waiting import PATIENT, WAIT_S, eventually
 
-BLOCKS: Final = blocks(
-    (ROOT / "raftlog" / "docs" / "guides/services.md").read_text(encoding="utf-8")
-)
+GUIDES: Final = ROOT / "raftlog" / "docs" / "guides"
+BLOCKS: Final = [
+    block
+    for name in ("containers.md", "kubernetes.md")
+    for block in blocks((GUIDES / name).read_text(encoding="utf-8"))
+]
 (CONTAINERFILE,) = (text for language, text in BLOCKS if language == "dockerfile")
 COMPOSE_FILE, KUBERNETES_FILE = (text for language, text in BLOCKS if language == "yaml")
 IMAGE: Final = dict(line.split(" ", 1) for line in CONTAINERFILE.splitlines())
