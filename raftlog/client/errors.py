@@ -39,6 +39,36 @@ class Unreachable(ClientError):
     """No server of the cluster answered in time."""
 
 
+class NoAnswer(Unreachable):
+    """A server let the time limit pass, without refusing or closing the connection."""
+
+
+class NoLocalCluster(Unreachable):
+    """Nothing listens at the default address. `str()` adds advice to `problem`."""
+
+    @property
+    def problem(self) -> str:
+        return super().__str__()
+
+    def __str__(self) -> str:
+        return (
+            f"{self.problem}; `raftlog up` starts a cluster there, "
+            "and `raftlog status` says where the one of this directory listens"
+        )
+
+
+class InvalidCertificate(ClientError):
+    """The certificate of a server was refused. `reason` is the explanation of OpenSSL."""
+
+    def __init__(self, message: str, reason: str = "") -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+class SubjectForbidden(ClientError):
+    """The schema registry refused a request, because no ACL allows it."""
+
+
 class Refused(ClientError):
     """A server answered a request, or one item of it, with an error.
 

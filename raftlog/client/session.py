@@ -20,7 +20,7 @@ from raftlog.system import sockets
 from raftlog.text import addresses
 from raftlog.text.addresses import PORT_DEFAULT, PROTOCOLS, Server, servers_text
 
-from .errors import ClientError, InvalidArgument, Unreachable, reason_of
+from .errors import ClientError, InvalidArgument, NoLocalCluster, Unreachable, reason_of
 from .progress import Status
 
 if TYPE_CHECKING:
@@ -146,17 +146,10 @@ class Session:
             )
             if elapsed_s + RETRY_PAUSE_S >= self.timeout_s:
                 status.clear()
-                hint = (
-                    (
-                        "; `raftlog up` starts a cluster there, "
-                        "and `raftlog status` says where the one of this directory listens"
-                    )
-                    if self.bootstrap_servers == BOOTSTRAP_DEFAULT
-                    else ""
-                )
-                raise Unreachable(
-                    f"cluster unreachable after {elapsed_s:.1f} s; tried {tried}{hint}"
-                )
+                problem = f"cluster unreachable after {elapsed_s:.1f} s; tried {tried}"
+                if self.bootstrap_servers == BOOTSTRAP_DEFAULT:
+                    raise NoLocalCluster(problem)
+                raise Unreachable(problem)
             status.show(f"trying for {self.timeout_s:g} s to reach {tried} …")
             time.sleep(RETRY_PAUSE_S)
 

@@ -19,7 +19,15 @@ from typing import TYPE_CHECKING, Any, Final
 from raftlog.codes import ApiKey, Code
 from raftlog.system import sockets
 
-from .errors import ClientError, InvalidArgument, Refused, Unreachable, reason_of
+from .errors import (
+    ClientError,
+    InvalidArgument,
+    InvalidCertificate,
+    NoAnswer,
+    Refused,
+    Unreachable,
+    reason_of,
+)
 from .session import CONFIG_OPTION
 
 if TYPE_CHECKING:
@@ -138,9 +146,10 @@ class WireClient:
                     self.close()
                     raise
         except ssl.SSLError as error:
-            raise ClientError(
-                f"{self.address}: the TLS handshake failed: {tls_problem(error)}"
-            ) from None
+            problem = f"{self.address}: the TLS handshake failed: {tls_problem(error)}"
+            if isinstance(error, ssl.SSLCertVerificationError):
+                raise InvalidCertificate(problem, error.verify_message) from None
+            raise ClientError(problem) from None
         except LoginFailed as error:
             raise ClientError(f"{self.address}: {error}") from None
 
@@ -272,11 +281,9 @@ class WireClient:
         return b"".join(parts)
 
     def _gone(self, error: OSError) -> Unreachable:
-        reason = (
-            f"no answer in {self.timeout_s:.1f} s"
-            if isinstance(error, TimeoutError)
-            else reason_of(error)
-        )
+        if isinstance(error, TimeoutError):
+            return NoAnswer(f"{self.address}: no answer in {self.timeout_s:.1f} s")
+        reason = reason_of(error)
         if isinstance(error, ConnectionResetError) and self._login is None:
             how = (
                 f"{CONFIG_OPTION} FILE"

@@ -12,7 +12,8 @@ from raftlog.admin.connected import connect
 from raftlog.admin.group_results import GroupDescription
 from raftlog.admin.groups import GroupAdmin
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, Refused
+from raftlog.client.errors import NotFound, Refused
+from raftlog.codes import Code
 from raftlog.doctor.group_progress import GroupProgress, GroupWatch, stable_ends
 
 GROUPS_MAX: Final = 50
@@ -73,5 +74,5 @@ def described(brokers: Brokers, name: str) -> GroupDescription:
             (group for group in admin.list_groups(with_lag=False) if group.name == name), None
         )
     if listed is None:
-        raise ClientError(f"no such group: {name}")
+        raise NotFound(Code.GROUP_ID_NOT_FOUND, f"no such group: {name}")
     return GroupDescription(name, listed.state or "unknown", listed.type)

@@ -14,7 +14,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
-from raftlog.client.errors import ClientError, InvalidArgument, Refused, Unreachable
+from raftlog.client.errors import ClientError, InvalidArgument, NotFound, Refused, Unreachable
 from raftlog.records.fetching.unpacking import DamagedBatch
 from raftlog.text.display import counted, duration_text, iso_time, printable, size_text
 
@@ -203,4 +203,4 @@ def status_of(error: ClientError) -> int:
         return 502
     if isinstance(error, Refused) and error.code in AUTHORIZATION_FAILED:
         return 403
-    return 404 if str(error).startswith("no such") else 400
+    return 404 if isinstance(error, NotFound) else 400

@@ -9,16 +9,13 @@ import socket
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from .facts import Damage, Facts
 from .findings import Finding, Fix, Level
 
 if TYPE_CHECKING:
     from raftlog.config.node import Settings
-
-# In the reason that a WireClient gives for a failed handshake.
-REFUSED: Final = "its certificate is not valid: "
 
 
 def damages_of_addresses(config: Path, settings: Settings) -> Iterator[Damage]:
@@ -67,17 +64,14 @@ def check_certificates(facts: Facts) -> Iterator[Finding]:
             (damage.path,),
         )
     for node, broker in sorted((facts.brokers or {}).items()):
-        if REFUSED in (broker.silence or ""):
+        if broker.certificate_problem is not None:
             fix = Fix(
                 "raftlog certificates issue -c FILE",
                 f"on the machine of node {node}, if the cluster was created with --secure",
             )
             yield Finding(
                 Level.PROBLEM,
-                (
-                    f"the certificate of {broker} is refused: "
-                    f"{(broker.silence or '').partition(REFUSED)[2].rstrip('.')}"
-                ),
+                f"the certificate of {broker} is refused: {broker.certificate_problem.rstrip('.')}",
                 (
                     "Clients can't use the partitions that it leads. "
                     "It needs a certificate that is valid for this address."

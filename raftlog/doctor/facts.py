@@ -32,6 +32,8 @@ class Broker(NamedTuple):
     port: int
     is_fenced: bool = False
     silence: str | None = None
+    is_timed_out: bool = False  # It neither answered nor refused the connection.
+    certificate_problem: str | None = None  # Why this machine refused its certificate.
 
     def __str__(self) -> str:
         return f"broker {self.node_id} ({self.host}:{self.port})"

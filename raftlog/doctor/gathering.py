@@ -38,7 +38,7 @@ from raftlog.admin.queries.transactions import (
     owners_of,
 )
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, Refused, Unreachable
+from raftlog.client.errors import ClientError, InvalidCertificate, NoAnswer, Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.client.wire import WireClient
 from raftlog.errors import RaftlogError
@@ -159,10 +159,10 @@ def address_of(host: str) -> str:
 
 def probe(
     session: Session, servers: Sequence[tuple[str, int]]
-) -> dict[tuple[str, int], str | None]:
+) -> dict[tuple[str, int], ClientError | None]:
     """Return why each server does not answer this machine, None if it does."""
 
-    def ask(server: tuple[str, int]) -> str | None:
+    def ask(server: tuple[str, int]) -> ClientError | None:
         try:
             with WireClient(
                 *server,
@@ -172,14 +172,16 @@ def probe(
             ) as client:
                 client.supported_versions()
         except ClientError as problem:
-            return str(problem).removeprefix("{}:{}: ".format(*server))
+            return problem
         return None
 
     with ThreadPoolExecutor(PROBES_MAX) as pool:
         return dict(zip(servers, pool.map(ask, servers), strict=True))
 
 
-def brokers_of(look: Look, silences: Mapping[tuple[str, int], str | None]) -> dict[int, Broker]:
+def brokers_of(
+    look: Look, silences: Mapping[tuple[str, int], ClientError | None]
+) -> dict[int, Broker]:
     """All registered brokers. Clusters that do not tell those that are down have only the others.
     `silences` are those of servers that were already probed.
     """
@@ -200,9 +202,20 @@ def brokers_of(look: Look, silences: Mapping[tuple[str, int], str | None]) -> di
     return {
         broker.node_id: broker
         if broker.is_fenced
-        else broker._replace(silence=known[broker.host, broker.port])
+        else _with_silence(broker, known[broker.host, broker.port])
         for broker in found
     }
+
+
+def _with_silence(broker: Broker, error: ClientError | None) -> Broker:
+    """Add the result of `probe` to a broker."""
+    if error is None:
+        return broker
+    return broker._replace(
+        silence=str(error).removeprefix(f"{broker.host}:{broker.port}: "),
+        is_timed_out=isinstance(error, NoAnswer),
+        certificate_problem=error.reason if isinstance(error, InvalidCertificate) else None,
+    )
 
 
 def with_eligible(look: Look, partitions: list[Partition]) -> list[Partition]:

@@ -8,8 +8,7 @@ from typing import Annotated
 import typer
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import Unreachable
-from raftlog.client.session import BOOTSTRAP_DEFAULT
+from raftlog.client.errors import NoLocalCluster, Unreachable
 
 from ...command import CommandSession, command
 from ...options import SetOption, parse_pairs
@@ -75,12 +74,9 @@ def add(
 
     try:
         session.reach()
-    except Unreachable as error:
-        if session.bootstrap_servers != BOOTSTRAP_DEFAULT:
-            raise
+    except NoLocalCluster as error:
         raise Unreachable(
-            f"{str(error).partition('; `')[0]}; "
-            "name a broker of the running cluster with -b HOST:PORT"
+            f"{error.problem}; name a broker of the running cluster with -b HOST:PORT"
         ) from None
     settings = parse_pairs(overrides, "--set")
     with Brokers(session) as brokers:

@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from raftlog.admin.connected import connect
-from raftlog.admin.queries.quorum import GIVE_ADDRESS
+from raftlog.admin.queries.quorum import AddressNeeded
 from raftlog.admin.quorum import QuorumAdmin
 from raftlog.client.errors import Refused
 
@@ -44,10 +44,8 @@ def add_voter(
     with connect(QuorumAdmin, session) as admin:
         try:
             voters = admin.add_voter(node_id, address=address)
-        except Refused as error:
-            if str(error).endswith(GIVE_ADDRESS):
-                raise Refused(error.code, f"{error} with --address HOST:PORT") from None
-            raise
+        except AddressNeeded as error:
+            raise Refused(error.code, f"{error} with --address HOST:PORT") from None
     show(session, voters, f"node {node_id} is a voter")
 
 

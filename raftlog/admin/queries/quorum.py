@@ -22,7 +22,10 @@ PAUSE_S: Final = 0.5
 METADATA_LOG: Final = {
     "topics": [{"topic_name": METADATA_TOPIC, "partitions": [{"partition_index": 0}]}]
 }
-GIVE_ADDRESS: Final = "; if it runs Apache Kafka, give its address"
+
+
+class AddressNeeded(Refused):
+    """The cluster knows the controller, but not its address."""
 
 
 class _Members(NamedTuple):
@@ -77,14 +80,15 @@ def add_voter(brokers: Brokers, node_id: int, address: str | None) -> tuple[int,
                 shell_command("raftlog", "start", "-c", "FILE")
                 + " (or DIR, on a machine with several brokers)"
             )
-            hint = GIVE_ADDRESS if node_id in members.observers else ""
-            raise Refused(
-                Code.REQUEST_TIMED_OUT,
-                (
-                    f"node {node_id} is not running as a controller of this cluster: "
-                    f"start it first, with {start}{hint}"
-                ),
+            problem = (
+                f"node {node_id} is not running as a controller of this cluster: "
+                f"start it first, with {start}"
             )
+            if node_id in members.observers:
+                raise AddressNeeded(
+                    Code.REQUEST_TIMED_OUT, f"{problem}; if it runs Apache Kafka, give its address"
+                )
+            raise Refused(Code.REQUEST_TIMED_OUT, problem)
         listeners = members.listeners[node_id] if address is None else [_listener(members, address)]
         fields = {
             "timeout": brokers.timeout_ms,

@@ -7,7 +7,7 @@ import logging
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from typing import Final
 
-from raftlog.broker.archive.claim import Claim, Refused
+from raftlog.broker.archive.claim import ArchiveMissing, Claim, Refused
 from raftlog.broker.archive.history import History
 from raftlog.broker.archive.metadata_topic import MetadataTopic
 from raftlog.broker.archive.pace import Pace
@@ -62,8 +62,7 @@ class Archive:
         # The claim's `generation_min` before the last look at all tiered replicas.
         self.looked_generation = 0
         self.pace = Pace(self.clock, lambda: self.is_stopping)
-        self._refused: set[str] = set()
-        self._without_room: set[str] = set()
+        self._error_types: dict[str, type[Exception]] = {}  # For each work in `problems`.
         self._copy_throttle = Throttle(
             settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms()
         )
@@ -93,12 +92,20 @@ class Archive:
         """The work in `problems` that fails because the archive is missing, or is not this
         cluster's.
         """
-        return self._refused & self.problems.keys()
+        return self._work_failing_with(Refused)
+
+    @property
+    def work_without_archive(self) -> set[str]:
+        """The part of `refused_work` that fails because the archive is missing."""
+        return self._work_failing_with(ArchiveMissing)
 
     @property
     def work_without_room(self) -> set[str]:
         """The work in `problems` that fails because the store is full."""
-        return self._without_room & self.problems.keys()
+        return self._work_failing_with(StoreFull)
+
+    def _work_failing_with(self, kind: type[Exception]) -> set[str]:
+        return {work for work in self.problems if issubclass(self._error_types[work], kind)}
 
     @property
     def is_claimed(self) -> bool:
@@ -144,11 +151,9 @@ class Archive:
                 error,
             )
         self.problems[work] = str(error)
-        (self._refused.add if isinstance(error, Refused) else self._refused.discard)(work)
-        if isinstance(error, StoreFull):
-            self._without_room.add(work)
-        else:
-            self._without_room.discard(work)
+        self._error_types[work] = type(error)
+        for ended in self._error_types.keys() - self.problems.keys():
+            del self._error_types[ended]
 
     def succeeded(self, work: str) -> None:
         if self.problems.pop(work, None) is not None:

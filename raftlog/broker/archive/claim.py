@@ -40,6 +40,10 @@ class Refused(StoreError):
     """
 
 
+class ArchiveMissing(Refused):
+    """The store has no archive, as when its drive is not mounted."""
+
+
 def archive_coordinator_of(image: MetadataImage) -> NodeId:
     """Return the broker that should look after the archive, or NO_NODE."""
     partition = image.partition((REMOTE_METADATA_TOPIC, 0))
@@ -106,15 +110,16 @@ class Claim:
         """False before the first confirmation, and from `archive.claim` until the next one."""
         return self.generation >= self.generation_min
 
-    def refused(self, reason: str) -> Refused:
-        return Refused(f"the archive {self._settings.archive_url} {reason}")
+    def refused(self, reason: str, *, is_missing: bool = False) -> Refused:
+        kind = ArchiveMissing if is_missing else Refused
+        return kind(f"the archive {self._settings.archive_url} {reason}")
 
     async def require_archive(self) -> None:
         """Raise StoreError unless the store has an archive. It may belong to any cluster."""
         try:
             await self._store.size(link_key(0))
         except ObjectMissing:
-            raise self.refused(NOT_FOUND) from None
+            raise self.refused(NOT_FOUND, is_missing=True) from None
 
     async def confirm(self) -> Link:
         """Return the newest link if the store, asked after this call began, shows that the archive
@@ -192,13 +197,14 @@ class Claim:
                         f"see the log of the broker that leads {REMOTE_METADATA_TOPIC}-0"
                     )
             elif reason is not None:
+                is_missing = owner is None and has_claimed(tokens_of(self._metadata.image))
                 if was_claimed if owner is None else owner.cluster_id != self.cluster_id:
-                    raise self.refused(reason)
+                    raise self.refused(reason, is_missing=is_missing)
                 if waited_ms >= LAG_MS_MAX:
                     raise (
                         StoreError("this broker is cut off from the controllers")
                         if self._is_cut_off()
-                        else self.refused(reason)
+                        else self.refused(reason, is_missing=is_missing)
                     )
             await asyncio.sleep(pause_ms / 1000)
             pause_ms = min(pause_ms * 3 // 2, PAUSE_MS_MAX)

@@ -110,7 +110,7 @@ class Renewals:
                 if not isinstance(error, Refused):
                     self._requests.forget()
                 elif self._requests.ignored:
-                    error = Refused(f"{error}. {self._requests.ignored}")
+                    error = type(error)(f"{error}. {self._requests.ignored}")
                 if isinstance(error, Refused) and archive.problems.get(CLAIMING) != str(error):
                     archive.problems.pop(CLAIMING, None)  # A new reason is logged, too.
                 if isinstance(error, Refused) or failure_count > QUIET_FAILURES:
@@ -298,7 +298,7 @@ class Renewals:
         ]
         sizes = await sizes_below(archive, "")
         if link_key(0) not in sizes:
-            raise archive.claim.refused(NOT_FOUND)
+            raise archive.claim.refused(NOT_FOUND, is_missing=True)
         for name, segments in known:
             kept: list[RemoteSegment] = []
             for start in range(0, len(segments), SEGMENTS_PER_STEP):
@@ -395,7 +395,8 @@ class Renewals:
             and not is_asked
             and any(remote.finished for remote in catalog.partitions.values())
         ):
-            raise archive.claim.refused(MISSING)  # Apache Kafka has tiered them to another place.
+            # Apache Kafka has tiered them to another place.
+            raise archive.claim.refused(MISSING, is_missing=True)
         if is_asked and has_segments and has_claimed(tokens):
             raise archive.claim.refused(
                 "has segments, but has lost its owner. Put raftlog/owners/ back, "

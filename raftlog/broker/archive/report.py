@@ -11,7 +11,6 @@ from raftlog.broker.archive.manager import SYNCING, ArchiveManager
 from raftlog.broker.archive.renewals import CLAIMING
 from raftlog.broker.archive.replica_state import TieredReplicaState
 from raftlog.broker.archive.segment_objects import READING
-from raftlog.core.archive.owners import NOT_FOUND
 from raftlog.protocol import archive_report as kinds
 from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 
@@ -64,7 +63,7 @@ def report(archive_manager: ArchiveManager) -> Generator[None, None, ArchiveRepo
         for work, error in archive.unexpected.recent().items()
     )
     # A missing archive is an outage.
-    refused = {work for work in archive.refused_work if NOT_FOUND not in archive.problems[work]}
+    refused = archive.refused_work - archive.work_without_archive
     causes = dict.fromkeys(refused, kinds.REFUSED) | dict.fromkeys(
         archive.work_without_room, kinds.FULL
     )

@@ -34,7 +34,7 @@ async def take_losses(archive: Archive, image: MetadataImage) -> list[str]:
     """Return a line for each thing that would be given up."""
     owner = await read_owner(archive.store)
     if owner is None:
-        raise archive.claim.refused(NOT_FOUND)
+        raise archive.claim.refused(NOT_FOUND, is_missing=True)
     tokens = tokens_of(image)
     cluster_id = archive.claim.cluster_id
     lines = []

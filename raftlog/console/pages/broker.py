@@ -17,7 +17,8 @@ from raftlog.admin.queries.configs import BROKER
 from raftlog.admin.queries.log_dirs import directories_of
 from raftlog.admin.queries.scrubs import scrub_report
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import NotFound
+from raftlog.codes import Code
 
 from ..lists import Column, listed
 from ..node_metrics import memory_by_node
@@ -55,7 +56,7 @@ async def broker(request: Request) -> Response:
         None,
     )
     if node is None:
-        raise ClientError(f"no such broker: {wanted}")
+        raise NotFound(Code.BROKER_ID_NOT_REGISTERED, f"no such broker: {wanted}")
     directories = None
     configs = None
     scrubs = None

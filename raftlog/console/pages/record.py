@@ -14,8 +14,9 @@ from raftlog.admin.connected import connect
 from raftlog.admin.queries.offsets import OFFSET_MAX
 from raftlog.admin.queries.partitions import Choice, choose_partitions
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, NotFound
 from raftlog.client.session import Session
+from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 from raftlog.records.admin import RecordAdmin
 from raftlog.records.record import Record as NewRecord
@@ -57,9 +58,10 @@ async def find(request: Request, partition: int, offset: int) -> Consumed:
     bounds = {TopicPartition(topic, partition): (offset, offset + 1)} if offset < OFFSET_MAX else {}
     found = await cluster.run(read_page, bounds, count=1, is_newest_first=True, seconds=READ_S)
     if not found.records:
-        raise ClientError(
+        raise NotFound(
+            Code.RESOURCE_NOT_FOUND,
             f"no such record: {topic}-{partition} has none at offset {offset}; it was deleted, "
-            "or is not there yet"
+            "or is not there yet",
         )
     return found.records[0]
 
@@ -85,8 +87,9 @@ def place_of(request: Request) -> tuple[int, int]:
     """The partition and offset in the path. Raises ClientError."""
     found = parse_place(request.path_params["partition"], request.path_params["offset"])
     if found is None:
-        raise ClientError(
-            f"no such record: partition and offset are whole numbers of at most {DIGITS_MAX} digits"
+        raise NotFound(
+            Code.RESOURCE_NOT_FOUND,
+            f"no such record: partition and offset are whole numbers of at most {DIGITS_MAX} digits",
         )
     return found
 

@@ -14,11 +14,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import SubjectForbidden
 from raftlog.client.session import Session
 from raftlog.records.schemas.registry_access import open_registry
 from raftlog.registry.contexts import ENDS, unqualified
-from raftlog.registry.errors import MAY_NOT
 
 from ..differences import differences
 from ..lists import Column, listed
@@ -85,10 +84,8 @@ async def schema(request: Request) -> Response:
 
     try:
         found = await cluster_of(request).run(ask)
-    except ClientError as error:
-        if MAY_NOT in str(error):
-            raise HTTPException(403, str(error)) from None
-        raise
+    except SubjectForbidden as error:
+        raise HTTPException(403, str(error)) from None
     return render(request, "pages/schema.html", subject=subject, topic=topic_of(subject), **found)
 
 

@@ -13,7 +13,6 @@ from raftlog.text.shell import KAFKA_START, shell_command
 from ..facts import Facts
 from ..findings import Finding, Fix, Level, listed
 
-NO_ANSWER: Final = "no answer"  # The reason that a WireClient gives for a time-out.
 # Voters ask the active controller for new records at least twice a second.
 SILENT_MS_MAX: Final = 5_000
 BEHIND_MS_MAX: Final = 10_000
@@ -127,7 +126,7 @@ def check_listeners(facts: Facts) -> Iterator[Finding]:
             meaning = (
                 "Clients that need one of them reach another one, which refuses their requests."
             )
-        elif broker.silence is not None and broker.silence.startswith(NO_ANSWER):
+        elif broker.is_timed_out:
             text = f"{broker} does not answer"
             meaning = (
                 "Its process hangs, or the network is cut. "

@@ -20,7 +20,13 @@ from confluent_kafka.schema_registry import (
     SchemaRegistryError,
 )
 
-from raftlog.client.errors import ClientError, InvalidArgument, Unreachable, file_error
+from raftlog.client.errors import (
+    ClientError,
+    InvalidArgument,
+    SubjectForbidden,
+    Unreachable,
+    file_error,
+)
 from raftlog.records.text.lines import Record, Refuse
 from raftlog.registry.contexts import DEFAULT_CONTEXT, context_of, qualified
 from raftlog.registry.formats.limits import TOTAL_BYTES_MAX
@@ -35,6 +41,7 @@ RETRIES: Final = {"max.retries": 2, "retries.wait.ms": 100}
 KINDS: Final = {".avsc": "AVRO", ".json": "JSON", ".proto": "PROTOBUF"}
 # The registry's errors for a subject, a version and a schema that it does not have.
 MISSING: Final = (40401, 40402, 40403)
+FORBIDDEN: Final = 40301  # Its error for a request that no ACL allows.
 VERSIONS_COMPARED_MAX: Final = 50
 REFERENCES_MAX: Final = 1000  # For one schema, indirect references included.
 
@@ -375,14 +382,17 @@ class SchemaRegistry:
                 waiting.append((str(reference.name), needed, iter(needed.references or ())))
 
     def _ask(self, request: Callable[[], Answer]) -> Answer:
-        """Return the registry's answer. Raises Missing, Unreachable, ClientError."""
+        """Return the registry's answer. Raises Missing, SubjectForbidden, Unreachable, ClientError."""
         kind = ClientError
         try:
             return request()
         except SchemaRegistryError as error:
             if error.error_code in MISSING:
                 raise Missing(str(error.error_message)) from None
-            kind = Failing if error.http_status_code >= 500 else kind
+            if error.error_code == FORBIDDEN:
+                kind = SubjectForbidden
+            elif error.http_status_code >= 500:
+                kind = Failing
             if error.http_status_code == 401:
                 reason = "it refuses the login; see basic.auth.user.info in the client properties"
             elif error.error_code in (None, -1):

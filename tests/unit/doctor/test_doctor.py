@@ -153,6 +153,7 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                         "the TLS handshake failed: its certificate is not valid: "
                         "certificate has expired"
                     ),
+                    certificate_problem="certificate has expired",
                 )
             }
         },
@@ -285,7 +286,7 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "brokers": brokers(1, host="localhost")
             | brokers(2)
             | brokers(3, silence="connection refused")
-            | brokers(4, silence="no answer in 2.0 s"),
+            | brokers(4, silence="no answer in 2.0 s", is_timed_out=True),
         },
         [
             "broker 1 tells clients to connect to localhost:9091",
