@@ -51,6 +51,7 @@ file or task.
     background.py   background tasks                slices.py         long computations in small steps
     ids.py          names for integers            errors.py         exceptions, each with its Kafka error code
     codes.py        the numbers of APIs and errors
+    backoff.py      exponential backoff for retries
     compile.py      compiles the hot modules, which is optional    compiled.py       lets a node use the result
     extras.py       packages that only some features need
 

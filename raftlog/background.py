@@ -5,6 +5,7 @@
 - Work that a node needs for as long as it runs is wrapped in `lasting`. After an unexpected error
   it begins again. It ends only with an error that means that the node can't go on: then its owner
   stops the node with the reason.
+- Periodic work is run by `repeat`. An error is logged once, and the work keeps its interval.
 """
 
 from __future__ import annotations
@@ -14,9 +15,13 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
+from raftlog.errors import RaftlogError
+
 RESTART_PAUSE_MS: Final = 1000  # Before work that has failed begins again.
 
 logger = logging.getLogger(__name__)
+# Operators set its level by this name.
+_repeat_logger = logging.getLogger("raftlog.quorum.repeating")
 
 
 async def lasting(
@@ -37,6 +42,40 @@ async def lasting(
         else:
             return
         await asyncio.sleep(RESTART_PAUSE_MS / 1000)
+
+
+async def repeat(work: Callable[[], Awaitable[None]], *, interval_ms: float, what: str) -> None:
+    """Do some work after each interval, until the task is cancelled.
+
+    An error is logged once, and the work goes on.
+    """
+    logged = ""
+    while True:
+        await asyncio.sleep(interval_ms / 1000)
+        try:
+            await work()
+        except Exception as error:
+            if problem(error) != logged:
+                _repeat_logger.error(
+                    "%s failed, and is tried again: %s",
+                    what,
+                    problem(error),
+                    exc_info=traceback_of(error),
+                )
+            logged = problem(error)
+
+
+def problem(error: Exception) -> str:
+    """Return the text of an error for the log.
+
+    The text of an unexpected error says little without its type.
+    """
+    return str(error) if isinstance(error, RaftlogError) else f"{type(error).__name__}: {error}"
+
+
+def traceback_of(error: Exception) -> Exception | None:
+    """Return the error if it is unexpected, so that its traceback is logged."""
+    return None if isinstance(error, RaftlogError) else error
 
 
 class OccasionalWork:

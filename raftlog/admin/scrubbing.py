@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from raftlog.backoff import Backoff
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized, Unreachable
 from raftlog.client.progress import OnProgress, Progress
@@ -21,8 +22,8 @@ from .queries.log_dirs import directories_of
 from .queries.partitions import grouped, no_such_topic
 from .queries.scrubs import IS_DOWN, required_report, running_brokers, send_scrub
 
-POLL_S_MIN: Final = 0.02
-POLL_S_MAX: Final = 0.5
+POLL_MS_MIN: Final = 20
+POLL_MS_MAX: Final = 500
 WAS_RESTARTED: Final = "it was restarted during the scrub"
 
 
@@ -143,10 +144,9 @@ def _wait(
 ) -> dict[int, BrokerScrub]:
     results: dict[int, BrokerScrub] = {}
     total_bytes = sum(each.size_bytes for each in scrubs)
-    pause_s = POLL_S_MIN
+    backoff = Backoff(first_ms=POLL_MS_MIN, max_ms=POLL_MS_MAX)
     while len(results) < len(scrubs):
-        time.sleep(pause_s)
-        pause_s = min(2 * pause_s, POLL_S_MAX)
+        time.sleep(backoff.next_pause_ms() / 1000)
         for each in scrubs:
             if each.node_id not in results and (result := each.poll(brokers)) is not None:
                 results[each.node_id] = result

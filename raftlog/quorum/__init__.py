@@ -14,5 +14,4 @@ membership/    who the voters are, and how that changes
 repair/        damaged files, and a lost majority of the voters
 
 messages.py, states.py, voter_set.py    the values that all of these share
-repeating.py   tasks that must not end
 """

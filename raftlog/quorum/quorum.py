@@ -10,6 +10,7 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
+from raftlog.background import repeat
 from raftlog.config.node import Settings
 from raftlog.environment import Environment
 from raftlog.errors import (
@@ -48,7 +49,6 @@ from raftlog.quorum.repair.bootstrap_file import heal_bootstrap
 from raftlog.quorum.repair.healing import Healing
 from raftlog.quorum.repair.recovered import RecoveredNode
 from raftlog.quorum.repair.stored_log import read_stored_log
-from raftlog.quorum.repeating import repeat
 from raftlog.quorum.scrubbing import Scrub
 from raftlog.quorum.states import (
     CommittedBatch,

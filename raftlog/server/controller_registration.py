@@ -12,6 +12,7 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
+from raftlog.background import repeat
 from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.config.node import Endpoint, Settings
 from raftlog.core.metadata.entities import BrokerEndpoint, ControllerRegistration, FeatureRange
@@ -22,7 +23,6 @@ from raftlog.errors import ErrorCode, error_for
 from raftlog.ids import NodeId
 from raftlog.protocol.apis import ApiKey
 from raftlog.quorum.membership.controllers import Controllers
-from raftlog.quorum.repeating import repeat
 from raftlog.server.features import NODE_FEATURES
 
 FEATURES: Final = {**NODE_FEATURES, ARCHIVE_FEATURE: (0, 1)}

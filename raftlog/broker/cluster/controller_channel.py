@@ -13,6 +13,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
+from raftlog.backoff import Backoff
 from raftlog.config.node import Settings
 from raftlog.environment import Buffer, Environment
 from raftlog.errors import ErrorCode, NotController, RequestTimedOut, UnsupportedVersion
@@ -127,7 +128,7 @@ class ControllerChannel:
         """Return the response, and True if an earlier attempt was sent as well."""
         was_sent = is_sent = False
         deadline_ms = self._environment.clock.monotonic_ms() + timeout_ms
-        pause_ms = RETRY_PAUSE_MS_MIN
+        backoff = Backoff(first_ms=RETRY_PAUSE_MS_MIN, max_ms=RETRY_PAUSE_MS_MAX)
         problem = "no controller is known"
         while True:
             left_ms = deadline_ms - self._environment.clock.monotonic_ms()
@@ -159,8 +160,7 @@ class ControllerChannel:
             except PeerUnreachable as error:
                 problem = str(error)
                 self._turn += 1
-            await self._pause(min(pause_ms, max(left_ms, 1)))
-            pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
+            await self._pause(min(backoff.next_pause_ms(), max(left_ms, 1)))
 
     async def forward(self, context: RequestContext, body: Buffer, *, timeout_ms: int) -> Forwarded:
         """Forward a client's request to the active controller and return the response frame for

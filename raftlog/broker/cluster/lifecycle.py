@@ -21,6 +21,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 from raftlog.background import lasting
+from raftlog.backoff import Backoff
 from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.config.node import Endpoint, Settings
@@ -301,14 +302,14 @@ class BrokerLifecycle:
         self.state = state
 
     async def _run(self) -> None:
-        pause_ms = RETRY_PAUSE_MS_MIN
+        backoff = Backoff(first_ms=RETRY_PAUSE_MS_MIN, max_ms=RETRY_PAUSE_MS_MAX)
         while self.state is not State.STOPPED:
             try:
                 self._wake.clear()
                 wait_ms = await (
                     self._register() if self.state is State.REGISTERING else self._heartbeat()
                 )
-                pause_ms = RETRY_PAUSE_MS_MIN
+                backoff.reset()
             except RegistrationRefused as error:
                 if self._registered.done():
                     self._on_fatal(str(error))
@@ -323,8 +324,7 @@ class BrokerLifecycle:
                 )
                 # The metadata can't explain a refusal while no controller answers.
                 self._refused_ms = None
-                wait_ms = pause_ms
-                pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
+                wait_ms = backoff.next_pause_ms()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(wait_ms / 1000):
                     await self._wake.wait()

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from raftlog.backoff import Backoff
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
@@ -18,8 +19,8 @@ from raftlog.errors import ErrorCode, RaftlogError
 from raftlog.ids import LeaderEpoch, NodeId, Offset
 from raftlog.protocol.batches import BatchHeader, parse_header, verify
 
-BACKOFF_S_MIN: Final = 1.0
-BACKOFF_S_MAX: Final = 60.0
+RETRY_PAUSE_MS_MIN: Final = 1000
+RETRY_PAUSE_MS_MAX: Final = 60_000
 
 
 class EpochStarts:
@@ -31,10 +32,9 @@ class EpochStarts:
 
     async def confirm_all(self) -> None:
         """Return when no log has an unconfirmed start."""
-        backoff_s = BACKOFF_S_MIN
+        backoff = Backoff(first_ms=RETRY_PAUSE_MS_MIN, max_ms=RETRY_PAUSE_MS_MAX)
         while partitions := self._unconfirmed():
-            await asyncio.sleep(backoff_s)
-            backoff_s = min(2 * backoff_s, BACKOFF_S_MAX)
+            await asyncio.sleep(backoff.next_pause_ms() / 1000)
             for partition in partitions:
                 await self.confirm(partition)
                 await asyncio.sleep(0)

@@ -12,6 +12,7 @@ import logging
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
+from raftlog.backoff import Backoff
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.transactions.shared_requests import (
     GatheredRequests,
@@ -74,7 +75,7 @@ class MarkerSender:
             await self._write(end, tasks)
 
     async def _write(self, end: TransactionEnd, tasks: asyncio.TaskGroup) -> None:
-        pause_ms = RETRY_PAUSE_MS_MIN
+        backoff = Backoff(first_ms=RETRY_PAUSE_MS_MIN, max_ms=RETRY_PAUSE_MS_MAX)
         while led := _by_leader(self._metadata.image, end.partitions):
             (leader, partitions), *others = led.items()
             # In tasks of their own, because one leader may take long to answer.
@@ -91,6 +92,7 @@ class MarkerSender:
                 ]
             )
             if end.partitions:
+                pause_ms = backoff.next_pause_ms()
                 if pause_ms == RETRY_PAUSE_MS_MIN:
                     logger.info(
                         "a marker of producer %d is not written yet, trying again: %s",
@@ -98,7 +100,6 @@ class MarkerSender:
                         _describe(end.partitions, errors),
                     )
                 await self._pause(end.partitions, pause_ms)
-                pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
 
     async def _pause(self, partitions: Collection[TopicPartition], pause_ms: int) -> None:
         """Wait, but not longer than until one of the partitions has another leader."""

@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
+from raftlog.backoff import Backoff
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.transactions.shared_requests import (
     GatheredRequests,
@@ -86,7 +87,9 @@ class TransactionVerifier:
         deadline_ms = (
             self._clock.monotonic_ms() + settings.add_partitions_to_txn_retry_backoff_max_ms
         )
-        pause_ms = RETRY_PAUSE_MS_MIN
+        backoff = Backoff(
+            first_ms=RETRY_PAUSE_MS_MIN, max_ms=settings.add_partitions_to_txn_retry_backoff_ms
+        )
         while True:
             coordinator = self._coordinator(transactional_id)
             if coordinator == NO_NODE:
@@ -100,8 +103,7 @@ class TransactionVerifier:
                     partition: _known(code, knows_abortable=knows_abortable)
                     for partition, code in errors.items()
                 }
-            await asyncio.sleep(pause_ms / 1000)
-            pause_ms = min(2 * pause_ms, settings.add_partitions_to_txn_retry_backoff_ms)
+            await asyncio.sleep(backoff.next_pause_ms() / 1000)
 
     def _coordinator(self, transactional_id: str) -> NodeId:
         topic = self._metadata.image.topics.get(TRANSACTION_STATE_TOPIC)

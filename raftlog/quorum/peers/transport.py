@@ -23,6 +23,8 @@ import uuid
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Protocol
 
+from raftlog.background import problem, repeat, traceback_of
+from raftlog.backoff import Backoff
 from raftlog.environment import Network
 from raftlog.errors import ApiError, RaftlogError, StorageError
 from raftlog.ids import NodeId
@@ -53,7 +55,6 @@ from raftlog.quorum.peers.handshake import (
     is_question,
     version_in,
 )
-from raftlog.quorum.repeating import problem, repeat, traceback_of
 from raftlog.quorum.states import MetadataLogStatus
 from raftlog.quorum.voter_set import Address, Member, VoterSet
 
@@ -291,12 +292,12 @@ class Links:
     # --- connecting -------------------------------------------------------------------------------
 
     async def _keep_dialling(self, peer: NodeId) -> None:
-        pause_ms = REDIAL_MS_MIN
+        backoff = Backoff(first_ms=REDIAL_MS_MIN, max_ms=REDIAL_MS_MAX)
         while True:
             await self._until_missing(peer)
             try:
                 link = await self._dial(peer)
-                pause_ms = REDIAL_MS_MIN
+                backoff.reset()
                 await link.lost.wait()
             except Replaced as sign:
                 self._owner.replaced(str(sign))
@@ -305,7 +306,7 @@ class Links:
                 if self._problems.get(peer) != str(refusal):
                     _log.error("can't join the metadata quorum with node %d: %s", peer, refusal)
                 self._problems[peer] = str(refusal)
-                pause_ms = REFUSED_PAUSE_MS
+                backoff.pause_once(REFUSED_PAUSE_MS)
             except (PeerUnreachable, ApiError) as error:
                 self._problems[peer] = str(error)
             except Exception as error:
@@ -319,8 +320,7 @@ class Links:
                         exc_info=traceback_of(error),
                     )
                 self._problems[peer] = problem(error)
-            await asyncio.sleep(pause_ms * self._rng.uniform(0.5, 1.0) / 1000)
-            pause_ms = min(2 * pause_ms, REDIAL_MS_MAX)
+            await asyncio.sleep(backoff.next_pause_ms() * self._rng.uniform(0.5, 1.0) / 1000)
 
     async def _until_missing(self, peer: NodeId) -> None:
         """Wait until this node should connect to another one: at once if that is its part, or if

@@ -7,8 +7,8 @@ import logging
 
 import pytest
 
+from raftlog.background import repeat
 from raftlog.errors import StorageError
-from raftlog.quorum.repeating import repeat
 
 
 def test_work_goes_on_after_any_error_and_each_is_logged_once(

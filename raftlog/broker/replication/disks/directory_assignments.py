@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftlog.background import OccasionalWork
+from raftlog.backoff import Backoff
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.errors import ApiError, ErrorCode, error_for
 from raftlog.ids import BrokerEpoch, DirectoryId, NodeId, TopicId
@@ -55,7 +56,7 @@ class DirectoryAssignments(OccasionalWork):
         self.wake()  # The replicas of one image share a request.
 
     async def _send_all(self) -> None:
-        pause_ms = RETRY_PAUSE_MS_MIN
+        backoff = Backoff(first_ms=RETRY_PAUSE_MS_MIN, max_ms=RETRY_PAUSE_MS_MAX)
         while self._pending:
             batch = dict(list(self._pending.items())[:ASSIGNMENTS_PER_REQUEST_MAX])
             try:
@@ -73,8 +74,7 @@ class DirectoryAssignments(OccasionalWork):
                     len(batch),
                     error,
                 )
-                await asyncio.sleep(pause_ms / 1000)
-                pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
+                await asyncio.sleep(backoff.next_pause_ms() / 1000)
             else:
                 # An error of one replica means that it was removed meanwhile.
                 for replica, directory in batch.items():
