@@ -27,6 +27,8 @@ NO_NODE: Final[NodeId] = -1
 NO_BROKER_EPOCH: Final[BrokerEpoch] = -1
 NO_LEADER_EPOCH: Final[LeaderEpoch] = -1
 NO_TIMESTAMP: Final = -1
+# The highest epoch of a leader, a member or a session. Producer epochs have only 16 bits.
+EPOCH_MAX: Final = 2**31 - 1
 
 METADATA_TOPIC: Final = "__cluster_metadata"
 METADATA_TOPIC_ID: Final = uuid.UUID(int=1)
@@ -40,6 +42,8 @@ INTERNAL_TOPICS: Final = frozenset(
 )
 # Only brokers write them, so the tools treat all as internal.
 BROKERS_TOPICS: Final = INTERNAL_TOPICS | {REMOTE_METADATA_TOPIC}
+# The default topic of the schema registry. For brokers, it is an ordinary topic.
+SCHEMAS_TOPIC: Final = "_schemas"
 
 MACHINE_SETTING: Final = "broker.machine"
 # Set for the nodes of `raftlog up`. They place replicas as if each had a machine, but they have one

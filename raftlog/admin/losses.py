@@ -8,7 +8,7 @@ from typing import Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized, Unreachable
-from raftlog.ids import TopicPartition
+from raftlog.ids import SCHEMAS_TOPIC, TopicPartition
 from raftlog.protocol.batches import Compression
 from raftlog.protocol.lost_schemas import loss_record
 from raftlog.protocol.repair_requests import ScrubAction, is_covered
@@ -19,7 +19,7 @@ from .queries.partitions import partitions_in
 from .queries.records import PartitionClient
 from .queries.scrubs import IS_DOWN, required_report, running_brokers, send_scrub
 
-SCHEMAS: Final = TopicPartition("_schemas", 0)
+SCHEMAS: Final = TopicPartition(SCHEMAS_TOPIC, 0)
 IDS_AT_RISK: Final = "new schemas may get the ids of lost ones, because _schemas can't be written"
 
 

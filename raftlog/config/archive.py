@@ -13,6 +13,7 @@ from typing import Final
 from raftlog.config.archive_url import check_endpoint, parse_url
 from raftlog.config.streams import StreamsSettings
 from raftlog.config.types import ConfigType, Long, Short, UpdateMode, setting
+from raftlog.ids import SCHEMAS_TOPIC
 
 LIKE_RETENTION: Final = -2  # As a local retention: the same as the topic's whole retention.
 CLAIM_SETTING: Final = "archive.claim"
@@ -70,7 +71,7 @@ class ArchiveSettings(StreamsSettings):
         _CLUSTER_WIDE,
     )
     archive_schemas_topics: tuple[str, ...] = setting(
-        ("_schemas",),
+        (SCHEMAS_TOPIC,),
         (
             "The topics of schema registries, comma-separated. They are archived at once, "
             "and before all other records."

@@ -31,7 +31,7 @@ from raftlog.datadir.stored_catalog import stored_catalog
 from raftlog.datadir.uploads import Upload, unconfirmed_uploads
 from raftlog.environment import ObjectStore
 from raftlog.errors import WrongDirectory
-from raftlog.ids import BROKERS_TOPICS, METADATA_TOPIC, Offset, TopicPartition
+from raftlog.ids import BROKERS_TOPICS, METADATA_TOPIC, SCHEMAS_TOPIC, Offset, TopicPartition
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
 from raftlog.storage.segments.scanning import Scan
@@ -41,7 +41,6 @@ from raftlog.system.file_systems import space_of
 from raftlog.system.permissions import inherit_owner
 
 DEFAULT_SHARE: Final = 0.05  # Of the disk. A node needs room to start, until retention has run.
-SCHEMAS_TOPIC: Final = "_schemas"
 
 
 @dataclass(slots=True)

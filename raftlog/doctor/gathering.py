@@ -45,6 +45,7 @@ from raftlog.errors import RaftlogError
 from raftlog.ids import (
     GROUP_METADATA_TOPIC,
     MACHINE_SETTING,
+    SCHEMAS_TOPIC,
     TRANSACTION_STATE_TOPIC,
     TopicPartition,
 )
@@ -52,7 +53,6 @@ from raftlog.ids import (
 from .aside import set_aside_in_cluster
 from .checks.clients import OPEN_MS_MAX
 from .checks.nodes import SILENT_MS_MAX
-from .checks.schemas import TOPIC as SCHEMAS_TOPIC
 from .checks.schemas import has_protected_schemas
 from .checks.settings import SHARED_SETTINGS, TOPIC_SETTINGS
 from .clocks import clock_reports

@@ -15,6 +15,7 @@ import uvicorn
 
 from raftlog.client.login import ClientLogin
 from raftlog.errors import ConfigError
+from raftlog.ids import SCHEMAS_TOPIC
 from raftlog.registry.app import App
 from raftlog.registry.log import SchemaLog
 from raftlog.registry.logins import Logins, needs_login
@@ -23,7 +24,6 @@ from raftlog.registry.topic import Topic
 from raftlog.registry.web import is_loopback, listen, server_config
 
 HOST: Final = "127.0.0.1"
-TOPIC_DEFAULT: Final = "_schemas"
 CLOSING_S: Final = 1  # For requests that are under way.
 NO_PROPERTIES: Final[Mapping[str, str]] = {}
 
@@ -42,7 +42,7 @@ async def serving(
     *,
     host: str = HOST,
     port: int = 0,
-    topic: str = TOPIC_DEFAULT,
+    topic: str = SCHEMAS_TOPIC,
     properties: Mapping[str, str] = NO_PROPERTIES,
     certificate: Path | None = None,
     acls: bool = False,

@@ -21,6 +21,7 @@ from raftlog.core.metadata.image import NOTHING, MetadataImage
 from raftlog.errors import StoreError
 from raftlog.ids import (
     DIRECTORY_UNASSIGNED,
+    EPOCH_MAX,
     NO_BROKER_EPOCH,
     NO_NODE,
     LeaderEpoch,
@@ -32,7 +33,6 @@ from raftlog.ids import (
 from raftlog.quorum.repair.recovery import PRODUCER_IDS_SKIPPED
 from raftlog.text.display import counted
 
-EPOCH_MAX: Final = 2**31 - 1
 PRODUCER_ID_MAX: Final = 2**62
 # The lost cluster may itself have skipped one, in the recovery of its quorum.
 GAPS_PER_GENERATION: Final = 2

@@ -17,6 +17,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import bootstrap_records
 from raftlog.core.metadata.records import RESOURCE_BROKER
 from raftlog.core.security import scram
+from raftlog.ids import SCHEMAS_TOPIC
 from raftlog.protocol.acls import WILDCARD, Operation, PatternType, Permission, ResourceType
 from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
 from raftlog.storage.disk.files import OsFiles
@@ -29,7 +30,6 @@ RIGHTS_OF_PROGRAMS: Final = (
     (ResourceType.TRANSACTIONAL_ID, Operation.WRITE),
 )
 # Programs may not write to it: they could delete all schemas, whatever the registry allows them.
-SCHEMAS_TOPIC: Final = "_schemas"
 
 
 class FirstUser(NamedTuple):

@@ -30,7 +30,7 @@ from raftlog.client.lookups import metadata_request
 from raftlog.client.session import Session
 from raftlog.client.wire import ALLOW
 from raftlog.codes import ApiKey, Code
-from raftlog.ids import NO_UUID, TopicPartition
+from raftlog.ids import NO_UUID, SCHEMAS_TOPIC, TopicPartition
 from raftlog.records.admin import RecordAdmin, as_client_errors
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX, HiddenRegistry
@@ -44,7 +44,6 @@ from .table import TopicTable
 if TYPE_CHECKING:
     from raftlog.records.schemas.registry import SchemaRegistry
 
-SCHEMAS_TOPIC: Final = "_schemas"
 NO_REGISTRY: Final = "none"
 MAY_READ: Final = 1 << 3  # The bit of the operation READ in the authorized operations of a topic.
 # So many records show whether a topic has a schema, if the registry can't be asked.

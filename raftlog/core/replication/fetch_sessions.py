@@ -16,12 +16,11 @@ from raftlog.errors import (
     FetchSessionTopicIdError,
     InvalidFetchSessionEpoch,
 )
-from raftlog.ids import Offset, TopicId, TopicName
+from raftlog.ids import EPOCH_MAX, Offset, TopicId, TopicName
 
 NO_SESSION: Final = 0
 INITIAL_EPOCH: Final = 0  # A full fetch that opens a session.
 FINAL_EPOCH: Final = -1  # A full fetch without a session.
-EPOCH_MAX: Final = 2**31 - 1
 # A session unused for longer can be replaced by any other, a younger one only by a follower's.
 EVICTION_MS: Final = 120_000
 NOT_SENT: Final[Offset] = -1

@@ -12,11 +12,10 @@ from collections.abc import Iterable
 from typing import Final, TypeAlias
 
 from raftlog.errors import InvalidShareSessionEpoch, ShareSessionLimitReached, ShareSessionNotFound
-from raftlog.ids import GroupId, TopicId
+from raftlog.ids import EPOCH_MAX, GroupId, TopicId
 
 INITIAL_EPOCH: Final = 0
 FINAL_EPOCH: Final = -1
-EPOCH_MAX: Final = 2**31 - 1
 
 Place: TypeAlias = tuple[TopicId, int]
 

@@ -10,6 +10,7 @@ from typing import Final
 from raftlog.ids import (
     GROUP_METADATA_TOPIC,
     REMOTE_METADATA_TOPIC,
+    SCHEMAS_TOPIC,
     SHARE_STATE_TOPIC,
     TRANSACTION_STATE_TOPIC,
     TopicPartition,
@@ -34,7 +35,7 @@ INTERNAL: Final = {
     TRANSACTION_STATE_TOPIC: "transactions stop",
     SHARE_STATE_TOPIC: "share groups stop",
     REMOTE_METADATA_TOPIC: "uploads to the archive stop",
-    "_schemas": "the schema registry stops",
+    SCHEMAS_TOPIC: "the schema registry stops",
 }
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from raftlog.ids import SCHEMAS_TOPIC
 from raftlog.text.shell import shell_command
 
 from ..facts import Facts, Setting
 from ..findings import Finding, Fix, Level
 
-TOPIC: Final = "_schemas"
 ACLS: Final = "schema.registry.acls.enable"
 # With the last, a user can let retention delete the records.
 CHANGES: Final = ("write", "delete", "alter-configs")
@@ -30,7 +30,9 @@ def check_schema_access(facts: Facts) -> Iterator[Finding]:
     is_open = any(
         ACLS in settings and settings[ACLS].value.lower() != "true" for settings in with_acls
     )
-    if is_open and any(partition.name.topic == TOPIC for partition in facts.partitions or ()):
+    if is_open and any(
+        partition.name.topic == SCHEMAS_TOPIC for partition in facts.partitions or ()
+    ):
         yield Finding(
             Level.WARNING,
             f"every user may read, change and delete all schemas: {ACLS} is false",
@@ -44,7 +46,7 @@ def check_schema_access(facts: Facts) -> Iterator[Finding]:
                     "see `raftlog docs registry` first",
                 ),
             ),
-            (TOPIC,),
+            (SCHEMAS_TOPIC,),
         )
 
 
@@ -56,7 +58,9 @@ def has_protected_schemas(facts: Facts) -> bool:
         and each.get(ACLS, Setting("")).value.lower() == "true"
         for each in brokers
     )
-    return is_on and any(partition.name.topic == TOPIC for partition in facts.partitions or ())
+    return is_on and any(
+        partition.name.topic == SCHEMAS_TOPIC for partition in facts.partitions or ()
+    )
 
 
 def check_schema_topic(facts: Facts) -> Iterator[Finding]:
@@ -75,7 +79,11 @@ def check_schema_topic(facts: Facts) -> Iterator[Finding]:
         for acl in acls
         for change in CHANGES
         if acl.operation in (change, "all")
-        and (acl.resource_name == TOPIC if acl.permission == "allow" else acl.host == EVERYBODY)
+        and (
+            acl.resource_name == SCHEMAS_TOPIC
+            if acl.permission == "allow"
+            else acl.host == EVERYBODY
+        )
     }
     for user in sorted(
         {
@@ -100,7 +108,7 @@ def check_schema_topic(facts: Facts) -> Iterator[Finding]:
                 Level.WARNING,
                 (
                     f"{'every user' if user == EVERYBODY else f'user {user}'} may change or "
-                    f"delete all schemas: an ACL for many topics includes {TOPIC}"
+                    f"delete all schemas: an ACL for many topics includes {SCHEMAS_TOPIC}"
                 ),
                 (
                     "The schema registry keeps its schemas in this topic, "
@@ -108,13 +116,17 @@ def check_schema_topic(facts: Facts) -> Iterator[Finding]:
                 ),
                 (
                     Fix(
-                        shell_command("raftlog", "acls", "deny", user, *changes, "--topic", TOPIC),
+                        shell_command(
+                            "raftlog", "acls", "deny", user, *changes, "--topic", SCHEMAS_TOPIC
+                        ),
                         when,
                     ),
                     Fix(
-                        shell_command("raftlog", "acls", "allow", user, *changes, "--topic", TOPIC),
+                        shell_command(
+                            "raftlog", "acls", "allow", user, *changes, "--topic", SCHEMAS_TOPIC
+                        ),
                         "if it is intended",
                     ),
                 ),
-                (TOPIC,),
+                (SCHEMAS_TOPIC,),
             )

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from itertools import groupby
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
+from raftlog.ids import EPOCH_MAX, NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
 from raftlog.protocol.batches import BatchHeader
 
 from .batch_order import offset_to_confirm
@@ -16,7 +16,6 @@ from .leaders import Leader
 from .single_fetch import PARTITION_BYTES_MAX
 
 NO_SESSION: Final = 0
-EPOCH_MAX: Final = 2**31 - 1
 
 
 class Position(NamedTuple):

@@ -18,9 +18,8 @@ from raftlog.client.lookups import FETCH_WAIT_MS
 from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey, Code
-from raftlog.ids import TopicPartition
+from raftlog.ids import EPOCH_MAX, TopicPartition
 from raftlog.records.fetching.broker_threads import Address, BrokerThreads, Request
-from raftlog.records.fetching.fetch_session import EPOCH_MAX
 from raftlog.records.fetching.leaders import PASSING_CODES, SLOW_S, Leaders
 from raftlog.records.fetching.single_fetch import ANSWER_BYTES_MAX
 

@@ -25,7 +25,6 @@ from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.broker.replication.set_aside.set_aside import SetAside
 from raftlog.config.node import Settings
 from raftlog.core.replication.fetch_sessions import (
-    EPOCH_MAX,
     FINAL_EPOCH,
     INITIAL_EPOCH,
     NO_SESSION,
@@ -36,7 +35,7 @@ from raftlog.core.replication.follower import backoff_ms
 from raftlog.core.replication.throttle import Throttle
 from raftlog.environment import Environment
 from raftlog.errors import ErrorCode, KafkaStorageError, RaftlogError, error_for
-from raftlog.ids import LeaderEpoch, NodeId, TopicId
+from raftlog.ids import EPOCH_MAX, LeaderEpoch, NodeId, TopicId
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection, PeerUnreachable
 from raftlog.protocol.apis import ApiKey

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from raftlog.core.coordinators.groups.codec import decode, encode_key, encode_value
 from raftlog.core.coordinators.groups.consumer.records import (
-    EPOCH_MAX,
     ClassicMetadata,
     ClassicProtocol,
     ConsumerGroupKey,
@@ -31,6 +30,7 @@ from raftlog.core.coordinators.groups.consumer.records import (
     TargetMemberValue,
 )
 from raftlog.errors import InvalidRecord
+from raftlog.ids import EPOCH_MAX
 
 T = uuid.UUID(int=7)
 U = uuid.UUID(int=2**127 + 5)

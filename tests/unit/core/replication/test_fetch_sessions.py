@@ -9,7 +9,6 @@ from typing import NamedTuple
 import pytest
 
 from raftlog.core.replication.fetch_sessions import (
-    EPOCH_MAX,
     EVICTION_MS,
     NO_SESSION,
     PARTITIONS_PER_FETCH_MAX,
@@ -23,6 +22,7 @@ from raftlog.errors import (
     FetchSessionTopicIdError,
     InvalidFetchSessionEpoch,
 )
+from raftlog.ids import EPOCH_MAX
 
 TOPIC = uuid.UUID(int=7)
 

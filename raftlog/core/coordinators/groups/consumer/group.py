@@ -32,7 +32,7 @@ from raftlog.core.coordinators.groups.records import Key, RecordKind
 from raftlog.core.coordinators.shard import TurnContext
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import IllegalGeneration, UnsupportedVersion
-from raftlog.ids import TopicName
+from raftlog.ids import EPOCH_MAX, TopicName
 from raftlog.protocol.consumer_protocol import CONSUMER_PROTOCOL_TYPE
 
 
@@ -71,7 +71,7 @@ class ConsumerMember(Member, frozen=True):
         """True if the member has had this partition since `epoch` or before."""
         topic_id, number = place
         return any(
-            owned.get(topic_id, {}).get(number, r.EPOCH_MAX) <= epoch
+            owned.get(topic_id, {}).get(number, EPOCH_MAX) <= epoch
             for owned in (self.current.assigned, self.current.revoking)
         )
 

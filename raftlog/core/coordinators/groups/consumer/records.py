@@ -15,7 +15,7 @@ from typing import Annotated, Final, NamedTuple, TypeAlias
 from msgspec import Struct, field
 
 from raftlog.core.coordinators.groups.records import ByGroup, ByMember, RecordKind
-from raftlog.ids import TopicId
+from raftlog.ids import EPOCH_MAX, TopicId
 from raftlog.protocol.declarations import (
     Bytes,
     Int8,
@@ -29,7 +29,6 @@ from raftlog.protocol.declarations import (
 )
 
 NO_EPOCH: Final = -1
-EPOCH_MAX: Final = 2**31 - 1
 
 
 class TopicPartitions(NamedTuple):
