@@ -24,6 +24,7 @@ MODULES: Final[Mapping[str, tuple[str, ...]]] = {
         "google.protobuf",
         "google.type",
         "re2",
+        "cachetools",
     ),
     "s3": ("obstore",),
     "tables": ("pyarrow", "numpy"),

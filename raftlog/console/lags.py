@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import OrderedDict, deque
-from functools import partial
+from collections import deque
+from functools import lru_cache, partial
 from typing import Final
 
 from raftlog.admin.connected import connect
@@ -51,14 +51,10 @@ class Histories:
     """The histories of the groups that people have looked at last."""
 
     def __init__(self) -> None:
-        self._histories: OrderedDict[str, History] = OrderedDict()
+        self._history_of = lru_cache(maxsize=GROUPS_MAX)(History)
 
     def of(self, name: str) -> History:
-        history = self._histories.setdefault(name, History(name))
-        self._histories.move_to_end(name)
-        while len(self._histories) > GROUPS_MAX:
-            self._histories.popitem(last=False)
-        return history
+        return self._history_of(name)
 
 
 def described(brokers: Brokers, name: str) -> GroupDescription:

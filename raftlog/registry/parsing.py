@@ -8,11 +8,13 @@ import asyncio
 import hashlib
 import logging
 import threading
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
+from operator import itemgetter
 from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+from cachetools import LRUCache
 
 from raftlog.registry import errors
 from raftlog.registry.errors import RegistryError
@@ -41,26 +43,26 @@ class Cache(Generic[Result]):
     """Forgets what was not used for the longest time. Threads may share it."""
 
     def __init__(self, size_bytes_max: int) -> None:
-        self.size_bytes = 0
-        self._size_bytes_max = size_bytes_max
-        self._entries: OrderedDict[bytes, tuple[Result, int]] = OrderedDict()
+        self._entries: LRUCache[bytes, tuple[Result, int]] = LRUCache(
+            size_bytes_max, getsizeof=itemgetter(1)
+        )
         self._lock = threading.Lock()
+
+    @property
+    def size_bytes(self) -> int:
+        return int(self._entries.currsize)
 
     def get(
         self, key: bytes, make: Callable[[], Result], size_of: Callable[[Result], int]
     ) -> Result:
-        with self._lock:
-            if key in self._entries:
-                self._entries.move_to_end(key)
-                return self._entries[key][0]
+        with self._lock, suppress(KeyError):
+            found, _ = self._entries[key]
+            return found
         made = make()
         size_bytes = size_of(made)
         with self._lock:
-            if key not in self._entries and size_bytes <= self._size_bytes_max:
-                self._entries[key] = made, size_bytes
-                self.size_bytes += size_bytes
-                while self.size_bytes > self._size_bytes_max:
-                    self.size_bytes -= self._entries.popitem(last=False)[1][1]
+            if size_bytes <= self._entries.maxsize:
+                self._entries.setdefault(key, (made, size_bytes))
         return made
 
 
