@@ -18,9 +18,12 @@ GOOGLE_PACKAGES: Final = (
     "google.rpc",
     "google.rpc.context",
 )
-# Python has no modules for these.
+# Python's protobuf has no modules for these. The folder google_protos has unchanged copies from
+# grpcio-tools 1.86.0, with Google's BSD licence. They use options of descriptor.proto, so a newer
+# copy may need a newer version of protobuf in pyproject.toml.
 FEATURES: Final = {
-    f"google/protobuf/{language}_features.proto": language for language in ("cpp", "java", "go")
+    f"google/protobuf/{name}": f"google_protos/{name}"
+    for name in ("cpp_features.proto", "java_features.proto", "go_features.proto")
 }
 CONFLUENT: Final = {  # As Kafka Connect's converter imports them.
     "confluent/meta.proto": """
@@ -49,11 +52,8 @@ def well_known(name: str) -> str | bytes | None:
     this name.
     """
     if name in FEATURES:
-        return (
-            resources.files("grpc_tools")
-            .joinpath(f"_proto/google/protobuf/{FEATURES[name]}_features.proto")
-            .read_text(encoding="utf-8")
-        )
+        file = resources.files("raftlog.registry.formats").joinpath(FEATURES[name])
+        return file.read_text(encoding="utf-8")
     module = _modules().get(name) if name.startswith("google/") else None
     return (
         CONFLUENT.get(name)

@@ -6,6 +6,7 @@ protoc is the independent compiler that the parser and the writer are compared w
 from __future__ import annotations
 
 import base64
+import sys
 from importlib import resources
 from pathlib import Path
 
@@ -167,6 +168,25 @@ def test_normalization_sorts_all_but_messages() -> None:
 def test_only_well_known_files_are_imported(name: str) -> None:
     with pytest.raises(ValueError, match=f"^import '{name}': File not found"):
         Protobuf(f'{PROTO3}import "{name}";', {})
+
+
+@pytest.mark.parametrize(
+    ("language", "feature"),
+    [
+        pytest.param("cpp", "string_type = VIEW", id="cpp"),
+        pytest.param("java", "legacy_closed_enum = true", id="java"),
+        pytest.param("go", "api_level = API_OPAQUE", id="go"),
+    ],
+)
+def test_features_of_languages_are_imported_without_grpcio_tools(
+    language: str, feature: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "grpc_tools", None)  # Any import of it fails.
+    text = (
+        f'edition = "2023"; import "google/protobuf/{language}_features.proto"; '
+        f"option features.(pb.{language}).{feature}; message M {{ string s = 1; }}"
+    )
+    assert feature in Protobuf(text, {}).text
 
 
 def test_texts_of_earlier_releases_are_read_and_found_again() -> None:
