@@ -23,7 +23,7 @@ from raftlog.system.processes import lower_own_priority
 from raftlog.system.signals import listen_for_stop
 from raftlog.tables.client import TableClient
 from raftlog.tables.rows import is_one_of, texts_of
-from raftlog.tables.sql import query
+from raftlog.tables.sql import OutOfMemory, query
 
 from .markup import cut
 from .queries import Job, Result, ResultColumn, too_large
@@ -116,7 +116,7 @@ def main() -> None:
     try:
         result = result_of(job)
     except ClientError as error:
-        problem = too_large(job.limits) if str(error).startswith("Out of Memory") else error
+        problem = too_large(job.limits) if isinstance(error, OutOfMemory) else error
         result = Result(
             problem=cut(str(problem), TEXT_CHARS_MAX),
             status=403 if isinstance(error, NotAuthorized) else 400,

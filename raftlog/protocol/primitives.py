@@ -30,6 +30,8 @@ TAGGED_FIELDS_MAX: Final = 32
 UUIDS_CACHED_MAX: Final = 4096
 
 
+# batches.py and records/formats/values.py have their own varints. Theirs may have 10 bytes, and
+# they run for each field of a record, where one more call makes an encoder about 14 % slower.
 def read_uvarint(buffer: Buffer, offset: int) -> tuple[int, int]:
     """Read an unsigned varint of at most 5 bytes."""
     value = shift = 0

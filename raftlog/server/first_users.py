@@ -29,7 +29,6 @@ RIGHTS_OF_PROGRAMS: Final = (
     (ResourceType.GROUP, Operation.READ),
     (ResourceType.TRANSACTIONAL_ID, Operation.WRITE),
 )
-# Programs may not write to it: they could delete all schemas, whatever the registry allows them.
 
 
 class FirstUser(NamedTuple):
@@ -72,6 +71,7 @@ def user_records(users: Iterable[FirstUser]) -> list[r.MetadataRecord]:
         if user.is_program
         for resource_type, operation in RIGHTS_OF_PROGRAMS
     )
+    # A program that writes to this topic could delete all schemas, whatever the registry allows.
     denials = (
         _acl(user.name, ResourceType.TOPIC, Operation.WRITE, SCHEMAS_TOPIC, Permission.DENY)
         for user in users

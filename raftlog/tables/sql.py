@@ -56,12 +56,17 @@ RESULT_ROWS: Final = 8192  # The size of a batch of the result.
 ATTEMPTS_MAX: Final = 5  # Each attempt after an overflow widens one more column.
 ANY_TOPIC: Final = ""  # It takes the declarations that name no topic.
 WRONG_QUERY: Final = (duckdb.ParserException, duckdb.BinderException, duckdb.CatalogException)
+OUT_OF_MEMORY: Final = "Out of Memory"
 NO_TABLE: Final = re.compile(r"Catalog Error: Table with name (.+) does not exist!")
 NO_COLUMN: Final = re.compile(
     r"Binder Error: (Referenced column .* not found|.* does not have a column "
     r"named|Could not find key)"
 )
 NO_EXTENSION: Final = re.compile(r"(.* exists in the \w+ extension)\.\n")
+
+
+class OutOfMemory(ClientError):
+    """The query needs more memory than DuckDB may use."""
 
 
 class Request(NamedTuple):
@@ -482,6 +487,8 @@ class Scans(Events):
             if OVERFLOW.search(reason):
                 self._misfits = []  # Their count is incomplete, and the next attempt has its own.
                 raise Overflow(reason, self.operands.most_extreme(reason)) from None
+            if reason.startswith(OUT_OF_MEMORY):
+                raise OutOfMemory(reason) from None
             missing = NO_TABLE.match(reason)
             if missing and missing[1] in self.topic_names:
                 reason = (

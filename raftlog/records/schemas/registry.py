@@ -382,7 +382,10 @@ class SchemaRegistry:
                 waiting.append((str(reference.name), needed, iter(needed.references or ())))
 
     def _ask(self, request: Callable[[], Answer]) -> Answer:
-        """Return the registry's answer. Raises Missing, SubjectForbidden, Unreachable, ClientError."""
+        """Return the registry's answer.
+
+        Raises Missing, SubjectForbidden, Unreachable, ClientError.
+        """
         kind = ClientError
         try:
             return request()

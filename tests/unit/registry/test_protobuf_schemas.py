@@ -186,7 +186,7 @@ def test_features_of_languages_are_imported_without_grpcio_tools(
         f'edition = "2023"; import "google/protobuf/{language}_features.proto"; '
         f"option features.(pb.{language}).{feature}; message M {{ string s = 1; }}"
     )
-    assert feature in Protobuf(text, {}).text
+    assert feature.replace(" = ", ": ") in Protobuf(text, {}).text
 
 
 def test_texts_of_earlier_releases_are_read_and_found_again() -> None:
