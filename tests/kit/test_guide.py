@@ -1,4 +1,4 @@
-"""The examples and recipes of the test kit's README, exactly as printed.
+"""The examples and recipes of the test kit's guides, exactly as printed.
 
 Together they are one small project with tests.
 """
@@ -15,7 +15,10 @@ from pathlib import Path
 
 import pytest
 
-GUIDE = resources.files("raftlog").joinpath("docs/guides/testing.md").read_text(encoding="utf-8")
+GUIDE = "\n".join(
+    resources.files("raftlog").joinpath(f"docs/guides/{page}").read_text(encoding="utf-8")
+    for page in ("testing.md", "testing-recipes.md")
+)
 BLOCKS = re.findall(r"```python\n(# (\S+)\n.*?)```(?:\n\n```text\n(.*?)```)?", GUIDE, re.DOTALL)
 FILES = {name: content for content, name, _ in BLOCKS}
 # Of the tests that are meant to fail.

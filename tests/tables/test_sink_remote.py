@@ -29,7 +29,7 @@ from tests.tables.lakes import Lake
 from tests.tables.rest_catalog import rest_catalog
 from tests.tables.sink_runs import before_commit, numbered
 
-PAGE = Path(raftlog.__file__).with_name("docs") / "guides/sink.md"
+PAGE = Path(raftlog.__file__).with_name("docs") / "guides/sink-to-s3.md"
 
 
 class Example(NamedTuple):
