@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.admin.queries.groups import (
     GROUPS_PER_REQUEST_MAX,
     SHARE,
@@ -14,23 +15,20 @@ from raftlog.admin.queries.groups import (
     list_groups,
 )
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, OffsetAt, known_offsets, list_offsets
-from raftlog.admin.queries.partitions import grouped
 from raftlog.admin.queries.shares import share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.client.wire import check, error_of
-from raftlog.codes import ApiKey
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.batches import iterate_batches
 
 from .checks.clients import DANGER_SHARE, FAR_BEHIND_MS
 from .facts import Clock, Facts, Reading
 
-BY_NAME_VERSION_MAX: Final = 12  # Later versions of Fetch have topic ids instead of names.
 LATELY_MS: Final = 600_000
-# Limits for reading the recent records of coordinators: per partition, and per response.
-PARTITION_BYTES_MAX: Final = 256 * 1024
-ANSWER_BYTES_MAX: Final = 4 * 1024 * 1024
+# For reading the recent records of coordinators.
+FETCH_LIMITS: Final = FetchLimits(
+    partition_bytes_max=256 * 1024, response_bytes_max=4 * 1024 * 1024
+)
 
 
 def active_groups(brokers: Brokers) -> list[str]:
@@ -186,41 +184,8 @@ def fetch(brokers: Brokers, offsets: Mapping[TopicPartition, int]) -> dict[Topic
 
     Raises ClientError if none could be read.
     """
-
-    def ask(
-        node_id: int, partitions: Sequence[TopicPartition]
-    ) -> dict[TopicPartition, bytes | ClientError]:
-        topics = [
-            {
-                "topic": topic,
-                "partitions": [
-                    _wanted(TopicPartition(topic, number), offsets) for number in numbers
-                ],
-            }
-            for topic, numbers in grouped(partitions).items()
-        ]
-        fields = {"max_wait": 0, "min_bytes": 0, "max_bytes": ANSWER_BYTES_MAX, "topics": topics}
-        answer = brokers.ask(ApiKey.FETCH, fields, node_id=node_id, version_max=BY_NAME_VERSION_MAX)
-        check(answer.error_code)
-        return {
-            TopicPartition(topic.topic, item.partition_index): error_of(item.error_code)
-            or bytes(item.records or b"")
-            for topic in answer.responses
-            for item in topic.partitions
-        }
-
-    found = brokers.ask_leaders(offsets, ask, retry_s=0)
-    problem = next((each for each in found.values() if isinstance(each, ClientError)), None)
-    if problem is not None and all(isinstance(each, ClientError) for each in found.values()):
-        raise problem
-    return {
-        partition: data for partition, data in found.items() if not isinstance(data, ClientError)
-    }
-
-
-def _wanted(partition: TopicPartition, offsets: Mapping[TopicPartition, int]) -> dict[str, int]:
-    return {
-        "partition": partition.partition,
-        "fetch_offset": offsets[partition],
-        "partition_max_bytes": PARTITION_BYTES_MAX,
-    }
+    found = fetch_partitions(brokers, offsets, FETCH_LIMITS, retry_s=0)
+    problems = [each for each in found.values() if isinstance(each, ClientError)]
+    if problems and len(problems) == len(found):
+        raise problems[0]
+    return {key: each.data for key, each in found.items() if not isinstance(each, ClientError)}

@@ -1,6 +1,7 @@
 """Requests to a cluster, as functions of a `Brokers`. They are not public. Start with topics.py.
 
 topics.py, offsets.py, configs.py, records.py    topics and their contents
+fetch.py                                         one Fetch to each leader, for all tools
 groups.py, shares.py, transactions.py            what clients are doing
 cluster.py, quorum.py, features.py, log_dirs.py  nodes
 scrubs.py                                        checks and repairs of a broker's files

@@ -6,14 +6,15 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.admin.queries.offsets import list_offsets
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, Refused
 from raftlog.client.lookups import (
     BY_NAME_VERSION_MAX,
     EARLIEST,
+    FETCH_WAIT_MS,
     LATEST,
-    fetch_request,
     produce_request,
 )
 from raftlog.client.wire import check
@@ -28,7 +29,9 @@ from raftlog.protocol.batches import (
     iterate_batches,
 )
 
-FETCH_BYTES: Final = 1 << 20
+FETCH_LIMITS: Final = FetchLimits(
+    partition_bytes_max=1 << 20, response_bytes_max=1 << 20, wait_ms=FETCH_WAIT_MS
+)
 
 
 class PartitionClient:
@@ -57,22 +60,35 @@ class PartitionClient:
         """
         offset = offsets.start
         while offset < offsets.stop:
-            fields, deadline_s = (
-                fetch_request(self.name, offset, size_bytes=FETCH_BYTES),
-                time.monotonic() + self._brokers.retry_s,
-            )
-            while not (
-                found := list(
-                    iterate_batches(self._ask(ApiKey.FETCH, fields, "partitions").records or b"")
-                )
-            ):
-                # Until then, the leader may be waiting for its archive.
-                if time.monotonic() >= deadline_s:
-                    raise ClientError(
-                        f"{self.name}: the leader has not sent offset {offset}; try again"
-                    )
+            found = self._batches_at(offset)
             yield from found
-            offset = found[-1][0].end_offset
+            last_header, _ = found[-1]
+            offset = last_header.end_offset
+
+    def _batches_at(self, offset: int) -> list[tuple[BatchHeader, memoryview]]:
+        """Return at least one batch. A leader sends none while it waits for its archive."""
+        deadline_s = time.monotonic() + self._brokers.retry_s
+        while True:
+            data = self._brokers.retry(lambda: self._fetch(offset))
+            found = list(iterate_batches(data))
+            if found:
+                return found
+            if time.monotonic() >= deadline_s:
+                raise ClientError(
+                    f"{self.name}: the leader has not sent offset {offset}; try again"
+                )
+
+    def _fetch(self, offset: int) -> bytes:
+        leaders = {self.name: self._take_leader()}
+        fetched = fetch_partitions(
+            self._brokers, {self.name: offset}, FETCH_LIMITS, retry_s=0, leaders=leaders
+        )[self.name]
+        if isinstance(fetched, Refused):
+            raise Refused(fetched.code, f"{self.name}: {fetched}")
+        if isinstance(fetched, ClientError):
+            raise fetched
+        self._leader = fetched.leader
+        return fetched.data
 
     def write(self, records: Sequence[Record], compression: Compression) -> None:
         """Write one batch with acks=all, as an idempotent producer."""
@@ -86,11 +102,8 @@ class PartitionClient:
             base_sequence=self._sequence,
             compression=compression,
         )
-        self._ask(
-            ApiKey.PRODUCE,
-            produce_request(self.name, batch, timeout_ms=self._brokers.timeout_ms),
-            "partition_responses",
-        )
+        request = produce_request(self.name, batch, timeout_ms=self._brokers.timeout_ms)
+        self._brokers.retry(lambda: self._produce(request))
         self._sequence = (self._sequence + len(records)) % SEQUENCE_END
 
     def _new_producer(self) -> Any:
@@ -101,25 +114,26 @@ class PartitionClient:
         check(answer.error_code, about="getting a producer id")
         return answer
 
-    def _ask(self, api_key: int, fields: dict[str, Any], partitions_field: str) -> Any:
-        def ask() -> Any:
-            # After an error it is looked up again.
-            leader = self._leader
-            self._leader = None
-            if leader is None:
-                found = self._brokers.leaders([self.name.topic]).get(
-                    self.name, ClientError(f"no such partition: {self.name}")
-                )
-                if isinstance(found, ClientError):
-                    raise found
-                leader = found
-            answer = self._brokers.ask(
-                api_key, fields, node_id=leader, version_max=BY_NAME_VERSION_MAX
-            )
-            check(getattr(answer, "error_code", 0), about=self.name)
-            result = getattr(answer.responses[0], partitions_field)[0]
-            check(result.error_code, getattr(result, "error_message", None), about=self.name)
-            self._leader = leader
-            return result
+    def _produce(self, request: dict[str, Any]) -> None:
+        leader = self._take_leader()
+        answer = self._brokers.ask(
+            ApiKey.PRODUCE, request, node_id=leader, version_max=BY_NAME_VERSION_MAX
+        )
+        result = answer.responses[0].partition_responses[0]
+        check(result.error_code, getattr(result, "error_message", None), about=self.name)
+        self._leader = leader
 
-        return self._brokers.retry(ask)
+    def _take_leader(self) -> int:
+        """Return the leader, and forget it.
+
+        Only a request that succeeds stores it again, so it is looked up after each error.
+        """
+        known = self._leader
+        self._leader = None
+        if known is not None:
+            return known
+        leaders = self._brokers.leaders([self.name.topic])
+        found = leaders.get(self.name, ClientError(f"no such partition: {self.name}"))
+        if isinstance(found, ClientError):
+            raise found
+        return found

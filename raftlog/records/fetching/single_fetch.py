@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import Final, NamedTuple
 
+from raftlog.admin.queries.fetch import FetchedPartition, FetchLimits, fetch_partitions
 from raftlog.admin.queries.offsets import bounds_of
-from raftlog.admin.queries.partitions import grouped
 from raftlog.client.brokers import Brokers, Leaders, is_retriable
 from raftlog.client.errors import ClientError, Refused, Unreachable
-from raftlog.client.lookups import BY_NAME_VERSION_MAX
 from raftlog.client.session import RETRY_PAUSE_S
-from raftlog.client.wire import check, error_of
-from raftlog.codes import ApiKey, Code
+from raftlog.client.wire import error_of
+from raftlog.codes import Code
 from raftlog.errors import MessageTooLarge, RaftlogError
 from raftlog.ids import TopicPartition
 from raftlog.records.text.lines import Consumed
@@ -49,62 +48,23 @@ def fetch(
 
     A partition gets none if the answer of its broker is full. Raises ClientError.
     """
+    limits = FetchLimits(partition_bytes_max=size_bytes, response_bytes_max=ANSWER_BYTES_MAX)
+    found = fetch_partitions(
+        brokers, offsets, limits, retry_s=retry_s, leaders=leaders, is_committed=is_committed
+    )
+    return {key: _batches_of(key, offsets[key], fetched) for key, fetched in found.items()}
 
-    def ask(
-        node_id: int, partitions: Sequence[TopicPartition]
-    ) -> dict[TopicPartition, Batches | ClientError]:
-        topics = [
-            {
-                "topic": topic,
-                "partitions": [
-                    {
-                        "partition": number,
-                        "fetch_offset": offsets[TopicPartition(topic, number)],
-                        "partition_max_bytes": size_bytes,
-                    }
-                    for number in numbers
-                ],
-            }
-            for topic, numbers in grouped(partitions).items()
-        ]
-        fields = {
-            "max_wait": 0,
-            "min_bytes": 0,
-            "max_bytes": ANSWER_BYTES_MAX,
-            "isolation_level": int(is_committed),
-            "topics": topics,
-        }
-        answer = brokers.ask(ApiKey.FETCH, fields, node_id=node_id, version_max=BY_NAME_VERSION_MAX)
-        check(answer.error_code)
-        found: dict[TopicPartition, Batches | ClientError] = {
-            key: Batches(key, b"", offsets[key]) for key in partitions
-        }
-        for topic in answer.responses:
-            for item in topic.partitions:
-                key = TopicPartition(topic.topic, item.partition_index)
-                end = item.last_stable_offset if is_committed else item.high_watermark
-                is_at_end = not item.error_code and not item.records and offsets[key] >= end
-                aborted = (
-                    [
-                        (each.first_offset, each.producer_id)
-                        for each in item.aborted_transactions or ()
-                    ]
-                    if is_committed
-                    else []
-                )
-                batches = Batches(
-                    key,
-                    bytes(item.records or b""),
-                    offsets[key],
-                    aborted=aborted,
-                    broker=f"broker {node_id}",
-                )
-                found[key] = (
-                    error_of(Code.OFFSET_OUT_OF_RANGE if is_at_end else item.error_code) or batches
-                )
-        return found
 
-    return brokers.ask_leaders(offsets, ask, leaders=leaders, retry_s=retry_s)
+def _batches_of(
+    key: TopicPartition, offset: int, fetched: FetchedPartition | ClientError
+) -> Batches | ClientError:
+    """The end of a partition counts as an offset that is out of range."""
+    if isinstance(fetched, ClientError):
+        return fetched
+    problem = error_of(Code.OFFSET_OUT_OF_RANGE) if fetched.is_at_end else None
+    return problem or Batches(
+        key, fetched.data, offset, aborted=fetched.aborted, broker=f"broker {fetched.leader}"
+    )
 
 
 def read_windows(
