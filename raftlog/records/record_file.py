@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
-from typing import Final, Literal
+from typing import Literal
 
 from raftlog.admin.arguments import one_name, whole_number
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.errors import InvalidArgument
+from raftlog.text.spelling import as_keyword
 
 from .record import Content, Record
 from .text import lines as text
 from .text.input import CSV, FORMATS, JSON_LINES, Layout, lines_from, opened, table_options
 from .text.rejects import Rejects
-
-OPTIONS: Final = r"(?<![\w'-])--(csv|json-lines|encoding|key-separator|key-field|key|tombstones|delimiter|columns|header-line|short-rows)(?![\w-])"
 
 
 @dataclass(frozen=True)
@@ -61,25 +59,14 @@ def reading(
 
     `note` gets warnings. Raises ClientError, and so do the records.
     """
-
-    def warn(line: str) -> None:
-        note(_with_fields(line))
-
-    def records(lines: Iterable[bytes], rejects: Rejects | None) -> Iterator[text.Record]:
-        with _naming_fields():
-            yield from layout.records(lines, note=warn, rejects=rejects)
-
-    with _naming_fields():
-        layout = _layout_of(file)
-    with (
-        opened(Path(file.path)) as source,
-        nullcontext()
-        if file.rejects is None
-        else Rejects(Path(file.rejects), warn=warn) as rejects,
-    ):
-        with _naming_fields():
-            lines = lines_from(source, file.encoding)
-        yield records(lines, rejects), rejects
+    layout = _layout_of(file)
+    with ExitStack() as stack:
+        source = stack.enter_context(opened(Path(file.path)))
+        rejects = None
+        if file.rejects is not None:
+            rejects = stack.enter_context(Rejects(Path(file.rejects), warn=note))
+        lines = lines_from(source, file.encoding, spell=as_keyword)
+        yield layout.records(lines, note=note, rejects=rejects), rejects
 
 
 def _layout_of(file: RecordFile) -> Layout:
@@ -124,25 +111,12 @@ def _layout_of(file: RecordFile) -> Layout:
         partition=text.ANY_PARTITION if by_key else common.partition,
         tombstones=file.tombstones,
         table=table_options(
-            file.delimiter, names, line, short_rows=file.short_rows, csv=file.format == CSV
+            file.delimiter,
+            names,
+            line,
+            short_rows=file.short_rows,
+            csv=file.format == CSV,
+            spell=as_keyword,
         ),
+        spell=as_keyword,
     )
-
-
-def _with_fields(message: str) -> str:
-    """Replace the command's options in a message with the fields of RecordFile."""
-    return re.sub(
-        OPTIONS,
-        lambda found: f'format="{found[1]}"' if found[1] in FORMATS else found[1].replace("-", "_"),
-        message,
-    )
-
-
-@contextmanager
-def _naming_fields() -> Iterator[None]:
-    try:
-        yield
-    except ClientError as error:
-        raise (InvalidArgument if isinstance(error, InvalidArgument) else ClientError)(
-            _with_fields(str(error))
-        ) from None

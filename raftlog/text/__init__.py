@@ -16,6 +16,7 @@ addresses.py       the servers of a cluster
 patterns.py        regular expressions that people type, whose search always ends
 linear_regex.py    regular expressions from clients, by RE2; portable_regex.py: the same without it
 names.py           what a misspelt name may mean
+spelling.py        how a message names an argument: `--key-field` or `key_field`
 shell.py           commands that are printed for copying
 log_lines.py       the lines of a log, with the text of clients escaped
 display.py         counts, sizes, times and names as text for people

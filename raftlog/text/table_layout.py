@@ -12,6 +12,8 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
+from .spelling import Spelling, as_option
+
 SEPARATORS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "vertical bars"}
 FIELD_CHARS_MAX: Final = 100_000_000
 LINES_AHEAD_MAX: Final = 100  # Lines that are read to recognise the layout.
@@ -44,6 +46,8 @@ class Options(NamedTuple):
     """The line that names the columns. The lines before it are left out."""
     may_be_short: bool = False
     """Rows may have fewer fields than there are columns. The missing ones are empty."""
+    spell: Spelling = as_option
+    """How messages name these options."""
 
 
 class Layout(NamedTuple):
@@ -105,6 +109,7 @@ class Ahead:
 
 def recognise(ahead: Ahead, options: Options) -> Layout:
     """Raises TableProblem."""
+    spell = options.spell
     line = options.names_line or 1
     separator = options.separator
     marked = _SEPARATOR_LINE.fullmatch(next(ahead.lines_from(0), ""))
@@ -112,9 +117,9 @@ def recognise(ahead: Ahead, options: Options) -> Layout:
         line = max(line, 2)
         separator = separator or marked[1].replace("\\t", "\t")
     if options.names_line is not None and not next(ahead.lines_from(line - 1), "").strip():
-        raise TableProblem(f"--header-line {line}: this line is empty, or does not exist")
+        raise TableProblem(f"{spell('header_line')} {line}: this line is empty, or does not exist")
     separators = [separator] if separator else list(SEPARATORS)
-    separator, row = _first_row(ahead, line, separators)
+    separator, row = _first_row(ahead, line, separators, spell)
     if row is None:
         return Layout(separator, options.names or (), len(ahead.lines))
     if options.names is not None:
@@ -123,7 +128,7 @@ def recognise(ahead: Ahead, options: Options) -> Layout:
         )
     note = None
     if row.is_title and options.names_line is None:
-        title, (separator, row) = row, _below_title(ahead, row, separator, separators)
+        title, (separator, row) = row, _below_title(ahead, row, separator, separators, spell)
         if row.line != title.line:
             note = (
                 f"line {row.line} names the columns: {listed(row.fields)}; "
@@ -133,19 +138,21 @@ def recognise(ahead: Ahead, options: Options) -> Layout:
     if skips_spaces:
         row = next(ahead.rows(separator, row.line, skips_spaces=True))
     names = [name.strip() for name in row.fields]
-    _check(names, row)
+    _check(names, row, spell)
     may_lack_names = (
         note is None and options.names_line is None and any(map(_NUMBER.fullmatch, names))
     )
     if may_lack_names:
         note = (
             f"{place_of(row.line, row.last_line)} names the columns: {listed(names)}; "
-            "if it is a record, name them with --columns"
+            f"if it is a record, name them with {spell('columns')}"
         )
     return Layout(separator, names, row.last_line, skips_spaces, note, may_lack_names)
 
 
-def _first_row(ahead: Ahead, line: int, separators: Sequence[str]) -> tuple[str, Row | None]:
+def _first_row(
+    ahead: Ahead, line: int, separators: Sequence[str], spell: Spelling
+) -> tuple[str, Row | None]:
     """Return the separator of the first row from this line on, and the row. Raises TableProblem."""
     firsts = {separator: next(ahead.rows(separator, line), None) for separator in separators}
     found = {
@@ -167,14 +174,14 @@ def _first_row(ahead: Ahead, line: int, separators: Sequence[str]) -> tuple[str,
             place = place_of(*next(iter(found.values()))[:2])
             raise TableProblem(
                 f"{place}: {' or '.join(SEPARATORS[each] for each in found)} may separate the "
-                "columns; choose with --delimiter"
+                f"columns; choose with {spell('delimiter')}"
             )
         return even[0], found[even[0]]
     return next(iter(found.items()), (separators[0], firsts[separators[0]]))
 
 
 def _below_title(
-    ahead: Ahead, title: Row, separator: str, separators: Sequence[str]
+    ahead: Ahead, title: Row, separator: str, separators: Sequence[str], spell: Spelling
 ) -> tuple[str, Row]:
     """Return the row that names the columns, and its separator: one below a title, or the first
     one.
@@ -183,7 +190,7 @@ def _below_title(
     """
     below = title
     for _ in range(ROWS_COMPARED):
-        found, row = _first_row(ahead, below.last_line + 1, separators)
+        found, row = _first_row(ahead, below.last_line + 1, separators, spell)
         if row is None:
             return separator, title
         if not row.is_title:
@@ -206,11 +213,12 @@ def _below_title(
     raise TableProblem(
         f"{place_of(title.line, title.last_line)} has one text, {title.fields[0]!r}, "
         f"and line {row.line} has {len(row.fields)} fields: "
-        "give the line that names the columns with --header-line, or the names with --columns"
+        f"give the line that names the columns with {spell('header_line')}, "
+        f"or the names with {spell('columns')}"
     )
 
 
-def _check(names: Sequence[str], row: Row) -> None:
+def _check(names: Sequence[str], row: Row, spell: Spelling) -> None:
     """Raises TableProblem if the names of the columns are none."""
     place = place_of(row.line, row.last_line)
     if names[0].startswith(("{", "[")):
@@ -222,7 +230,7 @@ def _check(names: Sequence[str], row: Row) -> None:
     if any("\0" in name for name in names):
         raise TableProblem(
             f"{place} has a zero byte: the file is not text, or has another encoding; "
-            "give it with --encoding"
+            f"give it with {spell('encoding')}"
         )
     repeated = next(
         (name for index, name in enumerate(names) if name and name in names[:index]), None
@@ -230,7 +238,7 @@ def _check(names: Sequence[str], row: Row) -> None:
     if repeated is not None:
         raise TableProblem(
             f"{place}: two columns are called {repeated!r}; rename them, "
-            f"or add --header-line {row.line} --columns with other names"
+            f"or add {spell('header_line')} {row.line} {spell('columns')} with other names"
         )
 
 

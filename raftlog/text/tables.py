@@ -42,6 +42,7 @@ class Table:
         """
         self._refuse = refuse
         self._note = note
+        self._spell = options.spell
         csv.field_size_limit(FIELD_CHARS_MAX)
         text = _lines_with_newlines(_decoded(lines, fix))
         ahead = Ahead(text)
@@ -111,7 +112,8 @@ class Table:
             raise TableProblem(f"{place}: {self._mismatch(row)}")
         if len(row) < width and any(names[len(row) :]) and not self._may_be_short:
             raise TableProblem(
-                f"{place}: {self._mismatch(row)}; if the last ones are empty, add --short-rows"
+                f"{place}: {self._mismatch(row)}; if the last ones are empty, "
+                f"add {self._spell('short_rows')}"
             )
         row = row[:width] + [""] * (width - len(row))
         fields = [(name, text) for name, text in zip(names, row, strict=True) if name or text]
@@ -119,7 +121,7 @@ class Table:
         if len(unnamed) > 1:
             raise TableProblem(
                 f"{place}: {unnamed[0]!r} and {unnamed[1]!r} are in columns without a name; "
-                "say which line names them with --header-line"
+                f"say which line names them with {self._spell('header_line')}"
             )
         return dict(fields)
 

@@ -13,6 +13,7 @@ from typing import BinaryIO, Final
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.text.compression import lines_in
 from raftlog.text.file_kinds import ARROW, AVRO, PARQUET, kind_of
+from raftlog.text.spelling import Spelling, as_option
 from raftlog.text.table_layout import Options
 
 from .lines import ANY_PARTITION, Headers, Record, records_of_csv, records_of_json, records_of_lines
@@ -42,8 +43,10 @@ class Layout:
     tombstones: bool
     table: Options
     has_schema: bool = False  # The values will be encoded with one.
+    spell: Spelling = as_option
 
     def __post_init__(self) -> None:
+        spell = self.spell
         if (
             sum(
                 (
@@ -56,17 +59,18 @@ class Layout:
             > 1
         ):
             raise InvalidArgument(
-                "--key, --key-separator, --key-field and --json-lines exclude each other"
+                f"{spell('key')}, {spell('key_separator')}, {spell('key_field')} and "
+                f"{spell('json_lines')} exclude each other"
             )
         if self.is_csv and (
             self.key_separator is not None or self.is_json_lines or self.tombstones
         ):
             raise InvalidArgument(
-                "--csv excludes --key-separator, --json-lines and --tombstones; "
-                "--key-field COLUMN chooses the key"
+                f"{spell('csv')} excludes {spell('key_separator')}, {spell('json_lines')} and "
+                f"{spell('tombstones')}; {spell('key_field')} COLUMN chooses the key"
             )
         if self.key_separator == b"":
-            raise InvalidArgument("--key-separator must not be empty")
+            raise InvalidArgument(f"{spell('key_separator')} must not be empty")
 
     def records(
         self, lines: Iterable[bytes], *, note: Callable[[str], None], rejects: Rejects | None
@@ -82,7 +86,7 @@ class Layout:
         partition = ANY_PARTITION if self.partition is None else self.partition
         if self.is_json_lines:
             records = records_of_json(
-                lines, headers=headers, partition=self.partition, refuse=refuse
+                lines, headers=headers, partition=self.partition, refuse=refuse, spell=self.spell
             )
         elif self.is_csv:
             records = records_of_csv(
@@ -106,6 +110,7 @@ class Layout:
                 partition=partition,
                 note=note,
                 refuse=refuse,
+                spell=self.spell,
             )
         return (
             (record._replace(value=record.value or None) for record in records)
@@ -121,18 +126,26 @@ def table_options(
     *,
     short_rows: bool,
     csv: bool,
+    spell: Spelling = as_option,
 ) -> Options:
     """Return how a table is written, where that can't be recognised. Raises InvalidArgument."""
     if not csv and (
         delimiter is not None or names is not None or header_line is not None or short_rows
     ):
-        raise InvalidArgument("--delimiter, --columns, --header-line and --short-rows need --csv")
+        raise InvalidArgument(
+            f"{spell('delimiter')}, {spell('columns')}, {spell('header_line')} and "
+            f"{spell('short_rows')} need {spell('csv')}"
+        )
     separator = None if delimiter is None else DELIMITERS.get(delimiter, delimiter)
     if separator is not None and (len(separator) != 1 or separator in '"\r\n\0'):
-        raise InvalidArgument(f"--delimiter must be one character or `tab`, not {delimiter!r}")
+        raise InvalidArgument(
+            f"{spell('delimiter')} must be one character or `tab`, not {delimiter!r}"
+        )
     if names is not None and ("" in names or len(set(names)) < len(names)):
-        raise InvalidArgument(f"--columns {','.join(names)!r} has a name twice, or an empty one")
-    return Options(separator, names, header_line, short_rows)
+        raise InvalidArgument(
+            f"{spell('columns')} {','.join(names)!r} has a name twice, or an empty one"
+        )
+    return Options(separator, names, header_line, short_rows, spell)
 
 
 @contextmanager
@@ -163,7 +176,7 @@ def table_kind(source: BinaryIO) -> str | None:
 
 
 def lines_from(
-    source: BinaryIO, encoding: str | None, *, name: str | None = None
+    source: BinaryIO, encoding: str | None, *, name: str | None = None, spell: Spelling = as_option
 ) -> Iterator[bytes]:
     """The lines of the input, in UTF-8 if it is text.
 
@@ -175,7 +188,7 @@ def lines_from(
         "".encode(encoding or "utf-8")
     except LookupError:
         raise InvalidArgument(
-            f"--encoding {encoding!r} is not known; use utf-8, utf-16, latin-1, windows-1252, "
-            f"{AS_BYTES} or another name"
+            f"{spell('encoding')} {encoding!r} is not known; use utf-8, utf-16, latin-1, "
+            f"windows-1252, {AS_BYTES} or another name"
         ) from None
     return lines_in(source, name or source.name, encoding=encoding)

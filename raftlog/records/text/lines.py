@@ -14,6 +14,7 @@ from raftlog.text import exact_json
 from raftlog.text.decoding import NotText, encode_argument, reason_of
 from raftlog.text.display import iso_time, printable
 from raftlog.text.json_documents import documents_in, numbered_lines
+from raftlog.text.spelling import Spelling, as_option
 from raftlog.text.table_layout import Options, TableProblem
 from raftlog.text.tables import Table
 from raftlog.text.times import timestamp_of
@@ -40,9 +41,6 @@ RECORD_FIELDS: Final = (
     "offset",
 )
 TABLE: Final = Options()  # All of it is recognised.
-ENCODING_FIX: Final = (
-    "save the file as UTF-8, or give its encoding with --encoding, such as windows-1252"
-)
 ESCAPES: Final = {"n": "\n", "t": "\t", "r": "\r", "0": "\0", "\\": "\\"}
 
 
@@ -108,6 +106,7 @@ def records_of_lines(
     partition: int,
     note: Callable[[str], None] = lambda text: None,
     refuse: Refuse | None = None,
+    spell: Spelling = as_option,
 ) -> Iterator[Record]:
     """One record for each line, or for each JSON document if a field of it is the key.
 
@@ -124,7 +123,9 @@ def records_of_lines(
             is_list = key_field.partition(".")[0].isdecimal()  # Then each line is an array.
             for number, document in numbered_lines(lines) if is_list else documents_in(lines):
                 try:
-                    record_key = _key_in(document, key_field, number, has_schema=has_schema)
+                    record_key = _key_in(
+                        document, key_field, number, has_schema=has_schema, spell=spell
+                    )
                 except ClientError as error:
                     take_or_raise(refuse, document, error)
                 else:
@@ -135,11 +136,15 @@ def records_of_lines(
         if first.strip() in (b"[", b"{"):
             note(
                 "line 1 begins a JSON document, but each line is sent as a record of its own; "
-                "--key-field sends whole documents"
+                f"{spell('key_field')} sends whole documents"
             )
         for number, raw in enumerate(chain([first], lines) if first else (), 1):
             line = raw.rstrip(b"\r\n")
-            if is_utf_8 and not line.isascii() and (problem := _encoding_problem(line)) is not None:
+            if (
+                is_utf_8
+                and not line.isascii()
+                and (problem := _encoding_problem(line, spell)) is not None
+            ):
                 is_utf_8 = False
                 if problem:
                     note(f"line {number}: {problem}")
@@ -177,7 +182,14 @@ def _kept(refuse: Refuse | None) -> Callable[[bytes], bytes]:
     return bytes if refuse is not None else lambda line: b""
 
 
-def _encoding_problem(line: bytes) -> str | None:
+def _encoding_fix(spell: Spelling) -> str:
+    return (
+        f"save the file as UTF-8, or give its encoding with {spell('encoding')}, "
+        "such as windows-1252"
+    )
+
+
+def _encoding_problem(line: bytes, spell: Spelling) -> str | None:
     """None for UTF-8, a warning for text in another encoding, and nothing to say about binary data,
     which has control characters.
     """
@@ -190,13 +202,13 @@ def _encoding_problem(line: bytes) -> str | None:
             if is_binary
             else (
                 f"{reason_of(error)}, so its bytes are sent as they are; if this is text, "
-                f"{ENCODING_FIX}"
+                f"{_encoding_fix(spell)}"
             )
         )
     return None
 
 
-def _key_in(line: bytes, path: str, number: int, *, has_schema: bool) -> bytes:
+def _key_in(line: bytes, path: str, number: int, *, has_schema: bool, spell: Spelling) -> bytes:
     """The field of a JSON line that is the key. Raises ClientError."""
     try:
         document = exact_json.loads(line)
@@ -206,7 +218,7 @@ def _key_in(line: bytes, path: str, number: int, *, has_schema: bool) -> bytes:
         if found is not MISSING and found is not None:
             return exact_json.text_of(found).encode()
     except (ValueError, RecursionError) as error:
-        raise ClientError(f"line {number} is not JSON: {_reason(error)}") from None
+        raise ClientError(f"line {number} is not JSON: {_reason(error, spell)}") from None
     raise ClientError(
         f"line {number} has no field {path!r}"
         if found is MISSING
@@ -245,7 +257,7 @@ def records_of_csv(
         None if rejects is None else lambda row, problem: rejects.add(csv_line(row), str(problem))
     )
     try:
-        table = Table(lines, options, note=note, fix=ENCODING_FIX, refuse=refuse)
+        table = Table(lines, options, note=note, fix=_encoding_fix(options.spell), refuse=refuse)
         if rejects is not None:
             rejects.begin(table.names)
         if key_column is not None and key_column not in table.names and table.names:
@@ -270,7 +282,12 @@ def records_of_csv(
 
 
 def records_of_json(
-    lines: Iterable[bytes], *, headers: Headers, partition: int | None, refuse: Refuse | None = None
+    lines: Iterable[bytes],
+    *,
+    headers: Headers,
+    partition: int | None,
+    refuse: Refuse | None = None,
+    spell: Spelling = as_option,
 ) -> Iterator[Record]:
     """One record per JSON document, in the form that `consume --json` prints.
 
@@ -282,12 +299,12 @@ def records_of_json(
     try:
         for number, line in documents_in(lines):
             try:
-                record = record_of_json(line)
+                record = record_of_json(line, spell)
             except (ValueError, RecursionError) as error:
                 take_or_raise(
                     refuse,
                     line,
-                    ClientError(f"line {number} is not a valid record: {_reason(error)}"),
+                    ClientError(f"line {number} is not a valid record: {_reason(error, spell)}"),
                 )
                 continue
             yield record._replace(
@@ -299,7 +316,7 @@ def records_of_json(
         raise ClientError(str(error)) from None
 
 
-def record_of_json(line: bytes) -> Record:
+def record_of_json(line: bytes, spell: Spelling = as_option) -> Record:
     """A record like `{"key": "k", "value": "v", "headers": [["name", "text"]], "partition": 0,
     "timestamp": 1700000000000}`.
 
@@ -315,7 +332,7 @@ def record_of_json(line: bytes) -> Record:
     unknown = next((name for name in fields if name not in RECORD_FIELDS), None)
     if unknown is not None:
         raise ValueError(
-            f"unknown field {unknown!r}; without --json-lines, the whole line is the value"
+            f"unknown field {unknown!r}; without {spell('json_lines')}, the whole line is the value"
         )
     if "value" not in fields and "value_base64" not in fields:
         raise ValueError(
@@ -458,14 +475,14 @@ def headers_text(headers: Sequence[tuple[str, bytes | None]]) -> bytes:
     )
 
 
-def _reason(error: Exception) -> str:
+def _reason(error: Exception, spell: Spelling) -> str:
     """Why a text is not valid JSON."""
     if isinstance(error, json.JSONDecodeError):
         return f"{error.msg} at column {error.colno}"
     if isinstance(error, RecursionError):
         return "it is nested too deeply"
     return (
-        f"{reason_of(error)}; {ENCODING_FIX}"
+        f"{reason_of(error)}; {_encoding_fix(spell)}"
         if isinstance(error, UnicodeDecodeError)
         else str(error)
     )
