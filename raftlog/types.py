@@ -5,6 +5,7 @@ Programs import them from here, because the modules that define them are interna
 
 from raftlog.admin.acls import Acl
 from raftlog.admin.arguments import ConfigValue, Duration, Names, OnError, Partitions
+from raftlog.admin.by_partition import ByPartition
 from raftlog.admin.choosing import Plan
 from raftlog.admin.cluster import Broker, BrokerDescription, ClusterDescription, SupportedApi
 from raftlog.admin.configs import Config, ConfigResource, ConfigSynonym
@@ -39,7 +40,7 @@ from raftlog.doctor.group_progress import GroupProgress, LagReason
 from raftlog.doctor.pace import Pace
 from raftlog.ids import TopicName, TopicPartition
 from raftlog.records.admin import Produced
-from raftlog.records.record import Content, Record
+from raftlog.records.record import ConsumedRecord, Content, Record
 from raftlog.records.record_file import RecordFile
 
 __all__ = [
@@ -48,11 +49,13 @@ __all__ = [
     "BrokerDescription",
     "BrokerLoad",
     "BrokerScrub",
+    "ByPartition",
     "ClusterDescription",
     "Config",
     "ConfigResource",
     "ConfigSynonym",
     "ConfigValue",
+    "ConsumedRecord",
     "Content",
     "Credential",
     "Damage",

@@ -13,6 +13,7 @@ connected.py  the base class of the families, and `connect`, with which a tool u
               that it needs
 arguments.py  checks the arguments that families share; choosing.py checks those of moves, and
               checked_calls.py flags and callbacks
+by_partition.py  the dict of results that have one entry for each partition
 queries/      the requests that the families, the doctor and other tools share
 
 A method about one thing raises its error. A method about many things tries all of them. Then it

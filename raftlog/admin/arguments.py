@@ -180,10 +180,19 @@ def milliseconds_of(duration: Duration, what: str, *, minimum: int = 0) -> int:
     return duration_ms
 
 
-def timestamp_of(when: datetime | str | int, what: str) -> int:
-    """Return the milliseconds of a datetime with a time zone, of a string such as `-10m`, or of a
-    number of milliseconds.
+def timestamp_of(when: datetime | timedelta | str | int, what: str) -> int:
+    """Return a time in milliseconds since 1970.
+
+    `when` is a datetime with a time zone, a timedelta for that long ago, a string such as `-10m`,
+    or a number of milliseconds.
     """
+    if isinstance(when, timedelta):
+        if when < timedelta(0):
+            raise InvalidArgument(
+                f"{what} is a negative timedelta; a positive one means that long ago"
+            )
+        now_ms = time.time_ns() // 1_000_000
+        return max(0, now_ms - when // MILLISECOND)
     if not isinstance(when, datetime):
         if not isinstance(when, str):
             whole_number(when, f"{what} in milliseconds", minimum=0)
@@ -193,7 +202,7 @@ def timestamp_of(when: datetime | str | int, what: str) -> int:
     return (when - EPOCH) // MILLISECOND
 
 
-def past_timestamp(when: datetime | str | int, what: str, *, instead: str) -> int:
+def past_timestamp(when: datetime | timedelta | str | int, what: str, *, instead: str) -> int:
     """Like `timestamp_of`, for a deletion.
 
     Refuses a number in the future: it would delete all records, and may be in another unit.

@@ -74,6 +74,13 @@ class Connected:
         """Close all connections. A later call opens new ones."""
         self._brokers.close()
 
+    def __repr__(self) -> str:
+        """Name the cluster. The client properties are left out, because they may have passwords."""
+        session = self._session
+        return (
+            f"{type(self).__name__}({session.bootstrap_servers!r}, timeout_s={session.timeout_s:g})"
+        )
+
     def __enter__(self) -> Self:
         return self
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from fnmatch import fnmatchcase
 from typing import Final, Literal
 
@@ -153,7 +153,7 @@ class GroupAdmin(Connected):
         group: str,
         *,
         to: Literal["earliest", "latest"] | int | None = None,
-        to_time: datetime | str | int | None = None,
+        to_time: datetime | timedelta | str | int | None = None,
         shift_by: int | None = None,
         partitions: Partitions | None = None,
         dry_run: bool = False,
@@ -349,7 +349,7 @@ def _has_members(group: GroupDescription | None) -> Refused | None:
 
 
 def _offset_choice(
-    to: str | int | None, to_time: datetime | str | int | None, shift_by: int | None
+    to: str | int | None, to_time: datetime | timedelta | str | int | None, shift_by: int | None
 ) -> OffsetChoice:
     if sum(value is not None for value in (to, to_time, shift_by)) != 1:
         raise InvalidArgument("give exactly one of to, to_time and shift_by")

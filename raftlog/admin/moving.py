@@ -10,6 +10,7 @@ from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 
 from .arguments import OnError, Partitions, choices_of, choose, one_name, successes, whole_number
+from .by_partition import ByPartition
 from .choosing import Plan, assignment_from, broker_ids, directories_from, node_id_of, rate_of
 from .connected import Connected
 from .moves import balance, cordons, leaving, reassigning
@@ -141,7 +142,7 @@ class MoveAdmin(Connected):
         *,
         to_brokers: Iterable[int] | None = None,
         replication_factor: int | None = None,
-    ) -> dict[TopicPartition, tuple[int, ...]]:
+    ) -> ByPartition[tuple[int, ...]]:
         """Return a plan for `reassign` that distributes these partitions evenly over `to_brokers`,
         with few moves.
 
@@ -167,13 +168,14 @@ class MoveAdmin(Connected):
         racks = running if nodes is None else {node: running[node] for node in nodes}
         current = {key: found.assignment[key] for key in chosen if key in found.assignment}
         machines = {node: machine for node, machine in found.machines.items() if node in racks}
-        return plan_moves(
+        plan = plan_moves(
             current,
             racks,
             replication_factor=replication_factor,
             cordoned=found.cordoned.intersection(racks),
             machines=machines,
         )
+        return ByPartition(plan)
 
     def reassign(
         self,

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final, Literal
 
 from raftlog.client.brokers import Brokers
@@ -24,6 +24,7 @@ from .arguments import (
     successes,
     timestamp_of,
 )
+from .by_partition import ByPartition
 from .connected import Connected
 from .queries.offsets import (
     EARLIEST,
@@ -117,7 +118,7 @@ class OffsetAdmin(Connected):
         *,
         internal: bool = False,
         on_error: OnError[TopicPartition] | None = None,
-    ) -> dict[TopicPartition, OffsetRange]:
+    ) -> ByPartition[OffsetRange]:
         """Return the start and end of partitions, see `list_partitions`. Raises NotFound.
 
         If a leader does not answer, its error is raised, or passed to `on_error` with the
@@ -126,26 +127,26 @@ class OffsetAdmin(Connected):
         found = offsets_at(
             self._brokers, choose(self._brokers, partitions, internal=internal), (EARLIEST, LATEST)
         )
-        return {
-            key: OffsetRange(start.offset, end.offset)
+        return ByPartition(
+            (key, OffsetRange(start.offset, end.offset))
             for key, (start, end) in successes(found, on_error).items()
-        }
+        )
 
     def find_offsets(
         self,
         partitions: Partitions | None = None,
         *,
-        at: datetime | str | int,
+        at: datetime | timedelta | str | int,
         internal: bool = False,
         on_error: OnError[TopicPartition] | None = None,
-    ) -> dict[TopicPartition, FoundOffset]:
+    ) -> ByPartition[FoundOffset]:
         """Return the first offset at or after a time in each partition.
 
         The other arguments and the errors are those of `describe_offsets`.
 
-        `at` is a datetime with a time zone, milliseconds since 1970, a string such as `"-10m"` or
-        `"yesterday"`, or one of `"earliest"`, `"latest"`, `"max-timestamp"`, `"earliest-local"`,
-        `"latest-tiered"` and `"earliest-pending-upload"`.
+        `at` is a datetime with a time zone, a timedelta for that long ago, milliseconds since 1970,
+        a string such as `"-10m"` or `"yesterday"`, or one of `"earliest"`, `"latest"`,
+        `"max-timestamp"`, `"earliest-local"`, `"latest-tiered"` and `"earliest-pending-upload"`.
         """
         time_ms = (
             SPECIAL_TIMES[at]
@@ -155,20 +156,20 @@ class OffsetAdmin(Connected):
         found = offsets_at(
             self._brokers, choose(self._brokers, partitions, internal=internal), (time_ms,)
         )
-        return {
-            key: FoundOffset(*(None if number < 0 else number for number in answer))
+        return ByPartition(
+            (key, FoundOffset(*(None if number < 0 else number for number in answer)))
             for key, (answer,) in successes(found, on_error).items()
-        }
+        )
 
     def delete_records(
         self,
         partitions: Partitions | Mapping[tuple[str, int], Limit] | Mapping[TopicPartition, Limit],
         *,
         before_offset: Limit | None = None,
-        before_time: datetime | str | int | None = None,
+        before_time: datetime | timedelta | str | int | None = None,
         progress: OnProgress | None = None,
         on_error: OnError[TopicPartition] | None = None,
-    ) -> dict[TopicPartition, int]:
+    ) -> ByPartition[int]:
         """Delete the oldest records of partitions, see `list_partitions`.
 
         Returns the new start offset of each partition.
@@ -217,7 +218,7 @@ class OffsetAdmin(Connected):
                         len(wanted),
                     )
                 )
-        return successes(dict(sorted(outcomes.items())), on_error)
+        return ByPartition(successes(dict(sorted(outcomes.items())), on_error))
 
 
 def _offset_of(limit: object) -> int:

@@ -3,6 +3,8 @@
 Nothing here prints: problems go to callbacks.
 
 admin.py        start here: `Admin.produce` and `Admin.consume`          record.py       their public `Record`
+producing.py    the steps of `Admin.produce` and `raftlog produce`
+consuming.py    the steps of `Admin.consume` and `raftlog consume`
 
 Sending
 sender.py       sends and counts, also in transactions                   producers.py    the settings of librdkafka

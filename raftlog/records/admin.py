@@ -1,51 +1,47 @@
-"""`Admin`'s methods for records: write them to a topic, and read them."""
+"""`Admin`'s methods for records: write them to a topic, and read them.
+
+They share their steps with the commands: see producing.py and consuming.py.
+"""
 
 from __future__ import annotations
 
 import os
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, nullcontext
-from dataclasses import dataclass, replace
-from datetime import datetime
-from itertools import chain, islice
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from dataclasses import dataclass
+from datetime import datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal
 
-from raftlog.admin.arguments import Names, names_of, one_name, timestamp_of, whole_number
+from raftlog.admin.arguments import Names, names_of, one_name
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import Connected
-from raftlog.admin.queries.offsets import OffsetChoice
-from raftlog.admin.queries.partitions import Choice, choose_partitions, find_topics
 from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.client.session import Session
-from raftlog.ids import TopicPartition
 from raftlog.registry.embedded import EmbeddedRegistry
+from raftlog.text.spelling import as_keyword
 
+from .consuming import LIBRARY, ConsumeOptions, Consumption, Decode, partitions_of
 from .delivery_problems import ends_sending, error_of_kind
-from .reading.filters import compile_filter
+from .producing import ProduceOptions, with_original_topic
 from .reading.open_readers import closed_at_exit
-from .reading.ranges import Range, find_range
-from .reading.reader import READ_COMMITTED, READ_UNCOMMITTED, Events, Reader, Selection, Tail
-from .record import Record, record_of
+from .reading.reader import Events
+from .record import ConsumedRecord, Record, record_of
 from .record_file import RecordFile, reading
 from .schemas.registry_access import open_registry
-from .sending.ignored_properties import warn_for_reader
-from .sending.partitioners import choose_partitioner
 from .sending.placement import Placement
-from .sending.producers import COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
-from .sending.sender import POLL_EVERY, Sender, TransactionalSender
-from .share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
+from .sending.producers import DELIVERY_TIMEOUT_S_DEFAULT, has_topic
+from .sending.sender import POLL_EVERY, Sender
 from .text import lines
+from .text.rejects import Rejects
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
 
     from .schemas.registry import SchemaRegistry
-
-Decode: TypeAlias = Callable[[lines.Consumed], lines.Consumed] | None
 
 PROGRESS_EVERY_S: Final = 1.0
 
@@ -74,7 +70,7 @@ class RecordAdmin(Connected):
     def produce(
         self,
         topic: str,
-        records: Iterable[Record | bytes | str] | RecordFile,
+        records: Iterable[Record | bytes | str | Mapping[str, Any]] | RecordFile,
         *,
         compression: str = "none",
         acks: Literal["all", 1, 0] = "all",
@@ -89,7 +85,7 @@ class RecordAdmin(Connected):
     ) -> Produced:
         """Write records to a topic, and return when all in-sync replicas have them.
 
-        Bytes or a string are the value of a record without a key.
+        Bytes, a string or a dict are the value of a record without a key. A dict is sent as JSON.
 
         `records` may be a generator of any length, or a RecordFile. The producer is idempotent, so
         it writes no record twice and keeps their order in each partition. Keys choose partitions as
@@ -109,96 +105,46 @@ class RecordAdmin(Connected):
         stay. With a `transactional_id`, all records are one transaction instead, which a failure
         aborts. With `transaction_size`, a transaction is committed after each so many records.
         """
-        if isinstance(records, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(
-            records, Iterable | RecordFile
-        ):
-            raise InvalidArgument(
-                "records must be a list, another iterable of records or a RecordFile, "
-                f"not {type(records).__name__}"
-            )
-        if compression not in COMPRESSIONS:
-            raise InvalidArgument(
-                f"compression must be one of {', '.join(COMPRESSIONS)}, not {compression!r}"
-            )
-        if schema is not None and registry is None:
-            raise InvalidArgument("a schema needs a registry")
-        seconds_of(delivery_timeout_s, "delivery_timeout_s", minimum=1, maximum=1_000_000)
-        if not isinstance(schema, str | os.PathLike | None):
-            raise InvalidArgument(f"schema must be the path of a file, not {type(schema).__name__}")
-        _check_delivery(acks, rate, transactional_id, transaction_size)
-        partitioner = choose_partitioner(partitioner, self._session.properties)
-        if (
-            transactional_id is not None
-            and isinstance(records, RecordFile)
-            and records.rejects is not None
-        ):
-            raise InvalidArgument(
-                "rejects and transactional_id exclude each other: "
-                "a transaction is sent as a whole, or not at all"
-            )
-        self._partitions_of([one_name(topic, "topic")], None)
+        _check_produce_types(records, schema, rate, delivery_timeout_s)
+        options = ProduceOptions(
+            spell=as_keyword,
+            topic=one_name(topic, "topic"),
+            compression=compression,
+            acks=acks,
+            partitioner=partitioner,
+            transactional_id=transactional_id,
+            transaction_size=transaction_size,
+            delivery_timeout_s=delivery_timeout_s,
+            registry=registry,
+            schema=None if schema is None else Path(schema),
+            has_rejects=isinstance(records, RecordFile) and records.rejects is not None,
+        )
+        options.check(self._session)
+        partitions_of(self._brokers, [topic], None)  # It raises NotFound.
         session = self._brokers.live_session()
         report: OnProgress = progress or (lambda _: None)
 
         def warn(line: str) -> None:
             report(Progress(line))
 
-        with (
-            reading(records, warn)
-            if isinstance(records, RecordFile)
-            else nullcontext((_all_outgoing(records), None)) as (given, rejects)
-        ):
-            # It may name its topic.
-            first = (
-                list(islice(given, 1))
-                if registry is not None and isinstance(records, RecordFile)
-                else []
-            )
-            source = _Source(chain(first, given))
+        with _opened(records, warn) as (given, rejects):
+            original = ""
+            if registry is not None and isinstance(records, RecordFile):
+                original, given = with_original_topic(given)
+            source = _Source(given)
             outgoing: Iterable[lines.Record] = source
             with as_client_errors():
                 if registry is not None:
-                    path, refuse = (
-                        None if schema is None else Path(schema),
-                        None if rejects is None else rejects.add,
+                    schemas = self._open_registry(registry)
+                    outgoing = options.encode(
+                        source, schemas, original=original, rejects=rejects, note=warn, warn=warn
                     )
-                    original = first[0].source if first else ""
-                    outgoing = self._open_registry(registry).encode(
-                        source,
-                        topic,
-                        path,
-                        refuse,
-                        argument="schema=",
-                        original=original,
-                        note=warn,
-                        warn=warn,
-                    )
-                producer = open_producer(
-                    session,
-                    acks=str(acks),
-                    compression=compression,
-                    delivery_timeout_s=delivery_timeout_s,
-                    transactional_id=transactional_id,
-                    partitioner=partitioner,
-                    warn=Events().warn,
-                )
+                producer = options.open_producer(session, warn=Events().warn)
             # It makes the producer ready half a second sooner.
             has_topic(producer, topic, timeout_s=session.timeout_s)
             if isinstance(records, Placement):  # The rows of a table arrive in this form.
                 outgoing = records.placed(outgoing, session, producer, topic)
-            if transactional_id is None:
-                sender = Sender(
-                    session, producer, topic, acks=str(acks), rejects=rejects, warn=warn
-                )
-            else:
-                sender = TransactionalSender(
-                    session,
-                    producer,
-                    topic,
-                    size=transaction_size,
-                    timeout_s=delivery_timeout_s,
-                    warn=warn,
-                )
+            sender = options.open_sender(session, producer, rejects=rejects, warn=warn)
             source.send_with(sender, outgoing, report, rate=rate, has_rejects=rejects is not None)
         end_offsets = {} if acks == 0 else dict(sorted(sender.end_offsets.items()))
         return Produced(
@@ -213,8 +159,8 @@ class RecordAdmin(Connected):
         *,
         partitions: int | Iterable[int] | None = None,
         offset: int | None = None,
-        since: datetime | str | int | None = None,
-        until: datetime | str | int | None = None,
+        since: datetime | timedelta | str | int | None = None,
+        until: datetime | timedelta | str | int | None = None,
         tail: int | None = None,
         count: int | None = None,
         follow: bool = False,
@@ -226,7 +172,7 @@ class RecordAdmin(Connected):
         acknowledge: Literal["accept", "release", "reject"] = "accept",
         read_committed: bool = False,
         registry: str | None = None,
-    ) -> Generator[Record, None, None]:
+    ) -> Generator[ConsumedRecord, None, None]:
         """Return an iterator over the records of topics, in the order of each partition.
 
         A pattern such as `"log*"` stands for its topics.
@@ -236,7 +182,7 @@ class RecordAdmin(Connected):
         ends where the partitions ended when this method was called, before the time `until`, or
         after `count` records. With `follow` it waits for new records instead, also while the
         cluster can't be reached. `tail` selects the newest records of all partitions together,
-        sorted by time.
+        sorted by time. A timedelta as `since` or `until` means that long ago.
 
         `key`, the regular expression `grep` for the value, and conditions for fields of JSON values
         such as `where="amount>400"` select records. `count` and `tail` count only the selected
@@ -263,97 +209,27 @@ class RecordAdmin(Connected):
         ClientError if records are deleted before it has read them, or their topic is created again.
         A compressed batch may have 100 MB when it is unpacked; a larger one raises ClientError.
         """
-        places = {
-            "partitions": partitions,
-            "offset": offset,
-            "since": since,
-            "until": until,
-            "tail": tail,
-        }
-        conditions = names_of(where, "condition")
-        choices = {
-            "key": key,
-            "grep": grep,
-            "where": conditions or None,
-            "read_committed": read_committed or None,
-            "group": group,
-        }
-        _exclude("offset", offset, since=since, tail=tail)
-        _exclude("tail", tail, since=since, count=count)
-        _exclude("until", until, follow=follow or None)
-        _exclude("group", group, **places)
-        _exclude("share_group", share_group, **places, **choices)
-        if any(name is not None and not one_name(name, "group") for name in (group, share_group)):
-            raise InvalidArgument("the name of the group must not be empty")
-        if acknowledge not in (ACCEPT, RELEASE, REJECT) or (
-            acknowledge != ACCEPT and share_group is None
-        ):
-            raise InvalidArgument(
-                "acknowledge needs share_group, and must be accept, release or reject, "
-                f"not {acknowledge!r}"
-            )
-        if not (isinstance(key, str | bytes | None) and isinstance(grep, str | None)):
-            raise InvalidArgument("key must be a string or bytes, and grep must be a string")
-        first = 0 if offset is None else whole_number(offset, "offset", minimum=-(2**63))
-        start = (
-            OffsetChoice(to_offset=first)
-            if since is None
-            else OffsetChoice(time_ms=timestamp_of(since, "since"))
-        )
-        until_ms = None if until is None else timestamp_of(until, "until")
-        last = max(0, -first) if tail is None else whole_number(tail, "tail", minimum=1)
-        selection = Selection(
-            is_wanted=compile_filter(key=key, grep=grep, where=conditions, is_library=True),
-            count=None if count is None else whole_number(count, "count", minimum=0),
+        options = ConsumeOptions(
+            behavior=LIBRARY,
+            partitions=partitions,
+            offset=offset,
+            since=since,
+            until=until,
+            tail=tail,
+            count=count,
             follow=follow,
+            key=key,
+            grep=grep,
+            where=names_of(where, "condition") or None,
+            group=group,
+            share_group=share_group,
+            acknowledge=acknowledge,
+            read_committed=read_committed,
         )
-        topics = find_topics(self._brokers, names_of(topic, "topic"))
-        if not topics:
-            raise InvalidArgument("name at least one topic")
-        chosen = self._partitions_of(topics, partitions)
-        session = self._brokers.live_session()
-        warn_for_reader(session.properties, Events().warn)
-        with as_client_errors():
-            decode: Decode = (
-                self._open_registry(registry).decoder(topics)
-                if registry is not None
-                else _without_schema
-                if conditions
-                else None
-            )
-        if (
-            decode is not None
-            and registry is not None
-            and (key is not None or grep is not None or conditions)
-        ):
-            decode = _strict(decode)
-        if share_group is not None:
-            return closed_at_exit(
-                _read_shared(session, topics, share_group, selection, acknowledge, decode)
-            )
-        is_alone = group is None
-        wanted = find_range(
-            self._brokers,
-            chosen,
-            start=start if is_alone else None,
-            until_ms=until_ms,
-            last=last,
-            is_committed=read_committed,
-            ends_now=is_alone and not follow,
-        )
-        isolation = READ_COMMITTED if read_committed else READ_UNCOMMITTED
-        return closed_at_exit(
-            _read(
-                session,
-                topics,
-                wanted,
-                selection,
-                isolation,
-                decode,
-                group=group,
-                is_tail=tail is not None,
-            )
-        )
+        topics = names_of(topic, "topic")
+        consumption = Consumption(self._brokers, topics, options, warn=Events().warn)
+        decode = self._decoder(registry, consumption.topics, options)
+        return closed_at_exit(_read(consumption, decode, group))
 
     def close(self) -> None:
         """Close all connections. A later call opens new ones."""
@@ -363,19 +239,15 @@ class RecordAdmin(Connected):
             embedded.close()
         super().close()
 
-    def _partitions_of(
-        self, topics: Sequence[str], numbers: int | Iterable[int] | None
-    ) -> list[TopicPartition]:
-        given = numbers if isinstance(numbers, Iterable) else [numbers]
-        chosen = (
-            None
-            if numbers is None
-            else tuple(whole_number(number, "a partition", minimum=0) for number in given)
-        )
-        return choose_partitions(
-            self._brokers.retry(lambda: self._brokers.metadata(topics)),
-            [Choice(topic, chosen) for topic in topics],
-        )
+    def _decoder(
+        self, registry: str | None, topics: Sequence[str], options: ConsumeOptions
+    ) -> Decode:
+        """Return the function that converts or checks each record before the filters see it."""
+        if registry is None:
+            return _without_schema if options.where else None
+        with as_client_errors():
+            decode = self._open_registry(registry).decoder(topics)
+        return _strict(decode) if options.has_filter else decode
 
     def _open_registry(self, url: str) -> SchemaRegistry:
         def start(session: Session) -> str:
@@ -385,34 +257,34 @@ class RecordAdmin(Connected):
         return open_registry(self._brokers.live_session(), one_name(url, "registry"), start=start)
 
 
-def _exclude(name: str, value: object, **others: object) -> None:
-    """Raise InvalidArgument if an argument is given together with one of the others."""
-    for other, given in others.items():
-        if value is not None and given is not None:
-            raise InvalidArgument(f"{name} and {other} exclude each other")
-
-
-def _check_delivery(
-    acks: object, rate: object, transactional_id: str | None, transaction_size: int | None
+def _check_produce_types(
+    records: object, schema: object, rate: object, delivery_timeout_s: object
 ) -> None:
-    """Raises InvalidArgument."""
-    if repr(acks) not in ("'all'", "1", "0"):
-        raise InvalidArgument(f'acks must be "all", 1 or 0, not {acks!r}')
+    """Check what the command leaves to its parser. Raises InvalidArgument."""
+    is_one_value = isinstance(records, (str, bytes, bytearray, memoryview, Mapping))
+    if is_one_value or not isinstance(records, Iterable | RecordFile):
+        raise InvalidArgument(
+            "records must be a list, another iterable of records or a RecordFile, "
+            f"not {type(records).__name__}"
+        )
+    if not isinstance(schema, str | os.PathLike | None):
+        raise InvalidArgument(f"schema must be the path of a file, not {type(schema).__name__}")
+    seconds_of(delivery_timeout_s, "delivery_timeout_s", minimum=1, maximum=1_000_000)
     if rate is not None and (
         isinstance(rate, bool) or not isinstance(rate, int | float) or not 0.001 <= rate <= 1e12
     ):
         raise InvalidArgument(
             f"rate must be a number of records per second from 0.001 to 1e12, not {rate!r}"
         )
-    if transaction_size is not None:
-        whole_number(transaction_size, "transaction_size", minimum=1)
-    if transactional_id is None:
-        if transaction_size is not None:
-            raise InvalidArgument("transaction_size needs a transactional_id")
-    elif not one_name(transactional_id, "transactional id"):
-        raise InvalidArgument("the transactional id must not be empty")
-    elif acks != "all":
-        raise InvalidArgument('a transactional_id needs acks="all"')
+
+
+def _opened(
+    records: Iterable[object] | RecordFile, warn: Callable[[str], None]
+) -> AbstractContextManager[tuple[Iterable[lines.Record], Rejects | None]]:
+    """Return a context with the records to send, and the file for those that are refused."""
+    if isinstance(records, RecordFile):
+        return reading(records, warn)
+    return nullcontext((_all_outgoing(records), None))
 
 
 class _Source:
@@ -491,11 +363,12 @@ def _all_outgoing(records: Iterable[object]) -> Iterator[lines.Record]:
 def _outgoing(record: object, number: int) -> lines.Record:
     if isinstance(record, lines.Record):  # The rows of a table arrive in this form.
         return record
-    if isinstance(record, (bytes, bytearray, memoryview, str)):
+    if isinstance(record, (bytes, bytearray, memoryview, str, Mapping)):
         record = Record(record)
     if not isinstance(record, Record):
         raise InvalidArgument(
-            f"record {number} must be a Record, bytes or a string, not {type(record).__name__}"
+            f"record {number} must be a Record, bytes, a string or a dict, "
+            f"not {type(record).__name__}"
         )
     if record.timestamp_ms is not None and record.timestamp_ms <= lines.NOW:
         raise InvalidArgument(
@@ -512,69 +385,28 @@ def _outgoing(record: object, number: int) -> lines.Record:
 
 
 def _read(
-    session: Session,
-    topics: Sequence[str],
-    wanted: Range,
-    selection: Selection,
-    isolation: str,
-    decode: Decode,
-    *,
-    group: str | None,
-    is_tail: bool,
-) -> Generator[Record, None, None]:
+    consumption: Consumption, decode: Decode, group: str | None
+) -> Generator[ConsumedRecord, None, None]:
+    """Yield the records in their public form. The reader connects when the first is requested."""
     with as_client_errors():
-        reader = Reader(
-            session, topics, events=Events(), group=group, isolation=isolation, decode=decode
-        )
-    with closing(reader):
-        if group is not None:
-            yield from _read_as_member(reader, group, selection)
-        elif is_tail:
-            yield from _decoded(reader.newest(selection, Tail(wanted.bounds, wanted.last)))
-        else:
-            reader.seek(wanted)
-            yield from _decoded(reader.records(selection))
+        reader = consumption.open_reader(Events(), decode)
+    with closing(reader), _group_errors(group), closing(consumption.records(reader)) as records:
+        for found in records:
+            yield record_of(_checked(found))
 
 
-def _read_as_member(reader: Reader, group: str, selection: Selection) -> Iterator[Record]:
-    """Take one record at a time.
-
-    A slow caller would be removed from the group before the end of a batch, and would never commit.
-    """
+@contextmanager
+def _group_errors(group: str | None) -> Iterator[None]:
+    """Convert the errors of librdkafka, which only a member of a consumer group imports."""
+    if group is None:
+        yield
+        return
     from confluent_kafka import KafkaException
 
     try:
-        reader.subscribe()
-        yield from _decoded(reader.records(replace(selection, batch_max=1)))
+        yield
     except KafkaException as error:
         raise error_of_kind(error.args[0], f"group {group}: {error.args[0].str()}") from None
-
-
-def _read_shared(
-    session: Session,
-    topics: Sequence[str],
-    group: str,
-    selection: Selection,
-    answer: str,
-    decode: Decode,
-) -> Generator[Record, None, None]:
-    with as_client_errors():
-        reader = ShareReader(session, topics, group, events=Events(), decode=decode)
-    with closing(reader):
-        yield from _decoded(
-            reader.records(
-                answer=answer,
-                count=selection.count,
-                follow=selection.follow,
-                may_repeat=selection.follow,
-            )
-        )
-
-
-def _decoded(records: Generator[lines.Consumed]) -> Iterator[Record]:
-    """Yield the records in their public form."""
-    with closing(records):
-        yield from (record_of(_checked(found)) for found in records)
 
 
 def _checked(found: lines.Consumed) -> lines.Consumed:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
@@ -38,7 +39,7 @@ class Record:
 
     def __init__(
         self,
-        value: Content,
+        value: Content | Mapping[str, Any],
         *,
         key: Content = None,
         headers: Mapping[str, Content] | Iterable[tuple[str, Content]] = (),
@@ -47,7 +48,7 @@ class Record:
         partition: int | None = None,
         offset: int | None = None,
     ) -> None:
-        """Strings are encoded as UTF-8.
+        """Strings are encoded as UTF-8. A dict as the value is encoded as JSON.
 
         `timestamp_ms` may also be a datetime with a time zone. Raises InvalidArgument.
 
@@ -56,6 +57,8 @@ class Record:
         """
         if isinstance(timestamp_ms, datetime):
             timestamp_ms = timestamp_of(timestamp_ms, "the timestamp")
+        if isinstance(value, Mapping):
+            value = _json_of(value)
         vars(self).update(
             value=_bytes_of(value, "value"),
             key=_bytes_of(key, "key"),
@@ -72,12 +75,30 @@ class Record:
         return None if self.timestamp_ms is None else EPOCH + self.timestamp_ms * MILLISECOND
 
 
-def record_of(found: Consumed) -> Record:
+class ConsumedRecord(Record):
+    """A `Record` that was read from a topic, so its topic, partition and offset are never None.
+
+    It is equal to a `Record` with the same fields.
+    """
+
+    topic: str
+    partition: int
+    offset: int
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Record):
+            return NotImplemented
+        return vars(self) == vars(other)
+
+    __hash__ = Record.__hash__
+
+
+def record_of(found: Consumed) -> ConsumedRecord:
     """Return a record that was read.
 
     It skips the checks of arguments: whatever a topic has must be readable.
     """
-    record = Record.__new__(Record)
+    record = ConsumedRecord.__new__(ConsumedRecord)
     vars(record).update(
         value=found.value,
         key=found.key,
@@ -88,6 +109,13 @@ def record_of(found: Consumed) -> Record:
         offset=found.offset,
     )
     return record
+
+
+def _json_of(value: Mapping[str, Any]) -> str:
+    try:
+        return json.dumps(dict(value), ensure_ascii=False, allow_nan=False)
+    except (TypeError, ValueError, RecursionError) as error:
+        raise InvalidArgument(f"the value of a record can't be encoded as JSON: {error}") from None
 
 
 def _bytes_of(content: object, what: str) -> bytes | None:

@@ -9,7 +9,7 @@ import os
 import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from datetime import datetime
+from datetime import datetime, timedelta
 from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -41,8 +41,8 @@ def read(
     topic: str,
     *,
     partitions: int | Iterable[int] | None = None,
-    since: datetime | str | int | None = None,
-    until: datetime | str | int | None = None,
+    since: datetime | timedelta | str | int | None = None,
+    until: datetime | timedelta | str | int | None = None,
     latest: bool = False,
     sample: int = SAMPLE_DEFAULT,
     types: Any = None,

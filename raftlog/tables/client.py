@@ -32,6 +32,7 @@ from raftlog.client.wire import ALLOW
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_UUID, SCHEMAS_TOPIC, TopicPartition
 from raftlog.records.admin import RecordAdmin, as_client_errors
+from raftlog.records.consuming import partitions_of
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX, HiddenRegistry
 
@@ -71,7 +72,7 @@ class TableClient(RecordAdmin):
         described = topics_of(
             self._brokers.retry(lambda: self._brokers.metadata([name])), internal=True
         )
-        chosen = self._partitions_of([name], partitions)
+        chosen = partitions_of(self._brokers, [name], partitions)
         if name not in described:
             raise no_such_topic(name)
         bounds = bounds_of(self._brokers, chosen, is_committed=True)

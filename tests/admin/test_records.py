@@ -357,7 +357,9 @@ def test_wrong_arguments(admin: Admin) -> None:
         b"bytes",
         {"a": "b"},
         Record("one"),
-        [{"id": 1}],
+        [7],
+        [{"id": {1}}],
+        [{"id": float("nan")}],
         [Record("v", timestamp_ms=0)],
     ):
         with pytest.raises(InvalidArgument):

@@ -101,6 +101,8 @@ def of_library() -> Iterator[str]:
             *dir(kind),
             *(name for base in kind.__mro__ for name in vars(base).get("__annotations__", ())),
         } - {*dir(tuple), *dir(Exception)}
+        if issubclass(kind, dict):
+            members -= set(dir(dict))
         yield from (
             f"python result {kind.__name__}.{member}"
             for member in members

@@ -5,24 +5,18 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import typer
 
-from raftlog.admin.queries.offsets import OFFSET_MAX, OffsetChoice
-from raftlog.admin.queries.partitions import Choice, choose_partitions, find_topics
+from raftlog.admin.queries.offsets import OFFSET_MAX
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
-from raftlog.client.time_arguments import parse_timestamp
-from raftlog.records.reading.filters import compile_filter
-from raftlog.records.reading.ranges import find_range
+from raftlog.records.consuming import COMMAND, OFFSET_MIN, ConsumeOptions, Consumption
 from raftlog.records.reading.reader import (
     ISOLATIONS,
     READ_COMMITTED,
-    READ_UNCOMMITTED,
     Reader,
-    Selection,
-    Tail,
 )
 from raftlog.records.sending.ignored_properties import warn_for_reader
 from raftlog.records.share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
@@ -221,168 +215,76 @@ def consume(
     for older ones. With --group, start at the committed offsets of the group.
     On a terminal, control characters in records are escaped.
     """
-    if sum((from_beginning, offset is not None, since is not None, tail is not None)) > 1:
-        raise InvalidArgument("--from-beginning, --from, --offset and --tail exclude each other")
-    if group is not None and (
-        offset is not None
-        or since is not None
-        or until is not None
-        or tail is not None
-        or partition
-    ):
-        raise InvalidArgument("--group excludes --from, --until, --offset, --tail and --partition")
-    if until is not None and follow:
-        raise InvalidArgument("--until and --follow exclude each other")
-    if tail is not None and count is not None:
-        raise InvalidArgument("--tail and --count exclude each other")
-    if isolation is None:
-        isolation = READ_UNCOMMITTED if output is None else READ_COMMITTED
-    if isolation not in ISOLATIONS:
-        raise InvalidArgument(f"--isolation must be {' or '.join(ISOLATIONS)}, not {isolation!r}")
-    if share_group is None and (accept or release or reject):
-        raise InvalidArgument("--accept, --release and --reject need --share-group")
-    warn_for_reader(session.properties, print_error)
-    if output is not None:
-        others = (
-            offset,
-            tail,
-            key,
-            grep,
-            where or None,
-            group,
-            share_group,
-            count,
-            form,
-            follow or pretty or None,
+    if from_beginning and any(other is not None for other in (offset, since, tail, share_group)):
+        raise InvalidArgument(
+            "--from-beginning excludes --from, --offset, --tail and --share-group"
         )
-        if (
-            len(topics) > 1
-            or isolation != READ_COMMITTED
-            or any(other is not None for other in others)
-        ):
-            raise InvalidArgument(
-                "--output takes one topic, and only --from, --until, --partition and --registry; "
-                "`raftlog sql` can select more"
-            )
-        since_ms, until_ms = (
-            None if when is None else parse_timestamp(when, name)
-            for name, when in (("--from", since), ("--until", until))
-        )
-        save_topic(
-            session,
-            topics[0],
-            output,
-            partitions=partition or None,
-            since_ms=since_ms,
-            until_ms=until_ms,
-            registry=registry,
-        )
-        return
-    write = writer(form, pretty=pretty, as_json=session.as_json)
-    if share_group is not None:
-        if (
-            group
-            or offset
-            or since
-            or until
-            or tail
-            or partition
-            or from_beginning
-            or key
-            or grep
-            or where
-            or isolation != READ_UNCOMMITTED
-        ):
-            raise InvalidArgument(
-                "--share-group excludes options that choose records or where to start; "
-                "the configs of the group say that"
-            )
-        if accept + release + reject > 1:
-            raise InvalidArgument("--accept, --release and --reject exclude each other")
-        answer = RELEASE if release else REJECT if reject else ACCEPT
-        consume_shared(
-            session, topics, share_group, write, registry, answer=answer, count=count, follow=follow
-        )
-        return
-    selection = Selection(
-        is_wanted=compile_filter(key=key, grep=grep, where=where, note=print_error),
+    options = ConsumeOptions(
+        behavior=COMMAND,
+        partitions=partition or None,
+        from_beginning=from_beginning,
+        offset=None if offset is None else parse_offset(offset),
+        since=since,
+        until=until,
+        tail=tail,
         count=count,
         follow=follow,
-    )
-    beginning = from_beginning or not follow
-    start = OffsetChoice(to_offset=0 if beginning else OFFSET_MAX)
-    if since is not None:
-        start = OffsetChoice(time_ms=parse_timestamp(since, "--from"))
-    elif offset is not None:
-        start = parse_offset(offset)
-    until_ms = None if until is None else parse_timestamp(until, "--until")
-    # The number of records to read from the end, of the topic or of each partition.
-    last = tail or -(start.shift_by or 0)
-    with Brokers(session) as brokers:
-        topics = find_topics(brokers, topics)
-        metadata = brokers.retry(lambda: brokers.metadata(topics))
-        partitions = choose_partitions(
-            metadata, [Choice(topic, tuple(partition) if partition else None) for topic in topics]
-        )
-        is_committed = isolation != READ_UNCOMMITTED
-        wanted = find_range(
-            brokers,
-            partitions,
-            start=start if group is None else None,
-            until_ms=until_ms,
-            last=last,
-            is_committed=is_committed,
-        )
-    printer = Printer(write, lambda: waiting_for(reader, group))
-    decode = decoder(session, registry, topics)
-    reader: Reader = Reader(
-        session,
-        topics,
-        events=printer,
+        key=key,
+        grep=grep,
+        where=where or None,
         group=group,
-        earliest=beginning,
-        isolation=isolation,
-        decode=decode,
+        share_group=share_group,
+        acknowledge=parse_answer(share_group, accept=accept, release=release, reject=reject),
+        read_committed=is_read_committed(isolation, default=output is not None),
     )
-    try:
-        if group is not None:
-            reader.subscribe()
-        elif tail is None:
-            reader.seek(wanted)
-        has_ended = printer.print_all(
-            reader.records(selection)
-            if tail is None
-            else reader.newest(selection, Tail(wanted.bounds, tail))
+    if output is None:
+        write = writer(form, pretty=pretty, as_json=session.as_json)
+        print_records(session, topics, options, write, registry)
+        return
+
+    others = (offset, tail, group, share_group, count, form)
+    has_others = options.has_filter or follow or pretty or any(each is not None for each in others)
+    if len(topics) > 1 or not options.read_committed or has_others:
+        raise InvalidArgument(
+            "--output takes one topic, and only --from, --until, --partition and --registry; "
+            "`raftlog sql` can select more"
         )
+    warn_for_reader(session.properties, print_error)
+    save_topic(
+        session,
+        topics[0],
+        output,
+        partitions=partition or None,
+        since_ms=options.since_ms(),
+        until_ms=options.until_ms(),
+        registry=registry,
+    )
+
+
+def print_records(
+    session: CommandSession,
+    topics: Sequence[str],
+    options: ConsumeOptions,
+    write: Callable[[Consumed], bytes],
+    registry: str | None,
+) -> None:
+    """Print the records until their end or Ctrl-C. Raises ClientError."""
+    with Brokers(session) as brokers:
+        consumption = Consumption(brokers, topics, options, warn=print_error, note=print_error)
+    printer = Printer(write, lambda: waiting_for(reader, options))
+    decode = decoder(session, registry, consumption.topics)
+    reader: Reader | ShareReader = consumption.open_reader(printer, decode)
+    try:
+        has_ended = printer.print_all(consumption.records(reader))
     finally:
         leave(reader)
-    if has_ended and not reader.selected and sys.stderr.isatty():
+    if has_ended and isinstance(reader, Reader) and not reader.selected and sys.stderr.isatty():
         print_text(
             f"none of the {reader.read:,} records matches"
             if reader.read
             else "there are no records to print",
             file=sys.stderr,
         )
-
-
-def consume_shared(
-    session: CommandSession,
-    topics: Sequence[str],
-    group: str,
-    write: Callable[[Consumed], bytes],
-    registry: str | None,
-    **options: Any,
-) -> None:
-    with Brokers(session) as brokers:
-        topics = find_topics(brokers, topics)
-    printer = Printer(write, lambda: f"waiting for records of group {group} …")
-    reader = ShareReader(
-        session, topics, group, events=printer, decode=decoder(session, registry, topics)
-    )
-    try:
-        printer.print_all(reader.records(**options))
-    finally:
-        leave(reader)
 
 
 def decoder(
@@ -395,9 +297,11 @@ def decoder(
     )
 
 
-def waiting_for(reader: Reader, group: str | None) -> str:
+def waiting_for(reader: Reader | ShareReader, options: ConsumeOptions) -> str:
+    if isinstance(reader, ShareReader):
+        return f"waiting for records of group {options.share_group} …"
     if not reader.has_partitions:
-        return f"waiting for partitions from group {group} …"
+        return f"waiting for partitions from group {options.group} …"
     if reader.is_at_end:
         return (
             "waiting for new records …"
@@ -407,7 +311,7 @@ def waiting_for(reader: Reader, group: str | None) -> str:
     return f"{reader.read:,} records read, {reader.selected:,} printed …"
 
 
-def parse_offset(text: str) -> OffsetChoice:
+def parse_offset(text: str) -> int:
     """Raises InvalidArgument."""
     try:
         offset = OFFSET_WORDS[text] if text in OFFSET_WORDS else int(text)
@@ -415,4 +319,24 @@ def parse_offset(text: str) -> OffsetChoice:
         raise InvalidArgument(
             f"--offset must be a whole number, start or end, not {text!r}"
         ) from None
-    return OffsetChoice(to_offset=offset) if offset >= 0 else OffsetChoice(shift_by=offset)
+    return max(offset, OFFSET_MIN)
+
+
+def parse_answer(share_group: str | None, *, accept: bool, release: bool, reject: bool) -> str:
+    """Return how a share group's records are acknowledged. Raises InvalidArgument."""
+    flags = {ACCEPT: accept, RELEASE: release, REJECT: reject}
+    chosen = [answer for answer, is_given in flags.items() if is_given]
+    if chosen and share_group is None:
+        raise InvalidArgument("--accept, --release and --reject need --share-group")
+    if len(chosen) > 1:
+        raise InvalidArgument("--accept, --release and --reject exclude each other")
+    return chosen[0] if chosen else ACCEPT
+
+
+def is_read_committed(isolation: str | None, *, default: bool) -> bool:
+    """Parse --isolation. Raises InvalidArgument."""
+    if isolation is None:
+        return default
+    if isolation not in ISOLATIONS:
+        raise InvalidArgument(f"--isolation must be {' or '.join(ISOLATIONS)}, not {isolation!r}")
+    return isolation == READ_COMMITTED

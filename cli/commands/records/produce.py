@@ -8,7 +8,7 @@ from contextlib import ExitStack, nullcontext
 from dataclasses import replace
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -16,16 +16,14 @@ from raftlog.admin.queries.topics import ensure_topic
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.delivery_problems import NEEDS_KEY
-from raftlog.records.sending.partitioners import choose_partitioner, named_partitioner
+from raftlog.records.producing import ProduceOptions, with_original_topic
+from raftlog.records.sending.partitioners import named_partitioner
 from raftlog.records.sending.placement import Placement
 from raftlog.records.sending.producers import (
-    ALL_REPLICAS,
-    COMPRESSIONS,
     DELIVERY_TIMEOUT_S_DEFAULT,
     has_topic,
-    open_producer,
 )
-from raftlog.records.sending.sender import POLL_EVERY, Sender, TransactionalSender
+from raftlog.records.sending.sender import POLL_EVERY, Sender
 from raftlog.records.sending.source_partitions import with_partitions
 from raftlog.records.text.input import (
     AS_BYTES,
@@ -43,6 +41,7 @@ from raftlog.tables import DERIVE
 from raftlog.text.compression import READABLE
 from raftlog.text.decoding import encode_argument
 from raftlog.text.shell import shell_command
+from raftlog.text.spelling import as_option
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
@@ -62,6 +61,9 @@ from .typed_csv import declared_for_csv, typed_records
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
+
+# The values of --acks, and the same for `Admin.produce`.
+ACKS: Final[dict[str, str | int]] = {"0": 0, "1": 1, "all": "all", "-1": "all"}
 
 
 def register(app: typer.Typer) -> None:
@@ -263,11 +265,21 @@ def produce(
     is a copy, it gets the partitions of the original, and with --registry its newest schemas. A
     transaction ends within the delivery time-out, or is aborted.
     """
-    check_options(acks, compression)
-    if transaction_size is not None and transactional_id is None:
-        raise InvalidArgument("--transaction-size needs --transactional-id")
-    if transactional_id is not None and acks not in ALL_REPLICAS:
-        raise InvalidArgument("--transactional-id needs --acks all")
+    derives_schema = str(schema) == DERIVE
+    options = ProduceOptions(
+        spell=as_option,
+        topic=topic,
+        compression=compression,
+        acks=ACKS.get(acks, acks),
+        partitioner=partitioner,
+        transactional_id=transactional_id,
+        transaction_size=transaction_size,
+        delivery_timeout_s=delivery_timeout_s,
+        registry=registry,
+        schema=None if derives_schema else schema,
+        has_rejects=rejects_file is not None,
+    )
+    options.check(session)
     layout = Layout(
         is_csv=csv,
         is_json_lines=json_lines,
@@ -283,15 +295,6 @@ def produce(
         ),
     )
     declared = declared_for_csv(types, is_csv=csv, schema=schema)
-    if rejects_file is not None and transactional_id is not None:
-        raise InvalidArgument(
-            "--rejects and --transactional-id exclude each other: "
-            "a transaction is sent as a whole, or not at all"
-        )
-    named = named_partitioner(partitioner, session.properties)
-    partitioner = choose_partitioner(partitioner, session.properties)
-    if schema is not None and registry is None and str(schema) != DERIVE:
-        raise InvalidArgument("--schema needs --registry")
     if file is not None and os.path.isdir(file) and next(file.rglob("*.parquet"), None):
         pattern = f"{file.as_posix()}/**/*.parquet".replace("'", "''")
         joining = shell_command(
@@ -319,10 +322,10 @@ def produce(
                 rows,
                 found,
                 topic,
-                own_schema if str(schema) == DERIVE and own_schema else schema,
+                own_schema if derives_schema and own_schema else schema,
                 refuse,
             )
-        elif str(schema) == DERIVE:
+        elif derives_schema:
             raise InvalidArgument(
                 f"--schema {DERIVE} needs a Parquet, Arrow or Avro file; "
                 "`raftlog sql --output` makes one of CSV or JSON"
@@ -340,28 +343,13 @@ def produce(
             )
         elif kind is None and registry is not None:
             schemas = open_registry(session, registry)
-            first = list(islice(records, 1)) if json_lines and not interactive else []
-            original = first[0].source if first else ""
-            records = schemas.encode(
-                chain(first, records),
-                topic,
-                schema,
-                refuse,
-                argument="--schema ",
-                original=original,
-                note=note,
-                warn=print_error,
+            original = ""
+            if json_lines and not interactive:
+                original, records = with_original_topic(records)
+            records = options.encode(
+                records, schemas, original=original, rejects=rejects, note=note, warn=print_error
             )
-        producer = open_producer(
-            session,
-            acks=acks,
-            compression=compression,
-            delivery_timeout_s=delivery_timeout_s,
-            transactional_id=transactional_id,
-            lingers=not interactive,
-            partitioner=partitioner,
-            warn=print_error,
-        )
+        producer = options.open_producer(session, warn=print_error, lingers=not interactive)
         is_topic_new = False
         if not has_topic(producer, topic, timeout_s=session.timeout_s):
             if not interactive:  # Create no topic for input that is not valid.
@@ -372,24 +360,14 @@ def produce(
                     if json_lines and partition is None:
                         records = with_partitions(session, producer, topic, records, note=note)
         if has_partitions:
+            named = named_partitioner(partitioner, session.properties)
             records = Placement(records, is_topic_new, print_error, note, partitioner=named).placed(
                 records, session, producer, topic
             )
         quiet = replace(session, shows_waiting=False)  # There is a progress bar.
-        if transactional_id is None:
-            sender = Sender(
-                quiet, producer, topic, acks=acks, rejects=rejects, warn=print_error, advise=advise
-            )
-        else:
-            sender = TransactionalSender(
-                quiet,
-                producer,
-                topic,
-                size=transaction_size,
-                timeout_s=delivery_timeout_s,
-                warn=print_error,
-                advise=advise,
-            )
+        sender = options.open_sender(
+            quiet, producer, rejects=rejects, warn=print_error, advise=advise
+        )
         with sender.interrupts:
             if interactive:
                 note(f"Type one record per line. {END_OF_INPUT_KEYS} ends.")
@@ -411,16 +389,6 @@ def produce(
             if problem is not None:
                 raise problem
     return 0 if sender.is_complete else EXIT_FAILED
-
-
-def check_options(acks: str, compression: str) -> None:
-    """Raises InvalidArgument."""
-    if acks not in ("0", "1", *ALL_REPLICAS):
-        raise InvalidArgument(f"--acks must be 0, 1 or all, not {acks!r}")
-    if compression not in COMPRESSIONS:
-        raise InvalidArgument(
-            f"--compression must be none, gzip, snappy, lz4 or zstd, not {compression!r}"
-        )
 
 
 def parse_headers(pairs: list[str] | None) -> Headers:

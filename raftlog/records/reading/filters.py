@@ -13,6 +13,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.text.lines import MISSING, Consumed, Respelled, field_of
 from raftlog.text import exact_json
 from raftlog.text.decoding import encode_argument
+from raftlog.text.spelling import Spelling, as_option
 
 # The first operator counts.
 CONDITION: Final = re.compile(r"(.+?)((?<!\s)\s++|)(!=|>=|<=|=|>|<)(.*)", re.DOTALL)
@@ -27,28 +28,25 @@ def compile_filter(
     grep: str | None,
     where: Sequence[str] | None,
     note: Callable[[str], None] = lambda text: None,
-    is_library: bool = False,
+    spell: Spelling = as_option,
+    may_signal: bool = True,
 ) -> Callable[[Consumed], bool]:
     """Return a function that is true for the records that meet all conditions.
 
     Raises InvalidArgument; the function raises ClientError.
 
     `note` is told of the first records that are left out because their fields can't be read. With
-    `is_library`, errors name arguments instead of options, and no signal handler is installed.
+    `may_signal`, a signal handler ends a regular expression that takes too long.
     """
     conditions: list[Callable[[Consumed], bool]] = []
     if key is not None:
         wanted = encode_argument(key) if isinstance(key, str) else key
         conditions.append(_in_any_form(lambda record: record.key == wanted))
     if grep is not None:
-        conditions.append(_in_any_form(_matching(grep, is_library=is_library)))
+        conditions.append(_in_any_form(_matching(grep, spell("grep"), may_signal=may_signal)))
     if where:
-        conditions.append(
-            _having(
-                [_parse_condition(text, "where" if is_library else "--where") for text in where],
-                note,
-            )
-        )
+        fields = [_parse_condition(text, spell("where")) for text in where]
+        conditions.append(_having(fields, note))
     return lambda record: all(condition(record) for condition in conditions)
 
 
@@ -59,22 +57,21 @@ def _in_any_form(is_met: Callable[[Consumed], bool]) -> Callable[[Consumed], boo
     )
 
 
-def _matching(grep: str, *, is_library: bool) -> Callable[[Consumed], bool]:
+def _matching(grep: str, what: str, *, may_signal: bool) -> Callable[[Consumed], bool]:
     from raftlog.text.patterns import TooSlow, searcher
 
     try:
-        is_in = searcher(encode_argument(grep), may_signal=not is_library)
+        is_in = searcher(encode_argument(grep), may_signal=may_signal)
     except ValueError as error:
         raise InvalidArgument(
-            f"{'grep' if is_library else '--grep'} {grep[:100]!r} is not a regular expression: "
-            f"{error}"
+            f"{what} {grep[:100]!r} is not a regular expression: {error}"
         ) from None
 
     def matches(record: Consumed) -> bool:
         try:
             return record.value is not None and is_in(record.value)
         except TooSlow as error:
-            raise ClientError(f"{_place(record)}: --grep: {error}") from None
+            raise ClientError(f"{_place(record)}: {what}: {error}") from None
 
     return matches
 

@@ -13,13 +13,15 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from raftlog.client.errors import ClientError
-from raftlog.records.record import Record
+from raftlog.records.record import ConsumedRecord
 
 # Each with its process id.
-_open: Final[WeakKeyDictionary[Generator[Record, None, None], int]] = WeakKeyDictionary()
+_open: Final[WeakKeyDictionary[Generator[ConsumedRecord, None, None], int]] = WeakKeyDictionary()
 
 
-def closed_at_exit(records: Generator[Record, None, None]) -> Generator[Record, None, None]:
+def closed_at_exit(
+    records: Generator[ConsumedRecord, None, None],
+) -> Generator[ConsumedRecord, None, None]:
     _open[records] = os.getpid()
     return records
 

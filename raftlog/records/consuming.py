@@ -1,0 +1,307 @@
+"""The steps of `Admin.consume` and `raftlog consume`.
+
+1. `ConsumeOptions` checks the arguments, without a connection.
+2. `Consumption` looks up the topics and offsets in the cluster.
+3. `Consumption.open_reader` connects a reader, and `Consumption.records` starts it.
+
+`Behavior` lists what the method and the command do differently.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Final, TypeAlias
+
+from raftlog.admin.arguments import one_name, timestamp_of, whole_number
+from raftlog.admin.queries.offsets import OFFSET_MAX, OffsetChoice
+from raftlog.admin.queries.partitions import Choice, choose_partitions, find_topics
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import InvalidArgument
+from raftlog.ids import TopicPartition
+from raftlog.text.spelling import Spelling, as_keyword, as_option
+
+from .reading.filters import compile_filter
+from .reading.ranges import Range, find_range
+from .reading.reader import (
+    MESSAGES_PER_POLL_MAX,
+    READ_COMMITTED,
+    READ_UNCOMMITTED,
+    Events,
+    Reader,
+    Selection,
+    Tail,
+)
+from .sending.ignored_properties import warn_for_reader
+from .share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
+from .text.lines import Consumed
+
+Decode: TypeAlias = Callable[[Consumed], Consumed] | None
+
+OFFSET_MIN: Final = -(2**63)
+PLACES: Final = ("partitions", "offset", "since", "until", "tail")
+# Each argument, and those that can't be given together with it.
+EXCLUSIONS: Final = {
+    "offset": ("since", "tail"),
+    "tail": ("since", "count"),
+    "until": ("follow",),
+    "group": PLACES,
+    "share_group": (*PLACES, "key", "grep", "where", "read_committed", "group"),
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Behavior:
+    """What the method and the command do differently. Both behaviors are released."""
+
+    spell: Spelling
+    # `follow` starts at the end, unless an argument says where to start.
+    follows_from_end: bool
+    # Without `follow`, stop where the partitions end now, instead of reading until caught up.
+    fixes_ends: bool
+    # Without `follow`, a member of a share group may get again the records that it has released.
+    repeats_released: bool
+    # A member of a share group waits for a topic that does not exist, instead of failing at once.
+    awaits_shared_topics: bool
+    # A member of a consumer group polls after this many records.
+    group_batch_max: int
+    # A signal may interrupt a slow regular expression.
+    may_signal: bool
+
+
+# A program keeps its own signal handlers. Its loop may be slow: with larger batches, it would be
+# removed from its group before the end of a batch, and would never commit.
+LIBRARY: Final = Behavior(
+    spell=as_keyword,
+    follows_from_end=False,
+    fixes_ends=True,
+    repeats_released=False,
+    awaits_shared_topics=False,
+    group_batch_max=1,
+    may_signal=False,
+)
+COMMAND: Final = Behavior(
+    spell=as_option,
+    follows_from_end=True,
+    fixes_ends=False,
+    repeats_released=True,
+    awaits_shared_topics=True,
+    group_batch_max=MESSAGES_PER_POLL_MAX,
+    may_signal=True,
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ConsumeOptions:
+    """What to read. `Admin.consume` describes the fields.
+
+    Raises:
+        InvalidArgument: A field has a wrong value, or contradicts another one.
+    """
+
+    behavior: Behavior
+    partitions: int | Iterable[int] | None = None
+    from_beginning: bool = False  # Overrides `Behavior.follows_from_end`.
+    offset: int | None = None
+    since: datetime | timedelta | str | int | None = None
+    until: datetime | timedelta | str | int | None = None
+    tail: int | None = None
+    count: int | None = None
+    follow: bool = False
+    key: str | bytes | None = None
+    grep: str | None = None
+    where: Sequence[str] | None = None
+    group: str | None = None
+    share_group: str | None = None
+    acknowledge: str = ACCEPT
+    read_committed: bool = False
+
+    def __post_init__(self) -> None:
+        self._check_exclusions()
+        self._check_groups()
+        if not isinstance(self.key, str | bytes | None) or not isinstance(self.grep, str | None):
+            raise InvalidArgument("key must be a string or bytes, and grep must be a string")
+        for name, minimum in (("offset", OFFSET_MIN), ("tail", 1), ("count", 0)):
+            number = getattr(self, name)
+            if number is not None:
+                whole_number(number, self.behavior.spell(name), minimum=minimum)
+
+    def _check_exclusions(self) -> None:
+        spell = self.behavior.spell
+        for name, others in EXCLUSIONS.items():
+            for other in others:
+                if self._is_given(name) and self._is_given(other):
+                    raise InvalidArgument(f"{spell(name)} and {spell(other)} exclude each other")
+
+    def _is_given(self, name: str) -> bool:
+        value = getattr(self, name)
+        return value is not None and value is not False
+
+    def _check_groups(self) -> None:
+        for name in (self.group, self.share_group):
+            if name is not None and not one_name(name, "group"):
+                raise InvalidArgument("the name of the group must not be empty")
+        allowed = (ACCEPT,) if self.share_group is None else (ACCEPT, RELEASE, REJECT)
+        if self.acknowledge not in allowed:
+            raise InvalidArgument(
+                "acknowledge needs share_group, and must be accept, release or reject, "
+                f"not {self.acknowledge!r}"
+            )
+
+    @property
+    def has_filter(self) -> bool:
+        return self.key is not None or self.grep is not None or bool(self.where)
+
+    @property
+    def starts_at_end(self) -> bool:
+        """True if the reader starts at the end when it has no offset, time or commit."""
+        return self.follow and self.behavior.follows_from_end and not self.from_beginning
+
+    def since_ms(self) -> int | None:
+        """Return `since` in milliseconds. Raises InvalidArgument."""
+        if self.since is None:
+            return None
+        return timestamp_of(self.since, self.behavior.spell("since"))
+
+    def until_ms(self) -> int | None:
+        """Return `until` in milliseconds. Raises InvalidArgument."""
+        if self.until is None:
+            return None
+        return timestamp_of(self.until, self.behavior.spell("until"))
+
+
+class Consumption:
+    """The reading of some topics. It does not need `brokers` once it is created."""
+
+    def __init__(
+        self,
+        brokers: Brokers,
+        topics: Sequence[str],
+        options: ConsumeOptions,
+        *,
+        warn: Callable[[str], None],
+        note: Callable[[str], None] = lambda text: None,
+    ) -> None:
+        """Look up the topics, and the offsets between which to read.
+
+        Args:
+            topics: Names or patterns.
+            warn: Gets the client properties that a reader ignores.
+            note: Gets the first records that a filter leaves out because it can't read them.
+
+        Raises:
+            InvalidArgument: A filter or a time is not valid.
+            NotFound: A topic or a partition does not exist.
+        """
+        self._options = options
+        # Report mistakes in the arguments before waiting for the cluster.
+        self._selection = _selection_of(options, note)
+        start = _start_of(options)
+        until_ms = options.until_ms()
+        warn_for_reader(brokers.session.properties, warn)
+
+        self.topics = find_topics(brokers, topics)
+        if not self.topics:
+            raise InvalidArgument("name at least one topic")
+        self._range = self._find_range(brokers, start, until_ms)
+        self.session = brokers.live_session()
+
+    def _find_range(
+        self, brokers: Brokers, start: OffsetChoice | None, until_ms: int | None
+    ) -> Range:
+        options = self._options
+        if options.share_group is not None and options.behavior.awaits_shared_topics:
+            partitions = []
+        else:
+            partitions = partitions_of(brokers, self.topics, options.partitions)
+        is_alone = start is not None
+        return find_range(
+            brokers,
+            partitions,
+            start=start,
+            until_ms=until_ms,
+            # The number of records to read from the end, of all topics or of each partition.
+            last=options.tail or max(0, -(options.offset or 0)),
+            is_committed=options.read_committed,
+            ends_now=is_alone and options.behavior.fixes_ends and not options.follow,
+        )
+
+    def open_reader(self, events: Events, decode: Decode) -> Reader | ShareReader:
+        """Return a reader, which the caller must close. Raises Unreachable."""
+        options = self._options
+        if options.share_group is not None:
+            return ShareReader(
+                self.session, self.topics, options.share_group, events=events, decode=decode
+            )
+        return Reader(
+            self.session,
+            self.topics,
+            events=events,
+            group=options.group,
+            earliest=not options.starts_at_end,
+            isolation=READ_COMMITTED if options.read_committed else READ_UNCOMMITTED,
+            decode=decode,
+        )
+
+    def records(self, reader: Reader | ShareReader) -> Generator[Consumed]:
+        """Bring the reader to its start, and return its records.
+
+        Raises ClientError, and so does the generator.
+        """
+        options = self._options
+        if isinstance(reader, ShareReader):
+            return reader.records(
+                answer=options.acknowledge,
+                count=options.count,
+                follow=options.follow,
+                may_repeat=options.follow or options.behavior.repeats_released,
+            )
+        if options.tail is not None:
+            return reader.newest(self._selection, Tail(self._range.bounds, options.tail))
+        if options.group is not None:
+            reader.subscribe()
+        else:
+            reader.seek(self._range)
+        return reader.records(self._selection)
+
+
+def _selection_of(options: ConsumeOptions, note: Callable[[str], None]) -> Selection:
+    behavior = options.behavior
+    is_wanted = compile_filter(
+        key=options.key,
+        grep=options.grep,
+        where=options.where,
+        note=note,
+        spell=behavior.spell,
+        may_signal=behavior.may_signal,
+    )
+    return Selection(
+        is_wanted=is_wanted,
+        count=options.count,
+        follow=options.follow,
+        batch_max=MESSAGES_PER_POLL_MAX if options.group is None else behavior.group_batch_max,
+    )
+
+
+def _start_of(options: ConsumeOptions) -> OffsetChoice | None:
+    """Return where to start in each partition, or None if a group decides that."""
+    if options.group is not None or options.share_group is not None:
+        return None
+    if options.since is not None:
+        return OffsetChoice(time_ms=options.since_ms())
+    if options.offset is not None:
+        return OffsetChoice(to_offset=options.offset)
+    return OffsetChoice(to_offset=OFFSET_MAX if options.starts_at_end else 0)
+
+
+def partitions_of(
+    brokers: Brokers, topics: Sequence[str], numbers: int | Iterable[int] | None
+) -> list[TopicPartition]:
+    """Return the partitions with these numbers in each topic, or all. Raises NotFound."""
+    chosen = None
+    if numbers is not None:
+        given = numbers if isinstance(numbers, Iterable) else [numbers]
+        chosen = tuple(whole_number(number, "a partition", minimum=0) for number in given)
+    metadata = brokers.retry(lambda: brokers.metadata(topics))
+    return choose_partitions(metadata, [Choice(topic, chosen) for topic in topics])

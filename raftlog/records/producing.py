@@ -1,0 +1,163 @@
+"""The steps of `Admin.produce` and `raftlog produce`.
+
+1. `ProduceOptions` checks the arguments, without a connection.
+2. With a registry, `ProduceOptions.encode` converts the records.
+3. `ProduceOptions.open_producer` and `ProduceOptions.open_sender` connect a `Sender`.
+
+The callers differ in where the records come from, and in how they report the outcome. Only the
+command creates a missing topic.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from itertools import chain, islice
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from raftlog.admin.arguments import one_name, whole_number
+from raftlog.client.errors import InvalidArgument
+from raftlog.client.session import Session
+from raftlog.text.spelling import Spelling, as_option
+
+from .sending.partitioners import choose_partitioner
+from .sending.producers import COMPRESSIONS, open_producer
+from .sending.sender import Sender, TransactionalSender
+from .text.lines import Record
+from .text.rejects import Rejects
+
+if TYPE_CHECKING:
+    from confluent_kafka import KafkaError, Producer
+
+    from .schemas.registry import SchemaRegistry
+
+
+@dataclass(frozen=True, kw_only=True)
+class ProduceOptions:
+    """How to send records. `Admin.produce` describes the fields."""
+
+    spell: Spelling
+    topic: str
+    compression: str
+    acks: str | int
+    partitioner: str | None
+    transactional_id: str | None
+    transaction_size: int | None
+    delivery_timeout_s: float
+    registry: str | None
+    schema: Path | None
+    has_rejects: bool
+
+    def check(self, session: Session) -> None:
+        """Raise InvalidArgument if a field has a wrong value, or contradicts another one."""
+        spell = self.spell
+        # By `repr`, because True and 1.0 are equal to 1.
+        if repr(self.acks) not in ("'all'", "1", "0"):
+            raise InvalidArgument(f'{spell("acks")} must be "all", 1 or 0, not {self.acks!r}')
+        if self.compression not in COMPRESSIONS:
+            raise InvalidArgument(
+                f"{spell('compression')} must be one of {', '.join(COMPRESSIONS)}, "
+                f"not {self.compression!r}"
+            )
+        if self.schema is not None and self.registry is None:
+            raise InvalidArgument(f"{spell('schema')} needs {spell('registry')}")
+        self._check_transaction()
+        choose_partitioner(self.partitioner, session.properties)
+
+    def _check_transaction(self) -> None:
+        size_name = self.spell("transaction_size")
+        id_name = self.spell("transactional_id")
+        if self.transaction_size is not None:
+            whole_number(self.transaction_size, size_name, minimum=1)
+            if self.transactional_id is None:
+                raise InvalidArgument(f"{size_name} needs {id_name}")
+        if self.transactional_id is None:
+            return
+        if not one_name(self.transactional_id, "transactional id"):
+            raise InvalidArgument("the transactional id must not be empty")
+        if self.acks != "all":
+            raise InvalidArgument(f'{id_name} needs {self.spell("acks")} "all"')
+        if self.has_rejects:
+            raise InvalidArgument(
+                f"{self.spell('rejects')} and {id_name} exclude each other: "
+                "a transaction is sent as a whole, or not at all"
+            )
+
+    def encode(
+        self,
+        records: Iterable[Record],
+        registry: SchemaRegistry,
+        *,
+        original: str,
+        rejects: Rejects | None,
+        note: Callable[[str], None],
+        warn: Callable[[str], None],
+    ) -> Iterator[Record]:
+        """Return the records, encoded with their schemas. See `SchemaRegistry.encode`."""
+        return registry.encode(
+            records,
+            self.topic,
+            self.schema,
+            None if rejects is None else rejects.add,
+            argument="--schema " if self.spell is as_option else "schema=",
+            original=original,
+            note=note,
+            warn=warn,
+        )
+
+    def open_producer(
+        self, session: Session, *, warn: Callable[[str], None], lingers: bool = True
+    ) -> Producer:
+        """Return a producer. `warn` gets the client properties that it ignores."""
+        return open_producer(
+            session,
+            acks=str(self.acks),
+            compression=self.compression,
+            delivery_timeout_s=self.delivery_timeout_s,
+            transactional_id=self.transactional_id,
+            lingers=lingers,
+            partitioner=self.partitioner,
+            warn=warn,
+        )
+
+    def open_sender(
+        self,
+        session: Session,
+        producer: Producer,
+        *,
+        rejects: Rejects | None,
+        warn: Callable[[str], None],
+        advise: Callable[[KafkaError, str], str] = lambda error, reason: reason,
+    ) -> Sender:
+        """Return a sender. Raises ClientError if the cluster refuses a transactional producer."""
+        if self.transactional_id is None:
+            return Sender(
+                session,
+                producer,
+                self.topic,
+                acks=str(self.acks),
+                rejects=rejects,
+                warn=warn,
+                advise=advise,
+            )
+        return TransactionalSender(
+            session,
+            producer,
+            self.topic,
+            size=self.transaction_size,
+            timeout_s=self.delivery_timeout_s,
+            warn=warn,
+            advise=advise,
+        )
+
+
+def with_original_topic(records: Iterable[Record]) -> tuple[str, Iterator[Record]]:
+    """Return the topic that the first record was read from, or an empty string, and all records.
+
+    A mirror of that topic gets its schemas.
+    """
+    rest = iter(records)
+    first = list(islice(rest, 1))
+    original = first[0].source if first else ""
+    return original, chain(first, rest)
