@@ -115,7 +115,7 @@ def main() -> int:
     form.add_argument(
         "--markdown",
         action="store_true",
-        help="print the table for raftlog/docs/reference/benchmarks.md",
+        help="print the table for raftlog/docs/reference/benchmark-archive.md",
     )
     form.add_argument("--json", action="store_true", help="print all samples as JSON")
     options = parser.parse_args()

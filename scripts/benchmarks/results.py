@@ -1,6 +1,6 @@
 """The results of comparisons, as a table and as a JSON file.
 
-`scripts/bench page` writes such files into the page of benchmarks.
+`scripts/bench page` writes such files into the manual.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ from typing import Final
 
 from clusters.kafka_cluster import KafkaCluster
 from clusters.local_cluster import LocalCluster
-from manual import comparison_plot, comparison_table, pages
-from manual.comparison_table import Row
+from manual import comparison_plot, comparison_summary, comparison_table, pages
+from manual.comparison_table import Row, make_row
+from manual.markdown import between
 
 from benchmarks.measures import Measure, number
 from raftlog.client.errors import ClientError, file_error
@@ -47,7 +48,9 @@ class Result:
         """
         pairs = zip(self.systems[LocalCluster.name], self.systems[other], strict=True)
         return [
-            Row(ours.what, _median(ours), _median(theirs)) for ours, theirs in pairs if ours.samples
+            make_row(ours.what, ours=_median(ours), theirs=_median(theirs))
+            for ours, theirs in pairs
+            if ours.samples
         ]
 
     def table(self, other: str) -> tuple[list[str], list[list[str]]]:
@@ -62,11 +65,11 @@ class Result:
 
 
 def _median(measure: Measure) -> str:
-    return (
-        f"{number(statistics.median(measure.samples))} {measure.unit}".strip()
-        if measure.samples
-        else comparison_table.MISSING
-    )
+    """Return the median with its unit. It has three digits, because more would only be noise."""
+    if not measure.samples:
+        return comparison_table.MISSING
+    median = float(f"{statistics.median(measure.samples):.3g}")
+    return f"{number(median)} {measure.unit}".strip()
 
 
 def this_machine() -> str:
@@ -133,7 +136,7 @@ def save(path: Path, results: Mapping[str, Result]) -> None:
 
 
 def write_page(paths: Sequence[Path], directory: Path = pages.DOCS) -> list[str]:
-    """Write the results into the table, and draw the plot.
+    """Write the results into the full table and the summary, and draw the plot.
 
     Return the workloads that keep their figures. Raises ClientError.
     """
@@ -148,7 +151,7 @@ def write_page(paths: Sequence[Path], directory: Path = pages.DOCS) -> list[str]
         raise ClientError(f"the files have no results of {KafkaCluster.name}")
     if len(machines) > 1:
         raise ClientError(f"the results are from different machines: {'; '.join(sorted(machines))}")
-    page = directory / "reference" / "benchmarks.md"
+    page = directory / pages.COMPARISON
     text = page.read_text(encoding="utf-8")
     workloads = comparison_table.read(text) | {
         name: result.rows(KafkaCluster.name) for name, result in results.items()
@@ -156,7 +159,17 @@ def write_page(paths: Sequence[Path], directory: Path = pages.DOCS) -> list[str]
     text = comparison_table.written(
         text, workloads, other=KafkaCluster.name, machine=machines.pop()
     )
-    for path, content in ((page, text), (directory / pages.PLOT, comparison_plot.plot(text))):
+    try:
+        summary = comparison_summary.summary(text)
+    except LookupError as error:
+        raise ClientError(f"{error}; update scripts/manual/comparison_summary.py") from None
+    overview = directory / pages.BENCHMARKS
+    contents = {
+        page: text,
+        overview: between(overview.read_text(encoding="utf-8"), comparison_summary.MARKER, summary),
+        directory / pages.PLOT: comparison_plot.plot(text),
+    }
+    for path, content in contents.items():
         replace_file(path, content, keeps_access=True)
     return [name for name in workloads if name not in results]
 
@@ -164,7 +177,7 @@ def write_page(paths: Sequence[Path], directory: Path = pages.DOCS) -> list[str]
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/bench page",
-        description="Write saved results into the table and the plot of benchmarks.md.",
+        description="Write saved results into the manual's comparison with Apache Kafka.",
     )
     parser.add_argument(
         "files",

@@ -175,9 +175,9 @@ def parse_workload(pairs: Sequence[str]) -> Workload:
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/bench sizing",
-        description="Fit and test the formula of raftlog/docs/concepts/sizing.md.",
+        description="Fit and test the formula of the manual's sizing-formula.md.",
     )
-    parser.add_argument("--write", action="store_true", help="also write the tables into that page")
+    parser.add_argument("--write", action="store_true", help="also write the tables into the manual")
     parser.add_argument(
         "--for",
         dest="wanted",

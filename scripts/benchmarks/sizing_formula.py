@@ -1,4 +1,4 @@
-"""The formula of raftlog/docs/concepts/sizing.md, from a workload to what its brokers use.
+"""The formula of the manual's sizing-formula.md, from a workload to what its brokers use.
 
 The page quotes `Workload` and `counts`.
 """

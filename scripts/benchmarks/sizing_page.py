@@ -1,4 +1,4 @@
-"""The generated parts of raftlog/docs/concepts/sizing.md.
+"""The generated parts of the manual's pages sizing.md and sizing-formula.md.
 
 `scripts/bench sizing` writes the measured ones. The examples follow from the page's costs.
 """
@@ -29,7 +29,9 @@ from benchmarks.sizing_formula import (
 )
 from raftlog.text.display import counted
 
-PAGE: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs" / "concepts/sizing.md"
+DOCS: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs"
+PAGE: Final = DOCS / "reference/sizing-formula.md"
+EXAMPLES_PAGE: Final = DOCS / "concepts/sizing.md"
 ERROR_MAX: Final = 0.25
 RATE_SHARE_MIN: Final = 0.95
 FOREIGN_CORES_MAX: Final = 0.2
@@ -119,8 +121,8 @@ def cost_table(costs: Costs, measured: Collection[Measured]) -> str:
         f"median error of {statistics.median(misfits):.0f} %, and {max(misfits):.0f} % at most"
     )
     note = (
-        f"`turn_s` is {costs.turn_s:.5f}. "
-        f"These costs give the cores of the {len(misfits)} workloads of the fit with a {quality}."
+        f"`turn_s` is {costs.turn_s:.5f}.\n"
+        f"These costs give the cores of the {len(misfits)} workloads of the fit\nwith a {quality}."
     )
     return joined(
         [table(("unit", "CPU time, µs", "network, bytes"), rows), note, disturbance(measured)]
@@ -235,9 +237,8 @@ def example(wanted: Workload, costs: Costs) -> dict[str, str]:
 def examples(costs: Costs) -> str:
     assumed = (
         f"Events have {EVENTS.record_bytes:,} bytes and {EVENTS.replicas} replicas, "
-        f"and are kept for {RETENTION_DAYS} days. "
-        f"{EVENTS.groups} groups read them. All connections use TLS. The peak is {PEAK} times\n"
-        "the day's average. "
+        f"and are kept for {RETENTION_DAYS} days. {EVENTS.groups} groups read them.\n"
+        f"All connections use TLS. The peak is {PEAK} times the day's average.\n"
         f"A machine has {MACHINE_CORES} cores for {MACHINE_BROKERS} brokers, "
         f"{MACHINE_GBIT_PER_S} Gbit/s, "
         f"and {MACHINE_DISK_TB} TB of disks that write {MACHINE_DISK_GB_PER_S} GB/s."
@@ -260,7 +261,7 @@ def current_examples() -> str:
 
 
 def write(parts: Mapping[str, str]) -> None:
-    text = PAGE.read_text(encoding="utf-8")
     for marker, content in parts.items():
-        text = between(text, marker, content)
-    PAGE.write_text(text, encoding="utf-8")
+        page = EXAMPLES_PAGE if marker == "examples" else PAGE
+        text = between(page.read_text(encoding="utf-8"), marker, content)
+        page.write_text(text, encoding="utf-8")

@@ -1,10 +1,7 @@
-"""Draws the plot of the page of benchmarks from the page's own table: how many times better raftlog
-is than Apache Kafka.
-"""
+"""Draws the full comparison as a plot: how many times as good raftlog is as Apache Kafka."""
 
 from __future__ import annotations
 
-import statistics
 from math import log2
 from typing import Final
 from xml.sax.saxutils import escape
@@ -17,8 +14,11 @@ TEXT_PX: Final = 480
 PLOT_PX: Final = 300
 ROW_PX: Final = 18
 STYLE: Final = """
-text { font: 12px sans-serif; fill: #222 } .value { fill: #555 } .ahead { fill: #2a78b5 } .behind { fill: #d9822b } line { stroke: #999 }
-@media (prefers-color-scheme: dark) { text { fill: #ddd } .value { fill: #aaa } line { stroke: #666 } }
+text { font: 12px sans-serif; fill: #222 } .value { fill: #555 } line { stroke: #999 }
+.ahead { fill: #2a78b5 } .behind { fill: #d9822b }
+@media (prefers-color-scheme: dark) {
+text { fill: #ddd } .value { fill: #aaa } line { stroke: #666 }
+}
 """
 
 
@@ -41,21 +41,20 @@ def plot(page: str) -> str:
             f'{height}"><style>{STYLE}</style>'
         )
     ]
-    middle = statistics.median(ratio for ratio, _ in rows)
     parts.append(
-        f'<text x="0" y="{ROW_PX - 5}">raftlog compared with Apache Kafka: '
-        f"{middle:.1f} times as good in the median</text>"
+        f'<text x="0" y="{ROW_PX - 5}">How many times as good raftlog is as Apache Kafka</text>'
     )
     for number, (ratio, row) in enumerate(rows, 1):
         y = number * ROW_PX + 4
         start, end = sorted((_x(1.0), _x(ratio)))
-        kind = "ahead" if float(row.ratio_text) >= 1 else "behind"
+        label = comparison_table.two_digits(ratio)
+        kind = "ahead" if float(label.replace(",", "")) >= 1 else "behind"
         parts.append(f'<text x="0" y="{y + 12}">{escape(row.what)}</text>')
         parts.append(
             f'<rect class="{kind}" x="{start:.0f}" y="{y + 2}" width="{max(end - start, 1):.0f}" '
             f'height="{ROW_PX - 5}"/>'
         )
-        parts.append(f'<text class="value" x="{end + 5:.0f}" y="{y + 12}">{row.ratio_text}</text>')
+        parts.append(f'<text class="value" x="{end + 5:.0f}" y="{y + 12}">{label}</text>')
     parts.append(
         f'<line x1="{_x(1.0):.0f}" x2="{_x(1.0):.0f}" y1="{ROW_PX}" '
         f'y2="{height - ROW_PX + 4}"/></svg>'

@@ -1,8 +1,9 @@
-"""Reads and writes the table that the page of benchmarks begins with: raftlog beside Apache Kafka."""
+"""Reads and writes the manual's full table of raftlog beside Apache Kafka."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from math import floor, log10
 from typing import Final, NamedTuple
 
 from manual.markdown import between
@@ -11,6 +12,7 @@ MARKER: Final = "comparison"
 INDENT: Final = "  "  # A row that begins with it says more about the row above.
 SHOWN_INDENT: Final = "… "
 MISSING: Final = "-"  # Stands for a figure that only raftlog has.
+FLOOR: Final = f"{INDENT}floor:"  # Begins the name of a measurement of a stub server.
 
 
 class Row(NamedTuple):
@@ -31,7 +33,7 @@ class Row(NamedTuple):
         More is better only for rates. Percentages, and figures that are not positive, have no
         ratio.
         """
-        if self.theirs == MISSING:
+        if self.theirs in (MISSING, ""):
             return None
         ours, theirs = (
             float(value.split()[0].replace(",", "")) for value in (self.ours, self.theirs)
@@ -43,6 +45,24 @@ class Row(NamedTuple):
     @property
     def ratio_text(self) -> str:
         return "" if self.ratio is None else f"{self.ratio:.{2 if self.ratio < 10 else 0}f}"
+
+
+def make_row(what: str, *, ours: str, theirs: str) -> Row:
+    """Return the row for a measurement.
+
+    A floor is measured in raftlog's place, but is not a figure of raftlog. So it goes into the
+    row's name, and both columns stay empty.
+    """
+    if what.startswith(FLOOR):
+        return Row(f"{what} ({ours})", "", "")
+    return Row(what, ours, theirs)
+
+
+def two_digits(value: float) -> str:
+    """Return a positive number with two significant digits, such as 0.50, 6.0 or 2,600."""
+    rounded = float(f"{value:.2g}")
+    decimals = max(0, 1 - floor(log10(rounded)))
+    return f"{rounded:,.{decimals}f}"
 
 
 def read(page: str) -> dict[str, list[Row]]:
@@ -65,7 +85,9 @@ def written(page: str, workloads: Mapping[str, Sequence[Row]], *, other: str, ma
     for name, rows in workloads.items():
         for number, row in enumerate(rows):
             what = SHOWN_INDENT + row.what.strip() if row.is_detail else row.what
-            ratio = f"**{row.ratio_text}**" if float(row.ratio_text or 1) < 1 else row.ratio_text
+            ratio = "" if row.ratio is None else two_digits(row.ratio)
+            if ratio and float(ratio.replace(",", "")) < 1:
+                ratio = f"**{ratio}**"
             lines.append(
                 f"| {'' if number else f'`{name}`'} | {what} | {row.ours} | "
                 f"{row.theirs} | {ratio} |"

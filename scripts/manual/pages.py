@@ -8,7 +8,7 @@ from typing import Final
 
 from benchmarks import sizing_page
 
-from manual import commands, comparison_plot, metrics, python_names
+from manual import commands, comparison_plot, comparison_summary, metrics, python_names
 from manual.markdown import between, table
 from raftlog.config import client_metrics, group, ignored, node, topic
 from raftlog.config.types import REQUIRED, ConfigKey, SettingKey, UpdateMode, text_of
@@ -18,6 +18,8 @@ from raftlog.server.dispatch.api import Api, Listeners
 
 DOCS: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs"
 PLOT: Final = "images/benchmarks.svg"
+BENCHMARKS: Final = "reference/benchmarks.md"
+COMPARISON: Final = "reference/benchmark-comparison.md"
 MODES: Final = {
     UpdateMode.READ_ONLY: "",
     UpdateMode.PER_BROKER: "broker",
@@ -92,6 +94,10 @@ def apis() -> str:
     return table(("key", "API", "brokers", "controllers", "difference from Kafka"), rows)
 
 
+def comparison_page() -> str:
+    return (DOCS / COMPARISON).read_text(encoding="utf-8")
+
+
 GENERATED: Final = {
     "reference/configuration.md": {
         "settings": lambda: settings(node.KEYS),
@@ -108,10 +114,9 @@ GENERATED: Final = {
     },
     "reference/metrics.md": {"metrics": metrics.metrics, "alerts": metrics.alerts},
     "reference/python.md": {"library": python_names.library, "testing": python_names.test_kit},
-    "concepts/sizing.md": {
-        "formula": sizing_page.formula,
-        "examples": sizing_page.current_examples,
-    },
+    "reference/sizing-formula.md": {"formula": sizing_page.formula},
+    "concepts/sizing.md": {"examples": sizing_page.current_examples},
+    BENCHMARKS: {comparison_summary.MARKER: lambda: comparison_summary.summary(comparison_page())},
     PLOT: {},
 }
 
@@ -119,7 +124,7 @@ GENERATED: Final = {
 def current(name: str) -> str:
     """Return a page with its generated parts as they should be, or a plot."""
     if name == PLOT:
-        return comparison_plot.plot((DOCS / "reference/benchmarks.md").read_text(encoding="utf-8"))
+        return comparison_plot.plot(comparison_page())
     text = (DOCS / name).read_text(encoding="utf-8")
     for marker, generate in GENERATED[name].items():
         text = between(text, marker, generate())

@@ -41,10 +41,10 @@ def test_the_medians_reach_the_page_although_another_workload_fails(
     monkeypatch.setattr(beside_kafka, "WORKLOADS", {"logins": failing, "tls": made_up})
     for folder in ("reference", "images"):
         (tmp_path / folder).mkdir()
-    page, saved = (
-        Path(shutil.copy(pages.DOCS / "reference/benchmarks.md", tmp_path / "reference")),
-        tmp_path / "saved.json",
-    )
+    for name in (pages.BENCHMARKS, pages.COMPARISON):
+        shutil.copy(pages.DOCS / name, tmp_path / name)
+    page = tmp_path / pages.COMPARISON
+    saved = tmp_path / "saved.json"
     before = comparison_table.read(page.read_text(encoding="utf-8"))
     assert beside_kafka.compare(["logins", "tls"], KINDS, runs=3, path=saved) == ["logins"]
     assert "logins" in write_page([saved], tmp_path)
@@ -57,7 +57,7 @@ def test_the_medians_reach_the_page_although_another_workload_fails(
     }
     assert (
         "| `tls` | writes | 2,000 /s | 4,000 /s | **0.50** |\n"
-        "|  | … their CPU time | 2.00 µs | 4.00 µs | 2.00 |"
+        "|  | … their CPU time | 2.00 µs | 4.00 µs | 2.0 |"
     ) in text
     assert ">writes<" in (tmp_path / pages.PLOT).read_text(encoding="utf-8")
 
@@ -90,6 +90,20 @@ def test_a_row_that_has_fallen_back_is_marked() -> None:
         "commit abc"
     )
     assert [row[-1] for row in cells] == ["0.91 FELL BACK", "1.00", ""]
+
+
+def test_a_floor_does_not_stand_in_the_column_of_raftlog() -> None:
+    floor = Measure("  floor: a stub", "/s", samples=[68_399])
+    result = Result("", {kind.name: [floor] for kind in KINDS})
+    assert result.rows(KafkaCluster.name) == [Row("  floor: a stub (68,400 /s)", "", "")]
+
+
+def test_results_without_a_row_of_the_summary_are_refused(tmp_path: Path) -> None:
+    (tmp_path / "reference").mkdir()
+    shutil.copy(pages.DOCS / pages.COMPARISON, tmp_path / pages.COMPARISON)
+    save(tmp_path / "saved.json", {"nodes": Result("m", {kind.name: [] for kind in KINDS})})
+    with pytest.raises(ClientError, match="the summary needs the row"):
+        write_page([tmp_path / "saved.json"], tmp_path)
 
 
 def test_results_of_different_machines_are_refused(tmp_path: Path) -> None:

@@ -18,6 +18,7 @@ from raftlog.client.errors import ClientError
 from tests.manual_pages import blocks
 
 PAGE = sizing_page.PAGE.read_text(encoding="utf-8")
+EXAMPLES_PAGE = sizing_page.EXAMPLES_PAGE.read_text(encoding="utf-8")
 NETWORK = {
     "produced kB": 1000.0,
     "replicated kB": 1000.0,
@@ -37,7 +38,9 @@ KNOWN = Costs(
 def row(name: str) -> list[float]:
     """Return the figures in a row of the page's examples."""
     cells = re.findall(
-        rf"^\| {re.escape(name)} \| (.*) \|$", PAGE.partition("<!-- examples -->")[2], re.MULTILINE
+        rf"^\| {re.escape(name)} \| (.*) \|$",
+        EXAMPLES_PAGE.partition("<!-- examples -->")[2],
+        re.MULTILINE,
     )[0]
     return [float(cell.replace(",", "")) for cell in cells.split(" | ")]
 
