@@ -1,14 +1,17 @@
-"""Writes the results as Markdown: a table of all features, and a short one with one line per group
-of features.
+"""Writes the results as Markdown: a list of all features with their exceptions, and a short table
+with one line per group of features.
 """
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 from .outcome import FAILS, MISSING, WORKS, Cell
 
+COLUMNS_MAX: Final = 100
 Column = Mapping[tuple[str, str], Cell]  # One client's cells, by (group, feature).
 
 
@@ -37,29 +40,37 @@ class Results:
 
 
 def in_full(results: Results, groups: Mapping[str, Sequence[str]]) -> str:
-    """Return a table of all features, the reasons of failures, and what was skipped."""
-    lines = [f"| | {' | '.join(results.columns)} |", "|---|" + "---|" * len(results.columns)]
+    """Return all features with their exceptions, the reasons of failures, and what was skipped."""
+    lines = []
     for group, features in groups.items():
-        lines += [f"| **{group}** |" + " |" * len(results.columns)]
-        lines += [
-            f"| {name} | "
-            + " | ".join(column[group, name].shown for column in results.columns.values())
-            + " |"
-            for name in features
-        ]
-    for heading, rows in results.programs.items():
-        if rows:
-            lines += [
-                "",
-                f"| {heading} | |",
-                "|---|---|",
-                *(f"| {name} | {cell.shown} |" for name, cell in rows.items()),
-            ]
+        exceptions = {name: exceptions_of(results, group, name) for name in features}
+        lines += [f"### {group.capitalize()}", ""]
+        if everywhere := [name for name, text in exceptions.items() if not text]:
+            lines += [*textwrap.wrap(f"All clients: {'; '.join(everywhere)}.", COLUMNS_MAX), ""]
+        if rows := [f"| {name} | {text} |" for name, text in exceptions.items() if text]:
+            lines += ["| feature | exceptions |", "|---|---|", *rows, ""]
+    for heading, cells in results.programs.items():
+        if cells:
+            lines += [f"### {heading}", "", "| test | result |", "|---|---|"]
+            lines += [*(f"| {name} | {cell.shown} |" for name, cell in cells.items()), ""]
     if failures := results.failures():
-        lines += ["", "What fails:", "", *(f"- {failure}" for failure in failures)]
+        lines += ["What fails:", "", *(f"- {failure}" for failure in failures), ""]
     if results.skipped:
-        lines += ["", "Skipped:", "", *(f"- {reason}" for reason in results.skipped)]
-    return "\n".join(lines) + "\n"
+        lines += ["Skipped:", "", *(f"- {reason}" for reason in results.skipped), ""]
+    return "\n".join(lines)
+
+
+def exceptions_of(results: Results, group: str, feature: str) -> str:
+    """Name the clients for which a feature fails or is not offered. Empty if it works for all."""
+    clients_by_outcome: dict[str, list[str]] = {}
+    for client, column in results.columns.items():
+        outcome = column[group, feature].shown
+        if outcome != WORKS:
+            name_without_version = client.partition(" ")[0]
+            clients_by_outcome.setdefault(outcome, []).append(name_without_version)
+    return "; ".join(
+        f"{outcome}: {', '.join(clients)}" for outcome, clients in clients_by_outcome.items()
+    )
 
 
 def in_short(results: Results, groups: Mapping[str, Sequence[str]]) -> str:
