@@ -55,30 +55,19 @@ def test_the_readme_and_the_command_list_every_page(capsys: pytest.CaptureFixtur
 
 
 def test_the_figures_of_the_readme_are_those_of_the_benchmarks() -> None:
-    speed = (
-        (ROOT / "README.md")
-        .read_text(encoding="utf-8")
-        .partition("## Speed and limits")[2]
-        .partition("\n## ")[0]
-    )
-    measured = " ".join(
-        (pages.DOCS / "reference/benchmarks.md")
-        .read_text(encoding="utf-8")
-        .replace("|", " ")
-        .split()
-    )
-    rows = re.findall(r"^\| (\d+) \| (\d+) \| (.*) \| (.*) \|$", speed, re.MULTILINE)
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    benchmarks = (pages.DOCS / pages.BENCHMARKS).read_text(encoding="utf-8")
+    summary = benchmarks.partition("<!-- /summary -->")[0]
+
+    speed = readme.partition("## Speed and limits")[2].partition("\n## ")[0]
+    rows = [line for line in speed.splitlines() if line.startswith("|")]
     assert rows
-    for connections, in_flight, ours, theirs in rows:
-        assert re.search(
-            f" {connections} connections?, {in_flight} in flight, 3 replicas {ours} {theirs}",
-            measured,
-        )
-    assert [
-        figure
-        for figure in re.findall(r"[\d.]+ (?:s|MiB)\b", speed)
-        if f" {figure} " not in measured
-    ] == []
+    assert [row for row in rows if row not in summary] == []
+
+    highlights = readme.partition("```")[0]
+    figures = re.findall(r"[\d.]+ (?:s|MiB)\b", highlights)
+    assert figures
+    assert [figure for figure in figures if f"| {figure} |" not in summary] == []
 
 
 def commands_in(line: str) -> Iterator[list[str]]:

@@ -111,7 +111,8 @@ def test_nothing_advises_to_install_raftlog_from_an_index() -> None:
             for path in (ROOT / folder).rglob(f"*.{end}")
         ),
     ]
-    advice = re.compile(r"""pip install (-\S+ )*["']?raftlog\b""")
+    # `raftlog[all] @ git+…` names a repository, not an index.
+    advice = re.compile(r"""pip install (-\S+ )*["']?raftlog\b(?!(\[[\w,]+\])? @ git\+)""")
     assert [path for path in files if advice.search(path.read_text(encoding="utf-8"))] == []
 
 

@@ -255,15 +255,16 @@ def test_the_test_in_the_readme(cluster: Cluster) -> None:
 
 
 def test_admin_in_the_readme(cluster: Cluster) -> None:
-    run_example("README.md", "raftlog.Admin", cluster, {})
-    assert cluster.leader_of("clicks", 5) == 1
+    printed: list[str] = []
+    run_example("README.md", "raftlog.Admin", cluster, {"print": printed.append})
+    assert printed == ["1000 records in 6 partitions"]
 
 
 def test_following_a_table(cluster: Cluster) -> None:
     send(cluster, "shop.public.items", json.dumps({"op": "c", "before": None, "after": {"id": 1}}))
     names: dict[str, Any] = {"print": enough}
     with pytest.raises(Enough) as printed:
-        run_example("raftlog/docs/reference/clients.md", "shop.public.items", cluster, names)
+        run_example("raftlog/docs/guides/kafka-connect.md", "shop.public.items", cluster, names)
     names["consumer"].close()
     assert printed.value.args == ("c", None, "->", {"id": 1})
 
@@ -272,7 +273,7 @@ def test_the_work_queue(cluster: Cluster) -> None:
     send(cluster, "jobs", "first job")
     (commands,) = [
         text
-        for language, text in blocks(page("raftlog/docs/reference/clients.md"))
+        for language, text in blocks(page("raftlog/docs/guides/work-queues.md"))
         if language == "sh"
     ]
     for command in commands.splitlines():
@@ -289,7 +290,9 @@ def test_the_work_queue(cluster: Cluster) -> None:
             == 0
         )
     with pytest.raises(Enough, match="first job"):
-        run_example("raftlog/docs/reference/clients.md", "ShareConsumer", cluster, {"bill": enough})
+        run_example(
+            "raftlog/docs/guides/work-queues.md", "ShareConsumer", cluster, {"bill": enough}
+        )
 
 
 def test_the_producer_with_a_schema(cluster: Cluster) -> None:

@@ -72,9 +72,10 @@ def shell(
 
 def test_the_tour(tree: Path) -> None:
     blocks = "".join(re.findall(r"```console\n(.*?)```", README, re.DOTALL))
-    (start, _), (activate, _), *tour = re.findall(
+    (clone, _), (start, _), (activate, _), *tour = re.findall(
         r"^\$ (.*?)(?: +# .*)?\n((?:[^$].*\n)*)", blocks, re.MULTILINE
     )
+    assert clone.startswith("git clone ")  # The fixture `tree` stands for the clone.
     assert activate == "source .venv/bin/activate"
     assert len(tour) >= 6
     first, *_, console, registry = free_ports(12)
