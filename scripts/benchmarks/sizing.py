@@ -177,7 +177,9 @@ def main() -> int:
         prog="scripts/bench sizing",
         description="Fit and test the formula of the manual's sizing-formula.md.",
     )
-    parser.add_argument("--write", action="store_true", help="also write the tables into the manual")
+    parser.add_argument(
+        "--write", action="store_true", help="also write the tables into the manual"
+    )
     parser.add_argument(
         "--for",
         dest="wanted",
