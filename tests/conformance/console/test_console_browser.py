@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 from command_line import unique
-from confluent_kafka import Consumer
+from confluent_kafka import Consumer, Producer
 from playwright.sync_api import Page, expect, sync_playwright
 from raftlog_cli.commands.console import listening
 
@@ -194,3 +194,22 @@ def read_one(cluster: Cluster, topic: str, group: str) -> None:
     (message,) = consumer.consume(1, TIMEOUT_MS / 1000)
     consumer.commit(message, asynchronous=False)
     consumer.close()
+
+
+def test_transactions_fit_a_phone(cluster: Cluster, page: Page) -> None:
+    name = "billing-of-the-northern-warehouses-" + "0123456789" * 4
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": name})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce(unique("invoices"), b"x")
+    producer.flush()
+
+    page.set_viewport_size({"width": 360, "height": 740})
+    page.goto("/access/transactions")
+    expect(page.get_by_role("button", name="Abort")).to_be_in_viewport(ratio=1)
+    too_wide = page.evaluate(
+        "[...document.querySelectorAll('html, .scroll')]"
+        ".filter(box => box.scrollWidth > box.clientWidth).map(box => box.tagName)"
+    )
+    assert too_wide == []
+    producer.abort_transaction()
