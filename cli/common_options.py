@@ -132,9 +132,9 @@ def _note(context: Any, option: Any, value: Any) -> None:
     if value in (None, False) or name == "traceback":  # `main` reads --traceback itself.
         return
     if name == "version":
-        from importlib import metadata  # Its import takes 10 ms.
+        from raftlog.version import RELEASE
 
-        print_text(f"raftlog {metadata.version('raftlog')}")
+        print_text(RELEASE)
         raise typer.Exit
     changed: dict[str, Any] = {name: Path(value) if name == "config" else value}
     context.obj = given_to(context)._replace(**changed)

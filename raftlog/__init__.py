@@ -54,6 +54,7 @@ file or task.
     backoff.py      exponential backoff for retries
     compile.py      compiles the hot modules, which is optional    compiled.py       lets a node use the result
     extras.py       packages that only some features need
+    version.py      the version and the commit; build_hooks.py writes the commit into a wheel
 
 Words of this tree: `rng` is a source of random numbers. A `decider` is a pure function that answers
 a request with the records to commit. A `driver` is the module outside `core` that does the work

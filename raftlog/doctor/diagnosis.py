@@ -10,10 +10,12 @@ from raftlog.admin.arguments import Names, names_of
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.progress import OnProgress
 from raftlog.client.session import Session
+from raftlog.version import RELEASE
 
 from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
 from .checks.damage import scrub_notes
+from .checks.versions import version_notes
 from .facts import Facts
 from .findings import Diagnosis, SkippedCheck
 
@@ -64,7 +66,7 @@ def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
     skipped = tuple(
         SkippedCheck(name, reason) for name, reason in left_out(facts, ignored=ignored).items()
     )
-    notes = list(facts.notes)
+    notes = [f"checked with {RELEASE}", *version_notes(facts), *facts.notes]
     if "archive" not in ignored:
         notes += archive_notes(facts)
     if "scrubs" not in ignored:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftlog.admin.acls import Acl
 from raftlog.ids import TopicPartition
@@ -22,6 +22,8 @@ from raftlog.protocol.health_report import HealthReport
 from raftlog.protocol.scrub_report import ScrubReport
 
 from .findings import Fix
+
+RAFTLOG_ONLY: Final = "metrics.listener"  # A setting that Apache Kafka does not have.
 
 
 class Broker(NamedTuple):

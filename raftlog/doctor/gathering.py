@@ -57,6 +57,7 @@ from .checks.schemas import has_protected_schemas
 from .checks.settings import SHARED_SETTINGS, TOPIC_SETTINGS
 from .clocks import clock_reports
 from .facts import (
+    RAFTLOG_ONLY,
     Broker,
     Clock,
     Directory,
@@ -84,7 +85,6 @@ NEW_LEADER_S: Final = 1.0
 HANGING_MS_MIN: Final = 900_000  # As in `raftlog transactions find-hanging`.
 PARTITIONS_SEARCHED_MAX: Final = 20_000  # For hanging transactions.
 DESCRIBED_MAX: Final = 50
-RAFTLOG_ONLY: Final = "metrics.listener"  # A setting that Apache Kafka does not have.
 # No leader, not the leader, timed out, no coordinator, not the controller.
 NO_CONTROLLER_CODES: Final = frozenset({5, 6, 7, 15, 41})
 NO_QUORUM: Final = Quorum(-1, ())

@@ -31,6 +31,7 @@ class HealthReport(msgspec.Struct, frozen=True):
     unreachable_leaders: dict[int, str] = {}
     uncleanable: tuple[str, ...] = ()  # The first partitions that the cleaner has given up.
     uncleanable_count: int = 0
+    release: str = ""  # What `raftlog --version` prints. Brokers before 0.2.0 leave it out.
 
     def format(self) -> str:
         leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]

@@ -31,6 +31,7 @@ from raftlog.system.loops import new_fast_loop, on_stop_signals
 from raftlog.system.signals import HAS_CPU_TIMER
 from raftlog.text.log_lines import EscapingFormatter, one_line
 from raftlog.text.properties import read_text
+from raftlog.version import RELEASE
 
 if TYPE_CHECKING:
     from raftlog.config.node import Settings
@@ -116,7 +117,7 @@ def main(
         log_file = None if log_path is None else LogFile(log_path)
     except OSError as error:
         return _complain(f"{log_path}: {error.strerror}", EXIT_USAGE)
-    set_up_logging(settings.node_id, log_file)
+    set_up_logging(settings.node_id, log_file, first_line=f"starting {RELEASE}")
     for flaw in flaws:
         logger.warning("%s", flaw)
     return run(settings, cluster_id, service)
@@ -383,24 +384,37 @@ class JsonLines(logging.Formatter):
 
 
 class _Output(logging.StreamHandler):  # type: ignore[type-arg]
-    """Writes to stderr, which may be a log file."""
+    """Writes to stderr, which may be a log file.
 
-    def __init__(self, log_file: LogFile | None) -> None:
+    `first_line` waits for the first event, so that a node that can't start prints only its error.
+    """
+
+    def __init__(self, log_file: LogFile | None, first_line: str | None) -> None:
         super().__init__(sys.stderr)
         self._log_file = log_file
+        self._first_line = first_line
 
     def emit(self, record: logging.LogRecord) -> None:
         if self._log_file is not None:
             self._log_file.rotate_if_full()
+        if self._first_line is not None:
+            first = logging.LogRecord(logger.name, logging.INFO, "", 0, self._first_line, (), None)
+            first.created = record.created  # The times in a log must not go backwards.
+            first.msecs = record.msecs
+            self._first_line = None
+            super().emit(first)
         super().emit(record)
 
 
-def set_up_logging(node_id: int, log_file: LogFile | None = None) -> None:
+def set_up_logging(
+    node_id: int, log_file: LogFile | None = None, *, first_line: str | None = None
+) -> None:
     """Log to stderr, one line per event.
 
     The variable LOG_LEVEL sets the level, and LOG_FORMAT=json makes each line a JSON object.
+    `first_line` is logged before the first event, at every level.
     """
-    handler = _Output(log_file)
+    handler = _Output(log_file, first_line)
     pattern = f"%(asctime)s.%(msecs)03d %(levelname)-7s [{node_id}] %(name)s: %(message)s"
     is_json = os.environ.get("LOG_FORMAT", "").lower() == "json"
     handler.setFormatter(

@@ -25,7 +25,7 @@ UNQUOTED = re.compile(
 )
 
 NO_COMMANDS = {
-    "cli/common_options.py": "prints the version",
+    "raftlog/version.py": "names the version",
     "cli/command.py": "prints the examples of the help, which are constants",
     "raftlog/chaos/faults.py": "names in its report what it has run",
 }

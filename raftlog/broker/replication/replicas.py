@@ -86,6 +86,7 @@ from raftlog.protocol.health_report import HealthReport
 from raftlog.protocol.log_ends import DEBUGGING_REPLICA
 from raftlog.storage.compaction.cleaner import LogCleaner
 from raftlog.storage.directories.hung_disks import HungDiskWatch
+from raftlog.version import RELEASE
 
 if TYPE_CHECKING:
     from raftlog.storage.directories.directory import LogDirectory
@@ -639,10 +640,10 @@ class ReplicaManager:
         return len(self._hosted.offline) + len(self.missing.names) + len(self.aside.waiting)
 
     def health(self) -> HealthReport:
-        """Return what keeps this broker from replicating."""
+        """Return what keeps this broker from replicating, and which release it runs."""
         uncleanable = tuple(map(str, self.cleaner.uncleanable_names()))
         return HealthReport(
-            self.disks.hang, self._leaders.unreachable(), uncleanable, len(uncleanable)
+            self.disks.hang, self._leaders.unreachable(), uncleanable, len(uncleanable), RELEASE
         )
 
     def is_offline(self, partition: TopicPartition) -> bool:

@@ -13,6 +13,7 @@ from raftlog.client.session import Session
 from raftlog.doctor.checks import examine
 from raftlog.doctor.gathering import gather
 from raftlog.testing import Cluster
+from raftlog.version import RELEASE
 from tests.waiting import eventually
 
 WAIT_S = 60.0
@@ -28,12 +29,12 @@ def test_a_healthy_cluster_and_one_without_a_broker(
     cli("topics", "create", topic, "-p", "3", "-r", "3")
     produce(cluster, topic, {0: 5})
     cli("groups", "reset-offsets", unique("group"), "-t", topic, "--to-earliest", "--execute")
+    notes = [f"checked with {RELEASE}", f"brokers 1, 2, 3 run {RELEASE}"]
+    healthy = {"findings": [], "skipped": [], "notes": notes}
+    eventually(lambda: cli.json("doctor", *OF_THIS_MACHINE) == healthy, ignoring=AssertionError)
     eventually(
-        lambda: cli.json("doctor", *OF_THIS_MACHINE) == {"findings": [], "skipped": []},
+        lambda: cli("doctor", *OF_THIS_MACHINE).splitlines() == [*notes, "nothing is wrong"],
         ignoring=AssertionError,
-    )
-    eventually(
-        lambda: cli("doctor", *OF_THIS_MACHINE) == "nothing is wrong\n", ignoring=AssertionError
     )
 
     gone = next(node_id for node_id in (1, 2, 3) if node_id != cluster.active_controller())

@@ -99,10 +99,9 @@ def test_the_first_advice_brings_all_records_back(
             assert read(cluster, "t") == records
         capfd.readouterr()
         assert set_aside_bytes(cluster) == 0
-        assert cli.json("doctor", *IGNORED) == {
-            "findings": [],
-            "skipped": [],
-        }
+        diagnosis = cli.json("doctor", *IGNORED)
+        assert diagnosis["findings"] == []
+        assert diagnosis["skipped"] == []
         cli("log", "discard", str(path))
         assert not list(path.parent.glob("aside+*"))
 

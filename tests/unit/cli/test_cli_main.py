@@ -32,7 +32,7 @@ def one_line(text: str) -> str:
 
 def test_the_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--version"]) == 0
-    assert re.fullmatch(r"raftlog \d+\.\d+\.\d+\n", capsys.readouterr().out)
+    assert re.fullmatch(r"raftlog \d+\.\d+\.\d+ \(commit \w+\)\n", capsys.readouterr().out)
 
 
 def test_help_has_examples_and_no_names_of_python_types(capsys: pytest.CaptureFixture[str]) -> None:

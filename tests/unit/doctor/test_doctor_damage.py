@@ -234,7 +234,7 @@ def test_an_unfinished_write_is_no_damage(node: Path) -> None:
 def test_only_a_scrub_reads_beyond_the_budget(node: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(partition_files, "READ_BYTES_MAX", 0)
     change(node / CLOSED, flipped(80))
-    (note,) = diagnose_directory(node).notes
+    _version, note = diagnose_directory(node).notes
     assert note.startswith("only 0 B of ")
     assert "--scrub" in note
     assert texts(node) == []

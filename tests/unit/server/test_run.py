@@ -17,6 +17,7 @@ import pytest
 from raftlog.config.loading import load
 from raftlog.local.ports import free_ports
 from raftlog.server.run import JsonLines, exposed_addresses
+from raftlog.version import RELEASE
 
 CLUSTER_ID = "4L6g3nShT-eMCtK--X86sw"
 TIMEOUT_S = 120.0
@@ -96,6 +97,15 @@ def test_a_node_serves_until_it_gets_a_signal(directory: Path) -> None:
     assert status == 0, err
     assert "stopping on SIGTERM" in err
     assert (directory / "data" / ".kafka_cleanshutdown").exists()
+
+
+def test_the_first_log_line_names_the_release(directory: Path) -> None:
+    node = Process(directory)
+    assert node.process.stderr is not None
+    first_line = node.process.stderr.readline()
+    node.process.kill()
+    node.end()
+    assert first_line.endswith(f" INFO    [1] raftlog: starting {RELEASE}\n")
 
 
 HANGING_START = """
