@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from raftlog.text.shell import shell_command
+from raftlog.version import COMMIT, find_commit, is_source_tree
 
 PROJECT: Final = "raftlog"
 # What a feature imports only when it first needs it. `require` looks for these at its start.
@@ -74,19 +75,73 @@ def missing_text(feature: str, module: str, *, extra: str = "all") -> str:
 def install_command(extra: str, package: str) -> str:
     """Return the command that installs an extra for the Python that runs.
 
-    It installs only `package` if raftlog's own list is unknown, or if some packages of it can't be
-    installed here. raftlog is not on PyPI, so the command names its source tree if it runs from
-    there, and otherwise the packages themselves.
+    raftlog is not on PyPI, so the command names the place that raftlog was installed from. If that
+    is gone, it names the packages themselves. It names only `package` if some packages of the extra
+    can't be installed on this system.
     """
     from raftlog.system.wheels import has_all_wheels
 
+    if _is_run_by_uvx():
+        return _uvx_command(extra, package, has_all_wheels=has_all_wheels())
     if not has_all_wheels():
         return pip_command(package)
     tree = Path(__file__).parents[1]
-    is_tree = (tree / "pyproject.toml").is_file() and (tree / "cli").is_dir()
-    return pip_command(
-        *(["--editable", f"{tree}[{extra}]"] if is_tree else _requirements(extra) or [package])
-    )
+    if is_source_tree(tree):
+        return pip_command("--editable", f"{tree}[{extra}]")
+    origin = _origin()
+    if origin is not None:
+        return pip_command(f"{PROJECT}[{extra}] @ {origin}")
+    if extra == "all":  # Its list is long, and each feature needs only one package of it.
+        return pip_command(package)
+    return pip_command(*(_requirements(extra) or [package]))
+
+
+def _is_run_by_uvx() -> bool:
+    """True if this environment is an entry of uv's cache, which only uv may change."""
+    folder = Path(sys.prefix).resolve().parent
+    return re.fullmatch(r"archive-v\d+", folder.name) is not None
+
+
+def _uvx_command(extra: str, package: str, *, has_all_wheels: bool) -> str:
+    """Return the `uvx` command that runs raftlog in an environment with the extra."""
+    origin = _origin() or "SOURCE"
+    if not has_all_wheels:
+        return shell_command("uvx", "--from", origin, "--with", package, PROJECT, "COMMAND")
+    # The new environment has nothing of this one. `all` keeps the usual features working.
+    extras = "all" if extra == "all" else f"all,{extra}"
+    return shell_command("uvx", "--from", f"{PROJECT}[{extras}] @ {origin}", PROJECT, "COMMAND")
+
+
+def _origin() -> str | None:
+    """Return a URL that installs the same raftlog again, or None if there is none.
+
+    pip and uv record it in `direct_url.json` (PEP 610). Adding an extra must not change the code
+    under a running cluster, so a git URL names the commit, and a directory must still be at it.
+    """
+    import json
+    from importlib.metadata import PackageNotFoundError, distribution
+    from urllib.parse import urlsplit
+    from urllib.request import url2pathname
+
+    try:
+        record = json.loads(distribution(PROJECT).read_text("direct_url.json") or "")
+    except (PackageNotFoundError, ValueError):
+        return None
+    url: str = record["url"]
+    if "subdirectory" in record:
+        return None
+
+    parts = urlsplit(url)
+    if parts.scheme == "file":
+        path = Path(url2pathname(parts.path))
+        if not path.exists():
+            return None
+        if "dir_info" in record:
+            is_unchanged = is_source_tree(path) and find_commit(path / PROJECT) == COMMIT
+            return url if is_unchanged else None
+    if "vcs_info" in record:
+        return f"{record['vcs_info']['vcs']}+{url}@{record['vcs_info']['commit_id']}"
+    return url
 
 
 def pip_command(*arguments: str) -> str:

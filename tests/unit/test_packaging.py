@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import subprocess
 import sys
 import tomllib
+from importlib import metadata
 from pathlib import Path
+from typing import Any
 
 import pytest
 from manual.python_names import Reference
@@ -17,6 +20,7 @@ from raftlog import extras
 from raftlog.client.session import Session
 from raftlog.errors import ConfigError
 from raftlog.extras import needed_for
+from raftlog.version import VERSION
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
@@ -33,9 +37,8 @@ def test_every_package_is_installed() -> None:
 
 
 def test_the_changelog_has_this_version() -> None:
-    assert f"\n## {PROJECT['project']['version']}\n" in (
-        ROOT / "raftlog" / "docs/changelog.md"
-    ).read_text(encoding="utf-8")
+    changelog = (ROOT / "raftlog" / "docs" / "changelog.md").read_text(encoding="utf-8")
+    assert f"\n## {VERSION}\n" in changelog
 
 
 def test_a_missing_package_is_named_with_the_way_to_install_it(
@@ -85,20 +88,66 @@ def test_the_registry_misses_a_package_at_its_start(
         extras.require("--registry", extra="registry")
 
 
-def test_the_command_installs_from_the_source_tree_or_names_the_packages(
+def advice(extra: str, package: str = "confluent-kafka") -> list[str]:
+    return shlex.split(extras.install_command(extra, package))
+
+
+def install_from(origin: dict[str, Any], monkeypatch: pytest.MonkeyPatch, place: Path) -> None:
+    """Pretend that raftlog is installed in `place`, with this `direct_url.json`."""
+    monkeypatch.setattr(extras, "__file__", str(place / "raftlog" / "extras.py"))
+    read_text = metadata.PathDistribution.read_text
+
+    def read_with_origin(distribution: metadata.PathDistribution, name: str) -> str | None:
+        return json.dumps(origin) if name == "direct_url.json" else read_text(distribution, name)
+
+    monkeypatch.setattr(metadata.PathDistribution, "read_text", read_with_origin)
+
+
+FROM_GIT = {"url": "https://git.example/raftlog", "vcs_info": {"vcs": "git", "commit_id": "abc"}}
+
+
+def test_a_source_tree_gets_its_extra_in_place() -> None:
+    assert advice("registry")[-2:] == ["--editable", f"{ROOT}[registry]"]
+
+
+def test_an_extra_comes_from_the_installed_commit(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    assert shlex.split(extras.install_command("registry", "avro"))[-2:] == [
-        "--editable",
-        f"{ROOT}[registry]",
-    ]
-    monkeypatch.setattr(
-        extras, "__file__", str(tmp_path / "site-packages" / "raftlog" / "extras.py")
-    )
-    words = shlex.split(extras.install_command("all", "avro"))
-    assert sys.executable in words
-    assert not any(word.startswith("raftlog") for word in words)
-    assert {"uvloop", "jinja2", "cryptography"} <= {word.partition(">")[0] for word in words}
+    install_from(FROM_GIT, monkeypatch, tmp_path)
+    assert sys.executable in advice("all")
+    assert advice("all")[-1] == "raftlog[all] @ git+https://git.example/raftlog@abc"
+
+
+def test_an_extra_comes_from_the_wheel_until_it_is_deleted(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    wheel = tmp_path / "raftlog.whl"
+    wheel.touch()
+    install_from({"url": wheel.as_uri(), "archive_info": {}}, monkeypatch, tmp_path)
+    assert advice("all")[-1] == f"raftlog[all] @ {wheel.as_uri()}"
+
+    wheel.unlink()
+    assert advice("all")[-2:] == ["install", "confluent-kafka"]
+    assert {"jinja2", "uvicorn"} <= {word.partition(">")[0] for word in advice("console")}
+
+
+def test_an_extra_does_not_come_from_a_clone_that_has_moved_on(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    install_from({"url": ROOT.as_uri(), "dir_info": {}}, monkeypatch, tmp_path)
+    assert advice("all")[-1] == f"raftlog[all] @ {ROOT.as_uri()}"
+
+    monkeypatch.setattr(extras, "COMMIT", "0" * 40)
+    assert advice("all")[-1] == "confluent-kafka"
+
+
+def test_under_uvx_nothing_is_installed_into_the_cache(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    install_from(FROM_GIT, monkeypatch, tmp_path)
+    monkeypatch.setattr(sys, "prefix", str(tmp_path / "archive-v0" / "tool"))
+    requirement = "raftlog[all,tables] @ git+https://git.example/raftlog@abc"
+    assert advice("tables") == ["uvx", "--from", requirement, "raftlog", "COMMAND"]
 
 
 def test_nothing_advises_to_install_raftlog_from_an_index() -> None:
