@@ -1,11 +1,13 @@
-"""Which partition of an internal topic a key belongs to."""
+"""Maps the key of a coordinator to a partition of its internal topic."""
 
 from __future__ import annotations
 
 
 def partition_of(key: str, partition_count: int) -> int:
-    """Return Kafka's choice: the absolute value of Java's `String.hashCode`, over UTF-16 units,
-    modulo the number of partitions.
+    """Return the partition that Kafka chooses for `key`.
+
+    It is the absolute value of Java's `String.hashCode`, which reads UTF-16 code units, modulo the
+    number of partitions.
     """
     value = 0
     units = key.encode("utf-16-be")

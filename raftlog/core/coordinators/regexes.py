@@ -17,13 +17,13 @@ LENGTH_MAX: Final = 4096
 
 
 class NameRegex:
-    """A compiled expression.
+    """A compiled regular expression, which must match a whole name.
 
-    It must match a whole name. `field` is the field of the request that has it.
+    `field` names the request field that the expression came from, for error messages.
     """
 
     def __init__(self, text: str, field: str) -> None:
-        """Raises InvalidRegularExpression."""
+        """Compile `text`. Raises InvalidRegularExpression."""
         if len(text) > LENGTH_MAX:
             raise InvalidRegularExpression(
                 f"{field} of {len(text)} characters is longer than {LENGTH_MAX}."
@@ -41,5 +41,5 @@ class NameRegex:
 
 @functools.lru_cache(CACHED_MAX)
 def compile_regex(text: str, field: str = "SubscribedTopicRegex") -> NameRegex:
-    """Raises InvalidRegularExpression."""
+    """Return the compiled expression, from a cache. Raises InvalidRegularExpression."""
     return NameRegex(text, field)

@@ -1,15 +1,20 @@
 """The contract between the coordinator runtime and its tenants.
 
-A tenant keeps its state in the partitions of an internal topic, by key: a group id, a transactional
-id. The leader of a partition holds the partition's state in a `Shard` and takes decisions on it. A
-decision is a function of the shard and a `TurnContext`, and gives an `Outcome`. The runtime commits
-the records of the outcome, replays them into the shard, and only then sends the replies. Each
-follower replays the committed records into a shard of its own, which takes decisions after an
-election.
+A tenant is one kind of coordinator. It keeps its state in the partitions of an internal topic, by
+key, such as a group id or a transactional id. The leader of a partition holds that partition's
+state in a `Shard`. Each follower replays the committed records into a shard of its own, so that it
+can take over after an election.
 
-Decisions on one key are taken in turns: each sees the records of all earlier ones. So a decision
-never changes what records keep. It may change the rest at once: deadlines, and who waits for what.
-If its records can't be written, all its replies become errors.
+A decision is a function of the shard and a `TurnContext` that returns an `Outcome`. The runtime
+then does three things, in this order:
+
+1. It commits the records of the outcome.
+2. It replays them into the shard.
+3. It sends the replies. If the records could not be written, all replies become errors.
+
+Decisions on one key run one after another, in "turns", and each sees the records of all earlier
+ones. Only replay changes the state that records store. A decision may change state that exists only
+in memory at once: deadlines, and the requests that wait for a reply.
 """
 
 from __future__ import annotations
@@ -39,16 +44,17 @@ KeyValue: TypeAlias = tuple[bytes, bytes | None]
 Record = TypeVar("Record", contravariant=True)
 Reply = TypeVar("Reply", covariant=True)
 
-# A request that waits for its reply. The runtime makes it; a shard keeps it and gives it back.
+# Identifies a request that waits for its reply. The runtime creates the ticket, and the shard
+# returns it in an `Answer`.
 Ticket: TypeAlias = object
 
 
 class Instant(NamedTuple):
-    """One moment on a node's clocks: `monotonic_ms` for deadlines, `wall_ms` for timestamps that
-    are stored or shown.
+    """One moment, as a node's clocks show it.
 
-    `trusted_wall_ms` is for comparison with stored timestamps: a clock that is set ahead must not
-    delete anything.
+    `monotonic_ms` is for deadlines. `wall_ms` is for timestamps that are stored or shown.
+    `trusted_wall_ms` is for comparison with stored timestamps, because a clock that is set ahead
+    must not cause anything to be deleted.
     """
 
     monotonic_ms: int
@@ -57,9 +63,10 @@ class Instant(NamedTuple):
 
 
 class TurnContext(NamedTuple):
-    """What a decision may depend on besides the shard.
+    """The inputs of a decision other than the shard.
 
-    `new_id` returns a random UUID. `leader_epoch` is the partition's.
+    `new_id` returns a random UUID. `ticket` identifies the request that is being decided.
+    `leader_epoch` is the epoch of the shard's partition.
     """
 
     now: Instant
@@ -76,7 +83,7 @@ class Later(enum.Enum):
     LATER = enum.auto()
 
 
-# In place of a reply: a later outcome answers the ticket of this request.
+# Used in place of a reply: the request waits, and a later outcome answers its ticket.
 LATER: Final = Later.LATER
 
 
@@ -88,13 +95,14 @@ class Answer(NamedTuple):
 
 
 class Outcome(Struct, Generic[Reply], frozen=True):
-    """What a decision leads to, in this order.
+    """The result of a decision. The runtime handles its fields in this order.
 
-    `records` are committed together or not at all. Then `reply` answers the request and `answers`
-    those that have waited. Then `steps` compute something long for `then`, in slices. Then `then`
-    decides again, in the same turn: it gets the shard. `work` is done outside the partition, by the
-    tenant's module in `broker/coordinators`: it gets each item and returns the next decision on the
-    key.
+    1. `records` are committed, all together or not at all.
+    2. `reply` answers the request, and `answers` answer requests that have waited.
+    3. `work` starts in the background. The tenant's module in `broker/coordinators` does each
+       item, and returns a decision on the key for a later turn.
+    4. `steps` runs a long computation in short slices, and leaves its result for `then`.
+    5. `then` is called with the shard and makes another decision in the same turn.
     """
 
     reply: Reply | Later = LATER
@@ -114,41 +122,40 @@ class Shard(Protocol[Record]):
     """
 
     def replay(self, record: Record, offset: Offset) -> None:
-        """Apply a committed record. Nothing else changes what records keep.
+        """Apply a committed record. This is the only method that changes stored state.
 
-        On a follower, the shard gets nothing but records until `loaded`.
-        When a log is loaded, records may be left out that a later one of the same record key has
-        replaced; see `Tenant.newest_only`.
+        On a follower, the shard gets nothing but records until `loaded` is called.
+        Loading a log may skip a record that a later one with the same record key replaces; see
+        `Tenant.newest_only`.
         """
 
     def loaded(self, context: TurnContext) -> Iterator[str]:
-        """Prepare what no record keeps, such as sessions: the log has been replayed, and requests
-        come next.
+        """Prepare the in-memory state, such as sessions, and yield all keys.
 
-        Yields all keys.
+        The runtime calls this after it has replayed the log, and before the first request.
         """
 
     def metadata_changed(self, delta: MetadataDelta, context: TurnContext) -> Iterator[str]:
         """Take note of new metadata. Writes nothing: `expire` writes what is needed."""
 
     def next_deadline_ms(self, key: str) -> int | None:
-        """When `expire` has something to do for a key, on the monotonic clock.
+        """Return when `expire` next has work for a key, on the monotonic clock.
 
-        0: at once. None: never.
+        0 means at once, and None means never.
         """
 
     def expire(self, key: str, context: TurnContext) -> Outcome[str]:
-        """Do what is due.
+        """Act on the deadlines of a key that have passed.
 
-        The reply is a line for the log, or empty. It may be called too early, and again after a
-        failure.
+        The reply is a line for the log, or empty. The runtime may call this too early, and again
+        after a failure.
         """
 
     def hand_over(self, successor: Self) -> Iterator[str]:
-        """Move what the records keep into a new shard, and forget the rest: the coordinator has
-        resigned.
+        """Move the stored state into a new shard, because this coordinator has resigned.
 
-        The successor must be as if it had replayed the same records.
+        The in-memory state is dropped. The successor must end up as if it had replayed the same
+        records.
         """
 
     def unload(self) -> Iterator[str]:
@@ -160,9 +167,9 @@ class TransactionalShard(Shard[Record], Protocol[Record]):
     """A shard whose records can also be written in a client's transaction."""
 
     def replay_pending(self, record: Record, offset: Offset, producer_id: ProducerId) -> None:
-        """Keep a committed record of an open transaction apart.
+        """Hold a record of an open transaction until the transaction ends.
 
-        When a log is loaded, these records come before all others.
+        When a log is loaded, these records are replayed before all others.
         """
 
     def end_transaction(self, producer_id: ProducerId, *, committed: bool) -> Iterable[str]:
@@ -173,10 +180,11 @@ class TransactionalShard(Shard[Record], Protocol[Record]):
 
 
 class InternalTopic(NamedTuple):
-    """How a tenant's topic is created. With `min_isr` it is also protected from unclean elections.
+    """The settings with which a tenant's topic is created.
 
-    It is compacted if coordinators need the last record of each key only. Otherwise they delete its
-    records themselves.
+    A topic with `min_isr` is also protected from unclean elections. The topic is compacted if the
+    coordinators need only the last record of each key. Otherwise they delete its records
+    themselves.
     """
 
     partition_count: int
@@ -184,36 +192,38 @@ class InternalTopic(NamedTuple):
     segment_bytes: int
     min_isr: int | None = None
     is_compacted: bool = True
-    # Each record is on disk before it is acknowledged, and stays whatever the brokers' retention
-    # is.
+    # True: each record is on disk before it is acknowledged, and the brokers' retention settings do
+    # not delete it.
     is_durable: bool = False
 
     @property
     def configs(self) -> Mapping[str, str]:
         """The topic's configs, apart from those that depend on the number of its replicas."""
-        kept = (
-            {"cleanup.policy": "compact"}
-            if self.is_compacted
-            else {"cleanup.policy": "delete", "retention.ms": "-1"}
-        )
-        return {
-            **kept,
-            "segment.bytes": str(self.segment_bytes),
-            **({"flush.messages": "1", "retention.bytes": "-1"} if self.is_durable else {}),
-        }
+        if self.is_compacted:
+            configs = {"cleanup.policy": "compact"}
+        else:
+            configs = {"cleanup.policy": "delete", "retention.ms": "-1"}
+        configs["segment.bytes"] = str(self.segment_bytes)
+        if self.is_durable:
+            configs |= {"flush.messages": "1", "retention.bytes": "-1"}
+        return configs
 
 
 AnyShard = TypeVar("AnyShard", bound=Shard[Any])
 
 
 class Tenant(Struct, Generic[AnyShard], frozen=True, kw_only=True):
-    """The declaration of a tenant: its topic, its keys as FindCoordinator and ACLs name them, its
-    state, and its records.
+    """The declaration of one kind of coordinator: its topic, its keys, its state and its records.
+
+    `key_type` is the type of its keys in FindCoordinator, and `resource_type` their type in ACLs.
 
     `decode` returns a record's key and value, or None for an unknown kind, which is skipped.
     `newest_only` is False if records add to earlier ones of the same key, so that all of them are
-    needed. `needs_records_below` is True if a shard has state that a load from that offset would
-    not find. After an unclean election, a log may lack the records that have replaced deleted ones.
+    needed.
+
+    `needs_records_below` returns True if a shard has state that a load from that offset would not
+    find. This matters after an unclean election, when a log may lack the records that replaced
+    deleted ones.
     """
 
     topic: TopicName

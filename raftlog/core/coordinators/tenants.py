@@ -1,6 +1,6 @@
-"""The tenants of the coordinator runtime.
+"""The tenants of the coordinator runtime: the group, transaction and share coordinators.
 
-What they do outside of their shard is in `broker/coordinators`.
+The work that they do outside their shards is in `broker/coordinators`.
 """
 
 from __future__ import annotations

@@ -66,7 +66,7 @@ def transaction_of_an_old_epoch() -> Any:
         )
         return transaction
 
-    return around(TransactionShard, "_of", wrong)
+    return around(TransactionShard, "_require_owner", wrong)
 
 
 @mutant("a transaction that times out does not get a new epoch")
@@ -110,7 +110,7 @@ def timeouts_by_the_wall_clock() -> Any:
         return self._now.monotonic_ms + (0 if left > 2 * transaction.timeout_ms else left)
 
     def expire(right: Any, self: TransactionShard, transactional_id: str, context: Any) -> Any:
-        self._note(context)
+        self._remember_context(context)
         due_ms = self.next_deadline_ms(transactional_id)
         if due_ms is not None and due_ms <= context.now.monotonic_ms:
             self._since_ms[transactional_id] = -(10**12)

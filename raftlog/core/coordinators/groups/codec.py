@@ -38,7 +38,7 @@ _BY_CLASS: Final = {
 _KEYS: Final = {kind.number: Layout(kind.key, 0, flexible=False) for kind in _KINDS}
 _KEY_START: Final = struct.Struct(">hH")  # The kind, and the length of the group id.
 _PLAIN_OFFSET: Final = struct.Struct(">hqihq")  # A value of version 3 with empty metadata.
-# A value of version 3 begins like this if the group is one of consumers.
+# How a value of version 3 begins if the group's protocol type is "consumer".
 _EMPTY_GROUP_START: Final = b"\0\3\0\x08consumer"
 _EMPTY_GROUP: Final = struct.Struct(f">{len(_EMPTY_GROUP_START)}sihhqi")
 
@@ -64,24 +64,21 @@ def encode_value(value: Struct) -> bytes:
 
 
 def decode(key: bytes, value: bytes | None) -> CoordinatorRecord | None:
-    """Return the record, or None for a kind that this release does not know, which is skipped as in
-    Kafka.
+    """Return the record, or None for an unknown kind, which is skipped as in Kafka.
 
     Raises InvalidRecord for a damaged record and for an unknown value version.
     """
     try:
-        if (
-            value is not None
-            and len(value) == _PLAIN_OFFSET.size
-            and (record := _plain_offset(key, value)) is not None
-        ):
-            return record
-        if (
-            value is not None
-            and len(value) == _EMPTY_GROUP.size
-            and (record := _empty_group(key, value)) is not None
-        ):
-            return record
+        # Two fast paths for the most common records. Their values have a fixed size.
+        if value is not None and len(value) == _PLAIN_OFFSET.size:
+            record = _plain_offset(key, value)
+            if record is not None:
+                return record
+        if value is not None and len(value) == _EMPTY_GROUP.size:
+            record = _empty_group(key, value)
+            if record is not None:
+                return record
+
         kind = _BY_NUMBER.get(INT16.unpack_from(key)[0])
         if kind is None:
             return None
@@ -98,32 +95,33 @@ def decode(key: bytes, value: bytes | None) -> CoordinatorRecord | None:
 
 
 def _plain_offset(key: bytes, value: bytes) -> CoordinatorRecord | None:
-    """Return a committed offset without metadata, or None for any other record.
+    """Decode a committed offset without metadata. Return None for any other record.
 
-    Most records are such, and this takes a third of the time.
+    Most records are of this kind, and this takes a third of the time of the general decoder.
     """
     version, offset, leader_epoch, metadata_bytes, timestamp_ms = _PLAIN_OFFSET.unpack(value)
     if version != 3 or metadata_bytes or not _KEY_START.size < len(key) < 2**15:
         return None
+
+    # The key has its kind (2 bytes), the group id and the topic (each after a length of 2 bytes),
+    # and the partition (4 bytes).
     number, group_bytes = _KEY_START.unpack_from(key)
     topic_start = group_bytes + 6
-    if (
-        number != 1
-        or int.from_bytes(key[topic_start - 2 : topic_start]) != len(key) - topic_start - 4
-    ):
+    topic_bytes = int.from_bytes(key[topic_start - 2 : topic_start])
+    if number != 1 or topic_bytes != len(key) - topic_start - 4:
         return None
-    place = OffsetKey(
+    offset_key = OffsetKey(
         key[4 : topic_start - 2].decode(),
         key[topic_start:-4].decode(),
         int.from_bytes(key[-4:], signed=True),
     )
-    return CoordinatorRecord(place, OffsetValue(offset, leader_epoch, "", timestamp_ms))
+    return CoordinatorRecord(offset_key, OffsetValue(offset, leader_epoch, "", timestamp_ms))
 
 
 def _empty_group(key: bytes, value: bytes) -> CoordinatorRecord | None:
-    """Return a classic group whose consumers have all left, or None for any other record.
+    """Decode a classic group whose consumers have all left. Return None for any other record.
 
-    Most groups of an old cluster are such.
+    Most groups of an old cluster are of this kind.
     """
     start, generation, protocol_bytes, leader_bytes, timestamp_ms, member_count = (
         _EMPTY_GROUP.unpack(value)

@@ -1,10 +1,12 @@
-"""What all types of groups offer. Start here to add a type.
+"""The interface that every type of group implements. Start here to add a type.
 
-A type is a package beside `classic` and `consumer`, and an entry in `types.py`. The package has two
-classes: a `Group`, the state that its records keep, and its `Decisions`, which are taken about
-groups of every type. `members.py` has most of both for groups whose members have epochs. The
-requests of the type's own protocol are functions of the partition's `Groups`, such as
-`consumer.heartbeat.consumer_heartbeat`. Only the conversion of a group knows two types.
+A type is a package next to `classic` and `consumer`, and an entry in `types.py`. The package has
+two classes. Its `Group` is the state that its records store. Its `Decisions` handle the events that
+can happen to a group of any type. For groups whose members have epochs, `members.py` provides most
+of both.
+
+The requests of the type's own protocol are functions that take the partition's `Groups`, such as
+`consumer.heartbeat.consumer_heartbeat`. Only the code that converts a group knows two types.
 """
 
 from __future__ import annotations
@@ -30,8 +32,8 @@ from raftlog.ids import GroupId, Offset, TopicName
 class Group(OffsetsOwner, Protocol):
     """The state of one group.
 
-    It is made with the group id alone. What no record keeps, such as sessions, may change at any
-    time.
+    The constructor takes only the group id. State that exists only in memory, such as sessions, may
+    change at any time.
     """
 
     TYPE: ClassVar[str]  # As ListGroups shows it.
@@ -41,7 +43,7 @@ class Group(OffsetsOwner, Protocol):
 
     @property
     def state(self) -> enum.Enum:
-        """Its value is the name that clients see."""
+        """The group's state. The value of the enum member is the name that clients see."""
 
     @property
     def protocol_type(self) -> str | None: ...
@@ -56,10 +58,10 @@ class Group(OffsetsOwner, Protocol):
 
     @property
     def is_unused(self) -> bool:
-        """True if it is deleted once it has no committed offsets."""
+        """True if the group is to be deleted as soon as it has no committed offsets."""
 
     def apply(self, key: Any, value: Any) -> None:
-        """Apply a committed record of this type, other than the tombstone that deletes the group."""
+        """Apply a committed record, other than the tombstone that deletes the group."""
 
     def as_stored(self) -> Group | None:
         """Return the group as its committed records alone describe it, or None if it has none.
@@ -71,31 +73,32 @@ class Group(OffsetsOwner, Protocol):
         """Return the records that delete the group."""
 
     def next_deadline_ms(self) -> int | None:
-        """When `Decisions.expire` has something to do, on the monotonic clock. None: never."""
+        """Return when `Decisions.expire` next has work, on the monotonic clock, or None."""
 
     def topics_changed(self, names: Set[TopicName]) -> bool | None:
-        """These topics were created, changed or deleted.
+        """Note that these topics were created, changed or deleted.
 
-        True: `Decisions.expire` has something to do now.
+        Return True if `Decisions.expire` has work to do at once.
         """
 
     def validate_commit(
         self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False
     ) -> None:
-        """Check who commits offsets. Raises ApiError."""
+        """Check that the sender may commit offsets. Raises ApiError."""
 
     def validate_fetch(self, *, member_id: str | None, epoch: int) -> None:
-        """Check who asks for the group's offsets. Raises ApiError."""
+        """Check that the sender may fetch the group's offsets. Raises ApiError."""
 
 
 class Decisions(Protocol):
     """One decision about a group.
 
-    Members that use the classic protocol may be in a group of any type.
+    Every type has the methods of the classic protocol, because a classic member may send its
+    requests to a group of any type.
     """
 
     def begin(self) -> None:
-        """Begin new sessions: the group was read from the log."""
+        """Start new sessions for all members, after the group was loaded from the log."""
 
     def expire(self) -> Outcome[str]:
         """Act on every deadline that has come. The reply is a line for the log, or empty."""
@@ -116,10 +119,10 @@ class Groups(Protocol):
     """The groups of one partition, as the requests of a protocol see them."""
 
     groups: dict[GroupId, Group]
-    topics_version: Offset  # The metadata offset at which a topic was created or deleted last.
+    topics_version: Offset  # The metadata offset of the last creation or deletion of a topic.
 
     def find(self, group_id: GroupId) -> Group | None:
-        """Return a group. One that has committed offsets only is an empty classic group."""
+        """Return a group, or None. An id with only offsets counts as an empty classic group."""
 
     def require_type(self, group_id: GroupId, group_type: type[AnyGroup]) -> AnyGroup:
-        """Raises GroupIdNotFound, also for a group of another type."""
+        """Return a group of this type. Raises GroupIdNotFound, also for one of another type."""

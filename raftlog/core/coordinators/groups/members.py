@@ -1,7 +1,11 @@
-"""What groups have in common whose members have an epoch each: consumer, streams and share groups.
+"""The base classes of consumer, streams and share groups, whose members each have an epoch.
 
 `MemberGroup` is the state of such a group. `MemberUpdate` has the steps of a decision that do not
 depend on the group's protocol.
+
+A decision never changes the stored state of the committed group. It collects records and applies
+them to a copy, so that its later steps see its earlier ones. The committed group changes only when
+the runtime replays those records. A failed write therefore leaves it as it was.
 """
 
 from __future__ import annotations
@@ -35,7 +39,7 @@ T = TypeVar("T")
 
 
 class Deadline(enum.Enum):
-    """A member that misses one of these is removed. Values are the reasons in the log."""
+    """A member that misses a deadline is removed. The values are the reasons that are logged."""
 
     SESSION = "it sent no heartbeat within its session timeout"
     REBALANCE = "it did not give up its partitions within the rebalance timeout"
@@ -44,7 +48,7 @@ class Deadline(enum.Enum):
 
 
 class Sessions(Struct):
-    """What no record keeps of a group; each coordinator begins it again.
+    """The in-memory state of a group. No record stores it, so a new coordinator starts afresh.
 
     Times are in ms on the monotonic clock.
     """
@@ -62,14 +66,14 @@ class Sessions(Struct):
 
 
 class Member(Struct, frozen=True):
-    """A member: what it said of itself, and its current assignment, as the records have them."""
+    """A member's metadata and its current assignment, as the records store them."""
 
     metadata: Any
     current: Any
 
     @property
     def is_revoking(self) -> bool:
-        """True if it must give up what it has before it gets the next epoch."""
+        """True if the member must revoke partitions or tasks before it gets the next epoch."""
         return False
 
     def must_meet(self, deadline: Deadline) -> bool:
@@ -77,7 +81,7 @@ class Member(Struct, frozen=True):
         return self.is_revoking if deadline is Deadline.REBALANCE else deadline is Deadline.SESSION
 
     def check_epoch(self, epoch: int) -> None:
-        """Raises StaleMemberEpoch."""
+        """Raise StaleMemberEpoch unless `epoch` is the member's epoch."""
         if epoch != self.current.epoch:
             raise StaleMemberEpoch(
                 f"The received member epoch {epoch} does not match the expected member epoch "
@@ -86,9 +90,9 @@ class Member(Struct, frozen=True):
 
 
 class MemberKeys(NamedTuple):
-    """The keys of the records that all these groups have.
+    """The key classes of the records that all these groups have.
 
-    The first and the third take the group id, the others a member id too.
+    `group` and `target_epoch` take the group id. The others also take a member id.
     """
 
     group: type[Any]
@@ -106,11 +110,15 @@ M = TypeVar("M", bound=Member)
 
 
 class MemberGroup(Struct, Generic[M]):
-    """One group. `targets` may lack a member. `static_members` has member ids by instance id."""
+    """A group whose members have epochs.
+
+    `targets` is the target assignment by member id, and may lack a member. `static_members` maps
+    instance ids to member ids. `memory` is the state that no record stores.
+    """
 
     TYPE: ClassVar[str]
     KEYS: ClassVar[MemberKeys]
-    # Made without arguments, it is a member that has not said anything.
+    # The class of the members. Called without arguments, it returns a blank member.
     MEMBER: ClassVar[type[Any]]
     group_id: str
     members: dict[str, M] = field(default_factory=dict)
@@ -119,15 +127,10 @@ class MemberGroup(Struct, Generic[M]):
     memory: Sessions = field(default_factory=Sessions)
 
     def copy(self) -> Self:
-        """Return a copy that shares the memory only."""
-        return replace(
-            self,
-            **{
-                name: value.copy()
-                for name in self.__struct_fields__
-                if isinstance(value := getattr(self, name), dict)
-            },
-        )
+        """Return a copy that has its own dictionaries, and shares `memory` with this group."""
+        fields = {name: getattr(self, name) for name in self.__struct_fields__}
+        copies = {name: value.copy() for name, value in fields.items() if isinstance(value, dict)}
+        return replace(self, **copies)
 
     # -- records
 
@@ -143,7 +146,7 @@ class MemberGroup(Struct, Generic[M]):
             if value.instance_id is not None:
                 self.static_members[value.instance_id] = member_id
         elif former is not None:
-            self._hold(member_id, former.current, type(former.current)())
+            self._update_owners(member_id, former.current, type(former.current)())
             del self.members[member_id]
 
     def _apply_current(self, member_id: str, value: Any) -> None:
@@ -153,13 +156,17 @@ class MemberGroup(Struct, Generic[M]):
         former = former or self.MEMBER()
         current = value or type(former.current)(epoch=LEAVE_EPOCH, previous_epoch=LEAVE_EPOCH)
         self.members[member_id] = replace(former, current=current)
-        self._hold(member_id, former.current, current)
+        self._update_owners(member_id, former.current, current)
 
-    def _hold(self, member_id: str, former: Any, current: Any) -> None:
-        """A member has another assignment than before."""
+    def _update_owners(self, member_id: str, former: Any, current: Any) -> None:
+        """Update the index of owners after a member's assignment has changed, if there is one."""
 
     def tombstones(self) -> list[CoordinatorRecord]:
-        """The group itself is last, so that a truncated log has no records without it."""
+        """Return the records that delete the group.
+
+        The group's own record comes last, so that a truncated log never has the other records
+        without it.
+        """
         group_id = self.group_id
         kinds = self.KEYS
         keys = [kinds.current(group_id, member_id) for member_id in self.members]
@@ -189,14 +196,13 @@ class MemberGroup(Struct, Generic[M]):
         return min(self.memory.due_ms.values(), default=None)
 
     def late_members(self, now_ms: int) -> dict[str, Deadline]:
-        """Return the members that have missed a deadline, and which.
+        """Return the members that have missed a deadline, each with that deadline.
 
         Deadlines that no longer apply are dropped.
         """
         late: dict[str, Deadline] = {}
-        for kind, member_id in [
-            key for key, due_ms in self.memory.due_ms.items() if due_ms <= now_ms
-        ]:
+        passed = [key for key, due_ms in self.memory.due_ms.items() if due_ms <= now_ms]
+        for kind, member_id in passed:
             member = self.members.get(member_id)
             if member is None or not member.must_meet(kind):
                 self.memory.cancel(kind, member_id)
@@ -230,9 +236,9 @@ class MemberGroup(Struct, Generic[M]):
         return member
 
     def validate_fetch(self, *, member_id: str | None, epoch: int) -> None:
-        """Check who asks for the group's offsets, if it says so.
+        """Check the member that fetches the group's offsets, if the request names one.
 
-        Raises UnknownMemberId, and what `Member.check_epoch` does.
+        Raises UnknownMemberId, and the errors of `Member.check_epoch`.
         """
         if member_id is not None or epoch >= 0:
             self.member(member_id or "").check_epoch(epoch)
@@ -249,11 +255,10 @@ G = TypeVar("G", bound=MemberGroup[Any])
 
 
 class MemberUpdate(Generic[G]):
-    """The steps of a decision gather records, and apply them to a copy of the group.
+    """One decision in progress. Its steps collect records, and apply them to a copy of the group.
 
-    `group` is the group with all `records` applied.
-
-    Only the group's memory changes at once, since no record keeps it.
+    `group` is the group with all `records` applied. Only the group's `memory` changes at once,
+    because no record stores it.
     """
 
     def __init__(self, group: G, context: TurnContext) -> None:
@@ -268,15 +273,16 @@ class MemberUpdate(Generic[G]):
         return self.context.image.configs.get((RESOURCE_GROUP, self.group.group_id)) or {}
 
     def write(self, key: Key, value: Struct | None) -> None:
+        """Add a record to the decision. The first one makes the copy of the group."""
         if self.group is self._committed:
             self.group = self._committed.copy()
         self.records.append(CoordinatorRecord(key, value))
         self.group.apply(key, value)
 
     def check_room(self, size_max: int, member_id: str, instance_id: str | None = None) -> None:
-        """Raises GroupMaxSizeReached for a member that would be one too many.
+        """Raise GroupMaxSizeReached if the group is full and this member is new.
 
-        One that replaces a static member is not.
+        A member that replaces a static member does not count as new.
         """
         group = self.group
         if (
@@ -295,8 +301,8 @@ class MemberUpdate(Generic[G]):
     def due_ms(self, timeout_ms: int) -> int:
         return self.context.now.monotonic_ms + timeout_ms
 
-    def _time_revocation(self, member_id: str) -> None:
-        """A member that must give up what it has gets its rebalance timeout for that."""
+    def _update_rebalance_deadline(self, member_id: str) -> None:
+        """Start the rebalance timeout of a member that must revoke, and cancel it otherwise."""
         member = self.group.members[member_id]
         memory = self.group.memory
         if member.is_revoking:
@@ -309,15 +315,15 @@ class MemberUpdate(Generic[G]):
     # -- members of the classic protocol: only consumer groups have any
 
     def sync(self, request: SyncRequest) -> Outcome[SyncReply]:
-        """Raises UnknownMemberId."""
+        """Refuse a request of the classic protocol with UnknownMemberId."""
         raise self._not_classic(request.member_id)
 
     def heartbeat(self, identity: MemberIdentity, generation: int) -> Outcome[None]:
-        """Raises UnknownMemberId."""
+        """Refuse a request of the classic protocol with UnknownMemberId."""
         raise self._not_classic(identity.member_id)
 
     def leave(self, members: Sequence[MemberIdentity]) -> Outcome[list[ErrorCode]]:
-        """Raises UnknownMemberId."""
+        """Refuse a request of the classic protocol with UnknownMemberId."""
         raise self._not_classic(members[0].member_id if members else "")
 
     def _not_classic(self, member_id: str) -> UnknownMemberId:

@@ -1,4 +1,4 @@
-"""How a group notices that the topics it reads have changed."""
+"""Detects that the topics which a group reads have changed."""
 
 from __future__ import annotations
 
@@ -10,10 +10,9 @@ from raftlog.ids import TopicName
 
 
 def metadata_hash(names: Iterable[TopicName], image: MetadataImage) -> int:
-    """Return a number that changes when one of the topics is created, deleted, or gets more
-    partitions.
+    """Return a hash that changes when one of the topics is created, deleted or expanded.
 
-    0: none of them exists.
+    The hash is 0 if none of the topics exists.
 
     Kafka uses XXH3, and includes the racks of replicas. If a Kafka broker takes over the group, the
     topics look changed once.

@@ -1,4 +1,9 @@
-"""The committed offsets of the groups of one partition of `__consumer_offsets`."""
+"""The committed offsets of the groups of one partition of `__consumer_offsets`.
+
+An offset that is committed in a transaction stays pending until the transaction ends. Of two
+commits for a partition, the one that is later in the log wins, whichever transaction ends first. An
+offset never expires while a commit for it is pending, or while its group subscribes to the topic.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +25,10 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ErrorCode
 from raftlog.ids import Offset, ProducerId, TopicId
 
-# The version of OffsetCommit since which members of the consumer protocol can use it.
+# Members of the consumer protocol need at least this version of OffsetCommit.
 MEMBER_EPOCHS_FROM: Final = 9
-DEFAULT_RETENTION_MS: Final = -1  # In OffsetCommit v2-4: as long as the broker's setting says.
+# In OffsetCommit v2-4, this asks for the retention of the broker's setting.
+DEFAULT_RETENTION_MS: Final = -1
 
 
 class TopicOffset(NamedTuple):
@@ -64,11 +70,9 @@ class CommitRequest(Struct, frozen=True, kw_only=True):
     ) -> tuple[list[ErrorCode], list[CoordinatorRecord]]:
         """Return a code for each offset, in order, and the records to write."""
         now_ms = context.now.wall_ms
-        expire_ms = (
-            NO_TIMESTAMP_MS
-            if self.retention_ms == DEFAULT_RETENTION_MS
-            else now_ms + self.retention_ms
-        )
+        expire_ms = NO_TIMESTAMP_MS
+        if self.retention_ms != DEFAULT_RETENTION_MS:
+            expire_ms = now_ms + self.retention_ms
         records: list[CoordinatorRecord] = []
         codes: list[ErrorCode] = []
         for item in self.offsets:
@@ -84,7 +88,7 @@ class CommitRequest(Struct, frozen=True, kw_only=True):
 
 
 class OffsetsOwner(Protocol):
-    """A group of any type."""
+    """The part of a group of any type that decides when its offsets may be deleted."""
 
     group_id: str
 
@@ -102,12 +106,12 @@ class Offsets:
         self.pending = PendingOffsets()
 
     def __contains__(self, group_id: str) -> bool:
-        """True if the group has offsets, if only pending ones."""
+        """True if the group has offsets, including pending ones."""
         return group_id in self._stored or group_id in self.pending.group_ids
 
     @property
     def group_ids(self) -> Collection[str]:
-        """The groups that have offsets, if only pending ones."""
+        """The groups that have offsets, including pending ones."""
         return self._stored.keys() | self.pending.group_ids
 
     def of_group(self, group_id: str) -> Mapping[tuple[str, int], OffsetValue]:
@@ -121,7 +125,7 @@ class Offsets:
         """Apply a committed record, which is at `log_offset`."""
         self.pending.replace(key, log_offset, deleted=value is None)
         if value is not None:
-            # Each record has its own copy of the name.
+            # Intern the topic name, because each decoded record has its own copy of it.
             self._stored.setdefault(key.group_id, {})[sys.intern(key.topic), key.partition] = value
             return
         offsets = self._stored.get(key.group_id, {})
@@ -148,11 +152,11 @@ class Offsets:
     def tombstones(
         self, group_id: str, topics: frozenset[str] | None = None
     ) -> list[CoordinatorRecord]:
-        """Return tombstones for the group's offsets on `topics`; None: on all."""
-        return _tombstones(
-            group_id,
-            (place for place in self.places(group_id) if topics is None or place[0] in topics),
-        )
+        """Return tombstones for the group's offsets on `topics`, or on all topics for None."""
+        places = self.places(group_id)
+        if topics is not None:
+            places = {(topic, partition) for topic, partition in places if topic in topics}
+        return _tombstones(group_id, places)
 
     def delete(
         self, group: OffsetsOwner, partitions: Sequence[tuple[str, int]]
@@ -182,14 +186,13 @@ class Offsets:
         places = []
         pending = self.pending.of_group(group.group_id)
         for place, value in self.of_group(group.group_id).items():
+            topic, _ = place
             since_ms = group.offset_expiry_base_ms(value.commit_timestamp_ms)
-            if since_ms is None or place in pending or group.is_subscribed(place[0]):
+            if since_ms is None or place in pending or group.is_subscribed(topic):
                 continue
-            expire_ms = (
-                since_ms + retention_ms
-                if value.expire_timestamp_ms == NO_TIMESTAMP_MS
-                else value.expire_timestamp_ms
-            )
+            expire_ms = value.expire_timestamp_ms
+            if expire_ms == NO_TIMESTAMP_MS:
+                expire_ms = since_ms + retention_ms
             if expire_ms <= context.now.trusted_wall_ms:
                 places.append(place)
         return _tombstones(group.group_id, places)

@@ -10,9 +10,10 @@ from raftlog.ids import Offset, ProducerId
 
 
 class PendingOffset(NamedTuple):
-    """`log_offset` is the position of the record.
+    """An offset in an open transaction.
 
-    Without a value, a later commit has replaced it.
+    `log_offset` is the position of its record in the log. `value` is None if a later commit has
+    replaced it.
     """
 
     log_offset: Offset
@@ -24,7 +25,7 @@ class PendingOffsets:
 
     def __init__(self) -> None:
         self._stored: dict[str, dict[tuple[str, int], dict[ProducerId, PendingOffset]]] = {}
-        # What a transaction has committed. Some may be deleted.
+        # The keys that each open transaction has written. Some may have been deleted since.
         self._keys: dict[ProducerId, set[OffsetKey]] = {}
 
     @property
@@ -37,24 +38,25 @@ class PendingOffsets:
         return self._stored.get(group_id, {}).keys()
 
     def add(self, producer_id: ProducerId, key: OffsetKey, pending: PendingOffset) -> None:
-        self._stored.setdefault(key.group_id, {}).setdefault((key.topic, key.partition), {})[
-            producer_id
-        ] = pending
+        places = self._stored.setdefault(key.group_id, {})
+        by_producer = places.setdefault((key.topic, key.partition), {})
+        by_producer[producer_id] = pending
         self._keys.setdefault(producer_id, set()).add(key)
 
     def replace(self, key: OffsetKey, log_offset: Offset, *, deleted: bool) -> None:
-        """The record at `log_offset` replaces earlier pending ones.
+        """Cancel the pending offsets of `key` that are older than the record at `log_offset`.
 
-        An offset that it deletes is no longer pending.
+        After a commit they stay pending without a value. After a deletion they are removed.
         """
         if key.group_id not in self._stored:
             return
         offsets = self._stored[key.group_id].get((key.topic, key.partition), {})
-        for producer_id in [
+        replaced = [
             producer_id
             for producer_id, pending in offsets.items()
             if pending.log_offset < log_offset
-        ]:
+        ]
+        for producer_id in replaced:
             if deleted:
                 self._remove(key, producer_id)
             else:

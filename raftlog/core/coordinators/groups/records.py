@@ -1,5 +1,6 @@
-"""What a record of `__consumer_offsets` is, and the records of committed offsets, with Kafka's keys
-and values byte for byte.
+"""The types that all records of `__consumer_offsets` share, and the records of offsets.
+
+Keys and values are Kafka's, byte for byte.
 
 Offsets are written as value version 3 (1 if the client chose the retention), as Kafka 4 does.
 Versions 0 to 4 are read.
@@ -32,7 +33,7 @@ class ByGroup(NamedTuple):
 
 
 class ByMember(NamedTuple):
-    """The same for a record of a member."""
+    """The fields of the key of a member's record."""
 
     group_id: String
     member_id: String
@@ -46,9 +47,10 @@ class CoordinatorRecord(NamedTuple):
 
 
 class RecordKind(Struct, frozen=True):
-    """One kind of record: the number that its keys begin with, and its values' layouts by version.
+    """One kind of record.
 
-    `written` is the version of new ones.
+    Its keys begin with `number`. `values` has the layout of each value version, and `written` is
+    the version in which new records are written.
     """
 
     number: int

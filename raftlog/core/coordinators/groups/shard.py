@@ -1,8 +1,11 @@
-"""The groups and offsets of one partition of `__consumer_offsets`.
+"""The group coordinator's decisions, for one partition of `__consumer_offsets`.
 
-A group id belongs to a group of one type, or has committed offsets only. What the types have in
-common is decided here, and what they decide differently by the type itself: see `group.py`. The
-requests of the newer protocols are in `consumer/heartbeat.py` and `streams/heartbeat.py`.
+A group id belongs to a group of one type, or has only committed offsets. This module decides what
+all types have in common, and leaves the rest to the type; see `group.py`. The requests of the newer
+protocols are in the `heartbeat.py` of `consumer`, `share` and `streams`.
+
+A group expires or can be deleted only while it is empty. The tombstones of its offsets come first,
+and are committed together with those of the group.
 """
 
 from __future__ import annotations
@@ -46,7 +49,7 @@ def _decisions(group: Group, context: TurnContext) -> Decisions:
 
 
 class GroupShard:
-    """A `core.coordinators.shard.Shard`.
+    """The groups and offsets of one partition. Implements `core.coordinators.shard.Shard`.
 
     Every method that returns an `Outcome` is one decision about one group.
     """
@@ -54,13 +57,13 @@ class GroupShard:
     def __init__(self) -> None:
         self.groups: dict[GroupId, Group] = {}
         self.offsets = Offsets()
-        # When the group's offsets are looked at next.
+        # When each group's offsets are next checked for expiry.
         self.retention_checks_ms: dict[GroupId, int] = {}
-        # The metadata offset at which a topic was created or deleted last.
+        # The metadata offset of the last creation or deletion of a topic.
         self.topics_version: Offset = 0
-        # The group still has offsets on these.
+        # The deleted topics on which each group may still have offsets.
         self._deleted_topics: dict[GroupId, frozenset[TopicName]] = {}
-        self._topics: Collection[TopicName] = ()  # All that exist.
+        self._topics: Collection[TopicName] = ()  # All topics of the cluster.
 
     @property
     def group_ids(self) -> list[GroupId]:
@@ -70,19 +73,19 @@ class GroupShard:
         ]
 
     def find(self, group_id: GroupId) -> Group | None:
-        """Return a group. One that has committed offsets only is an empty classic group."""
+        """Return a group, or None. An id with only offsets counts as an empty classic group."""
         group = self.groups.get(group_id)
         return ClassicGroup(group_id) if group is None and group_id in self.offsets else group
 
     def require(self, group_id: GroupId) -> Group:
-        """Raises GroupIdNotFound."""
+        """Return a group of any type. Raises GroupIdNotFound."""
         group = self.find(group_id)
         if group is None:
             raise GroupIdNotFound(f"Group {group_id} not found.")
         return group
 
     def require_type(self, group_id: GroupId, group_type: type[AnyGroup]) -> AnyGroup:
-        """Raises GroupIdNotFound, also for a group of another type."""
+        """Return a group of this type. Raises GroupIdNotFound, also for one of another type."""
         group = self.require(group_id)
         if not isinstance(group, group_type):
             raise GroupIdNotFound(f"Group {group_id} is not a {group_type.TYPE} group.")
@@ -96,6 +99,7 @@ class GroupShard:
             assert value is None or isinstance(value, OffsetValue)
             self.offsets.apply(key, value, offset)
             return
+
         group_type = _TYPES_BY_KEY[type(key)]
         group = self.groups.get(key.group_id)
         if group is None or type(group) is not group_type:
@@ -110,7 +114,7 @@ class GroupShard:
     def replay_pending(
         self, record: CoordinatorRecord, offset: Offset, producer_id: ProducerId
     ) -> None:
-        """Only offsets are committed in transactions."""
+        """Hold an offset of an open transaction. No other records are written in one."""
         key, value = record
         if isinstance(key, OffsetKey):
             assert value is None or isinstance(value, OffsetValue)
@@ -126,25 +130,27 @@ class GroupShard:
             group = self.groups.get(group_id)
             if group is not None:
                 _decisions(group, context).begin()
-            self._plan_retention_check(group_id, context)
+            self._schedule_retention_check(group_id, context)
             yield group_id
 
     def metadata_changed(self, delta: MetadataDelta, context: TurnContext) -> Iterator[GroupId]:
-        """Offsets on deleted topics are deleted."""
+        """Tell the groups about changed topics, and mark offsets on deleted ones for `expire`."""
         deleted = frozenset(delta.deleted_topics.values())
         changed = deleted.union(delta.changed_topics)
         if deleted or any(name not in self._topics for name in changed):
             self.topics_version = context.image.offset
         self._topics = context.image.topics
+
         if changed:
             yield from [
                 group_id for group_id, group in self.groups.items() if group.topics_changed(changed)
             ]
-        for group_id in list(self.offsets.group_ids) if deleted else ():
+        if not deleted:
+            return
+        for group_id in list(self.offsets.group_ids):
             if any(topic in deleted for topic, _ in self.offsets.places(group_id)):
-                self._deleted_topics[group_id] = deleted.union(
-                    self._deleted_topics.get(group_id, ())
-                )
+                known = self._deleted_topics.get(group_id, ())
+                self._deleted_topics[group_id] = deleted.union(known)
             yield group_id
 
     def deleted_topics(self) -> set[TopicName]:
@@ -164,30 +170,32 @@ class GroupShard:
         return retention_check_ms if deadline_ms is None else min(retention_check_ms, deadline_ms)
 
     def expire(self, group_id: GroupId, context: TurnContext) -> Outcome[str]:
-        """Delete offsets on deleted topics, offsets and groups past their retention, and members
-        that have missed a deadline.
+        """Do the first of these steps that has anything to write.
+
+        1. Delete the group's offsets on deleted topics.
+        2. Delete the offsets that are past their retention, and the group if it is unused.
+        3. Let the group's type act on its deadlines, such as the sessions of its members.
         """
         topics = self._deleted_topics.get(group_id)
         if topics is not None:
             if records := self.offsets.tombstones(group_id, topics):
                 return Outcome("", records)
+            # Remove the mark only when no such offset is left, so that a failed write is retried.
             del self._deleted_topics[group_id]
         if self.retention_checks_ms.get(group_id, 0) <= context.now.monotonic_ms:
-            self._plan_retention_check(group_id, context)
+            self._schedule_retention_check(group_id, context)
             if records := self._past_retention(group_id, context):
                 return Outcome("", records)
         group = self.groups.get(group_id)
         return Outcome("") if group is None else _decisions(group, context).expire()
 
-    def _plan_retention_check(self, group_id: GroupId, context: TurnContext) -> None:
+    def _schedule_retention_check(self, group_id: GroupId, context: TurnContext) -> None:
         self.retention_checks_ms[group_id] = (
             context.now.monotonic_ms + context.settings.offsets_retention_check_interval_ms
         )
 
     def _past_retention(self, group_id: GroupId, context: TurnContext) -> list[CoordinatorRecord]:
-        """Return tombstones for offsets past their retention, and for the group if it is empty and
-        has no others.
-        """
+        """Return tombstones for expired offsets, and for an unused group if none are left."""
         group = self.find(group_id)
         if group is None:
             return []
@@ -201,7 +209,8 @@ class GroupShard:
         return [] if group is None else group.tombstones()
 
     def hand_over(self, successor: GroupShard) -> Iterator[GroupId]:
-        successor.offsets, self.offsets = self.offsets, Offsets()
+        successor.offsets = self.offsets
+        self.offsets = Offsets()
         for group_id in list(self.groups):
             group = self.groups.pop(group_id).as_stored()
             if group is not None:
@@ -220,7 +229,7 @@ class GroupShard:
     def join(
         self, group_id: GroupId, request: JoinRequest, context: TurnContext
     ) -> Outcome[JoinReply]:
-        """Answer when the generation is complete.
+        """Handle JoinGroup. The reply may wait until the next generation is complete.
 
         Raises UnknownMemberId, FencedInstanceId, InconsistentGroupProtocol.
         """
@@ -230,29 +239,36 @@ class GroupShard:
                 raise UnknownMemberId(f"Group {group_id} not found.")
             group = ClassicGroup(group_id, state_timestamp_ms=context.now.wall_ms)
         outcome = _decisions(group, context).join(request)
+        # Store a new group only here, so that a join that raises leaves no group behind.
         self.groups[group_id] = group
         return outcome
 
     def sync(
         self, group_id: GroupId, request: SyncRequest, context: TurnContext
     ) -> Outcome[SyncReply]:
-        """Answer when the assignment is committed. Raises what the `sync` of its type does."""
-        return self._members(group_id, context).sync(request)
+        """Handle SyncGroup. The reply waits until the assignment is committed.
+
+        Raises the errors of `sync` of the group's type.
+        """
+        return self._require_decisions(group_id, context).sync(request)
 
     def heartbeat(
         self, group_id: GroupId, identity: MemberIdentity, generation: int, context: TurnContext
     ) -> Outcome[None]:
-        """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, RebalanceInProgress."""
-        return self._members(group_id, context).heartbeat(identity, generation)
+        """Handle Heartbeat.
+
+        Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, RebalanceInProgress.
+        """
+        return self._require_decisions(group_id, context).heartbeat(identity, generation)
 
     def leave(
         self, group_id: GroupId, members: Sequence[MemberIdentity], context: TurnContext
     ) -> Outcome[list[ErrorCode]]:
         """Return a code for each member. Raises UnknownMemberId if there is no such group."""
-        return self._members(group_id, context).leave(members)
+        return self._require_decisions(group_id, context).leave(members)
 
-    def _members(self, group_id: GroupId, context: TurnContext) -> Decisions:
-        """Raises UnknownMemberId if there is no such group."""
+    def _require_decisions(self, group_id: GroupId, context: TurnContext) -> Decisions:
+        """Begin a decision about a group. Raises UnknownMemberId if there is no such group."""
         group = self.groups.get(group_id)
         if group is None:
             raise UnknownMemberId(f"Group {group_id} not found.")
@@ -263,7 +279,7 @@ class GroupShard:
     def commit(
         self, group_id: GroupId, request: CommitRequest, context: TurnContext
     ) -> Outcome[list[ErrorCode]]:
-        """Return a code for each offset.
+        """Handle OffsetCommit. The reply has an error code for each offset.
 
         Commits of a group do not depend on each other, and may be written at the same time.
 
@@ -282,7 +298,7 @@ class GroupShard:
     def commit_in_transaction(
         self, group_id: GroupId, request: CommitRequest, context: TurnContext
     ) -> Outcome[list[ErrorCode]]:
-        """As `commit`, for TxnOffsetCommit.
+        """Handle TxnOffsetCommit. The reply has an error code for each offset.
 
         Members are fenced by their generation, but may commit during a rebalance (KIP-447).
 
@@ -292,9 +308,8 @@ class GroupShard:
         group = self.find(group_id)
         if group is None:
             if request.generation >= 0:
-                raise (GroupIdNotFound if request.knows_member_errors else IllegalGeneration)(
-                    f"Group {group_id} not found."
-                )
+                refusal = GroupIdNotFound if request.knows_member_errors else IllegalGeneration
+                raise refusal(f"Group {group_id} not found.")
         else:
             try:
                 group.validate_commit(request, context, in_transaction=True)
@@ -320,12 +335,13 @@ class GroupShard:
     def delete_offsets(
         self, group_id: GroupId, partitions: Sequence[tuple[str, int]]
     ) -> Outcome[list[ErrorCode]]:
-        """Return a code for each partition.
+        """Handle OffsetDelete. The reply has an error code for each partition.
 
-        Raises GroupIdNotFound, also for a share group; NonEmptyGroup (members that are not
-        consumers).
+        Raises GroupIdNotFound, also for a share group. Raises NonEmptyGroup if the group has
+        members that are not consumers.
         """
         group = self.require(group_id)
+        # Only a share group fails this check: it has no committed offsets.
         group.validate_fetch(member_id=None, epoch=-1)
         if (
             isinstance(group, ClassicGroup)

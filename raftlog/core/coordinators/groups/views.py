@@ -32,9 +32,9 @@ class ListedGroup(TypedDict):
 def list_groups(
     shard: GroupShard, *, states: frozenset[str], types: frozenset[str]
 ) -> Iterator[ListedGroup | None]:
-    """Yield the groups in any of `states` and of any of `types`, both in lower case; empty: all.
+    """Yield each group that matches the filters, and None for each one that does not.
 
-    None in place of the others.
+    `states` and `types` are in lower case. An empty set matches every group.
     """
     for group_id in shard.group_ids:
         group = shard.find(group_id)
@@ -54,7 +54,9 @@ def list_groups(
 
 
 def describe_classic(shard: GroupShard, group_id: GroupId) -> dict[str, Any]:
-    """The protocol and the members' metadata are shown of a stable group only.
+    """Return a group for DescribeGroups.
+
+    The protocol and the members' metadata are shown only for a stable group.
 
     Raises GroupIdNotFound, also for a group of another type.
     """
@@ -83,7 +85,10 @@ def describe_classic(shard: GroupShard, group_id: GroupId) -> dict[str, Any]:
 def describe_consumers(
     shard: GroupShard, group_id: GroupId, image: MetadataImage, *, default_assignor: str
 ) -> dict[str, Any]:
-    """Raises GroupIdNotFound, also for a group of another type."""
+    """Return a group for ConsumerGroupDescribe.
+
+    Raises GroupIdNotFound, also for a group of another type.
+    """
     group = shard.require_type(group_id, ConsumerGroup)
     members = [
         {
@@ -109,7 +114,10 @@ def describe_consumers(
 
 
 def describe_share(shard: GroupShard, group_id: GroupId, image: MetadataImage) -> dict[str, Any]:
-    """Raises GroupIdNotFound, also for a group of another type."""
+    """Return a group for ShareGroupDescribe.
+
+    Raises GroupIdNotFound, also for a group of another type.
+    """
     group = shard.require_type(group_id, ShareGroup)
     members = [
         {
@@ -159,7 +167,10 @@ def by_topic_id(partitions: Partitions) -> list[dict[str, Any]]:
 
 
 def describe_streams(shard: GroupShard, group_id: GroupId) -> dict[str, Any]:
-    """Raises GroupIdNotFound, also for a group of another type."""
+    """Return a group for StreamsGroupDescribe.
+
+    Raises GroupIdNotFound, also for a group of another type.
+    """
     group = shard.require_type(group_id, StreamsGroup)
     members = []
     for member_id, member in group.members.items():
@@ -206,13 +217,10 @@ def _topology(group: StreamsGroup) -> dict[str, Any] | None:
     if group.topology is None:
         return None
     configured = group.memory.configured
-    known = (
-        configured.internal
-        if configured is not None
-        and configured.problem is None
-        and configured.topology is group.topology
-        else {}
-    )
+    known: Mapping[str, TopicInfo] = {}
+    if configured is not None and configured.problem is None:
+        is_current = configured.topology is group.topology
+        known = configured.internal if is_current else {}
 
     def shown(topics: Sequence[TopicInfo]) -> list[dict[str, Any]]:
         infos = [known.get(topic.name, topic) for topic in sorted(topics)]

@@ -27,31 +27,50 @@ def combined(batches: Iterable[StateBatch], *, start_offset: int) -> list[StateB
 
     Records below `start_offset` are left out.
 
-    A record that several batches have is in the state with the highest delivery count, and among
-    equals with the highest state. So the order in which batches were written does not matter.
+    Where batches overlap, the highest delivery count wins, and then the highest delivery state. So
+    the order in which the batches were written does not matter.
     """
-    cut = sorted(
+    trimmed = sorted(
         batch if batch.first_offset >= start_offset else batch._replace(first_offset=start_offset)
         for batch in batches
         if batch.last_offset >= start_offset
     )
-    bounds = sorted({first for first, *_ in cut} | {last + 1 for _, last, *_ in cut})
-    found: list[tuple[int, int, int, int]] = []
-    # A heap: what counts most is first. The third number is the last offset.
-    open_batches: list[tuple[int, int, int]] = []
-    left = iter(cut)
-    following = next(left, None)
+    # No batch begins or ends between two neighbouring bounds, so one batch wins that whole range.
+    starts = {batch.first_offset for batch in trimmed}
+    ends = {batch.last_offset + 1 for batch in trimmed}
+    bounds = sorted(starts | ends)
+
+    merged: list[StateBatch] = []
+    # A heap of the batches that have begun, with the winner first. Each entry has the negated
+    # delivery count, the negated delivery state and the last offset.
+    begun: list[tuple[int, int, int]] = []
+    remaining = iter(trimmed)
+    batch = next(remaining, None)
     for start, end in pairwise(bounds):
-        while following is not None and following[0] == start:
-            heappush(open_batches, (-following[3], -following[2], following[1]))
-            following = next(left, None)
-        while open_batches and open_batches[0][2] < start:
-            heappop(open_batches)
-        if not open_batches:
-            continue
-        count, state, _ = open_batches[0]
-        if found and found[-1][1:] == (start - 1, -state, -count):
-            found[-1] = (found[-1][0], end - 1, -state, -count)
-        else:
-            found.append((start, end - 1, -state, -count))
-    return [StateBatch(*batch) for batch in found]
+        while batch is not None and batch.first_offset == start:
+            heappush(begun, (-batch.delivery_count, -batch.delivery_state, batch.last_offset))
+            batch = next(remaining, None)
+        while begun:
+            negated_count, negated_state, last_offset = begun[0]
+            if last_offset >= start:
+                _append(merged, StateBatch(start, end - 1, -negated_state, -negated_count))
+                break
+            heappop(begun)
+    return merged
+
+
+def _append(batches: list[StateBatch], batch: StateBatch) -> None:
+    """Append `batch`, or extend the last batch if it is adjacent and in the same state."""
+    if batches:
+        last = batches[-1]
+        is_adjacent = last.last_offset + 1 == batch.first_offset
+        is_same_state = (
+            last.delivery_state == batch.delivery_state
+            and last.delivery_count == batch.delivery_count
+        )
+        if is_adjacent and is_same_state:
+            batches[-1] = StateBatch(
+                last.first_offset, batch.last_offset, batch.delivery_state, batch.delivery_count
+            )
+            return
+    batches.append(batch)

@@ -51,8 +51,10 @@ class SharePartition(NamedTuple):
 
 
 class Snapshot(Struct, frozen=True, kw_only=True):
-    """`delivery_complete_count` is the number of finished records from `start_offset` on, or -1 if
-    it is not known.
+    """The whole state of a share partition.
+
+    `delivery_complete_count` is the number of finished records from `start_offset` on, or -1 if it
+    is not known.
     """
 
     snapshot_epoch: Int32
@@ -66,7 +68,7 @@ class Snapshot(Struct, frozen=True, kw_only=True):
 
 
 class Update(Struct, frozen=True, kw_only=True):
-    """Changes a snapshot. `start_offset` is -1 if it has not changed."""
+    """A change since the last snapshot. `start_offset` is -1 if it has not changed."""
 
     snapshot_epoch: Int32
     leader_epoch: Int32

@@ -1,13 +1,12 @@
-"""The share partitions of one partition of `__share_group_state`: every request about their state
-is decided here.
+"""The share coordinator's decisions, for one partition of `__share_group_state`.
 
-The leader of a partition writes what members of a share group have finished, and a new leader reads
-it. Two epochs protect the state: the leader's, and the state epoch, which rises when a group begins
-again at another offset.
+The leader of a topic partition writes which records the members of a share group have finished, and
+the next leader reads that state. Two epochs fence stale writers: the leader epoch, and the state
+epoch, which rises when a group starts again at another offset.
 
-Records only add to earlier ones: writes do not depend on each other, and many can be under way.
-From time to time the whole state is written as a snapshot. Older records are not needed then, and
-`ShareCoordinators` deletes them.
+An update only adds to earlier records. So writes do not depend on each other, and many can be in
+flight at once. From time to time the whole state is written as a snapshot. The log below the oldest
+snapshot that is still in use is not needed, and `ShareCoordinators` deletes it.
 """
 
 from __future__ import annotations
@@ -36,7 +35,8 @@ from raftlog.errors import (
 )
 from raftlog.ids import LeaderEpoch, Offset
 
-# Batches are combined when there are this many more than last time. That takes some milliseconds.
+# Merging takes some milliseconds, so it waits until this many batches were added since the last
+# merge.
 LOOSE_BATCHES_MAX: Final = 1000
 
 
@@ -70,9 +70,9 @@ NO_STATE: Final = StoredState(0, 0, NO_OFFSET)
 
 
 class SnapshotDue(NamedTuple):
-    """Work outside the shard: nothing.
+    """A work item that asks for a snapshot. It needs no I/O outside the shard.
 
-    It goes on with `ShareShard.write_snapshot` when no write of this partition is under way.
+    `ShareShard.write_snapshot` is called once no write of this share partition is in flight.
     """
 
     partition: SharePartition
@@ -93,7 +93,7 @@ class _State(Struct):
     batches: list[StateBatch] = field(default_factory=list)
     combined_count: int = 0
     update_count: int = 0  # Since the snapshot.
-    # `update_count` when a snapshot was asked for. It may have failed.
+    # The value of `update_count` at the last request for a snapshot, which may have failed.
     snapshot_tried_count: int = 0
 
     def combine(self) -> Sequence[StateBatch]:
@@ -102,13 +102,15 @@ class _State(Struct):
         return self.batches
 
     def update(self, update: Update) -> None:
-        """Writes that were under way together may have the numbers of an earlier one."""
+        """Apply an update. The leader epoch and the start offset never decrease.
+
+        Writes that were in flight together were decided on the same state, so a later record may
+        carry older values.
+        """
         self.leader_epoch = max(self.leader_epoch, update.leader_epoch)
         if update.start_offset > self.start_offset:
-            self.start_offset, self.delivery_complete_count = (
-                update.start_offset,
-                update.delivery_complete_count,
-            )
+            self.start_offset = update.start_offset
+            self.delivery_complete_count = update.delivery_complete_count
         elif update.start_offset == self.start_offset:
             self.delivery_complete_count = max(
                 self.delivery_complete_count, update.delivery_complete_count
@@ -120,7 +122,7 @@ class _State(Struct):
 
 
 class ShareShard:
-    """A `core.coordinators.shard.Shard`.
+    """The share partitions of one partition. Implements `core.coordinators.shard.Shard`.
 
     Every method that returns an `Outcome` is one decision about one share partition.
     """
@@ -128,7 +130,7 @@ class ShareShard:
     def __init__(self) -> None:
         self.states: dict[SharePartition, _State] = {}
         self._end_offset: Offset = 0
-        # By their keys: partitions of topics that do not exist any more.
+        # The share partitions of deleted topics, by key. `expire` deletes their state.
         self._deleted: dict[str, SharePartition] = {}
 
     # -- the contract with the runtime
@@ -140,7 +142,8 @@ class ShareShard:
         if value is None:
             self.states.pop(key, None)
         elif isinstance(value, Update):
-            # Otherwise the snapshot that it changes is deleted, and a newer one follows.
+            # Without a former state, the update's snapshot was deleted from the log, and a newer
+            # snapshot follows.
             if former is not None:
                 former.update(value)
         else:
@@ -158,13 +161,15 @@ class ShareShard:
             )
 
     def loaded(self, context: TurnContext) -> Iterator[str]:
-        """The image is at least as new as this election, and so as all records: topics that it
-        lacks were deleted.
+        """Mark the share partitions whose topics were deleted.
+
+        The image is at least as new as this election, and therefore as new as every record. So a
+        topic that it lacks was deleted.
         """
         yield from self._find_deleted(context.image)
 
     def metadata_changed(self, delta: MetadataDelta, context: TurnContext) -> Iterator[str]:
-        """The state of deleted topics is deleted."""
+        """Mark the share partitions of deleted topics, for `expire` to delete."""
         if delta.deleted_topics:
             yield from self._find_deleted(context.image)
 
@@ -207,13 +212,11 @@ class ShareShard:
         start_offset: Offset,
         context: TurnContext,
     ) -> Outcome[None]:
-        """Begin at an offset, and forget what was finished.
+        """Start a share partition at `start_offset`, and forget which records were finished.
 
-        -1: the partition's leader finds the offset.
+        With a start offset of -1, the leader of the topic partition chooses the offset.
 
-        A repeated request must not forget what was finished meanwhile. It may come late, from a
-        former coordinator of the group. Raises InvalidRequest, FencedStateEpoch,
-        UnknownTopicOrPartition.
+        Raises InvalidRequest, FencedStateEpoch, UnknownTopicOrPartition.
         """
         _check(partition, state_epoch=state_epoch)
         former = self.states.get(partition)
@@ -222,11 +225,15 @@ class ShareShard:
                 f"state epoch {state_epoch} of {partition} is older than {former.state_epoch}"
             )
         _check_exists(partition, context)
+
+        # A repeated request must not erase what was finished since the first one. It may arrive
+        # late, from a former coordinator of the group.
         if former is not None and state_epoch == former.state_epoch and start_offset == NO_OFFSET:
             return Outcome(None)
+
         leader_epoch = 0 if former is None else former.leader_epoch
-        # The offset is one of the present log. With an older epoch, the leader would take it for a
-        # lost one.
+        # The offset refers to the current log, so store the current leader epoch with it. With an
+        # older epoch, the leader would conclude that the offset was lost in a truncation.
         if start_offset != NO_OFFSET:
             topic = context.image.topics[context.image.topic_names[partition.topic_id]]
             leader_epoch = max(leader_epoch, topic.partitions[partition.partition].leader_epoch)
@@ -245,29 +252,28 @@ class ShareShard:
     def write(
         self, partition: SharePartition, write: StateWrite, context: TurnContext
     ) -> Outcome[None]:
-        """Store a change. It does not wait for others that are under way.
+        """Store a change, without waiting for other writes that are in flight.
 
         Raises InvalidRequest, FencedLeaderEpoch, FencedStateEpoch, UnknownTopicOrPartition.
         """
         _check(partition, leader_epoch=write.leader_epoch, state_epoch=write.state_epoch)
         if any(not 0 <= batch.first_offset <= batch.last_offset for batch in write.state_batches):
             raise InvalidRequest(f"a state batch of {partition} has no valid range of offsets")
-        state = self._initialized(partition, write.leader_epoch)
+        state = self._require_state(partition, write.leader_epoch)
         if write.state_epoch < state.state_epoch:
             raise FencedStateEpoch(
                 f"state epoch {write.state_epoch} of {partition} is older than {state.state_epoch}"
             )
         _check_exists(partition, context)
+
         start_offset = write.start_offset
         complete_count = write.delivery_complete_count
-        if start_offset <= state.start_offset:
-            is_same = start_offset == state.start_offset
+        # The start offset never decreases. The count is relative to it, so the two go together.
+        if start_offset == state.start_offset:
+            complete_count = max(complete_count, state.delivery_complete_count)
+        elif start_offset < state.start_offset:
             start_offset = state.start_offset
-            complete_count = (
-                max(complete_count, state.delivery_complete_count)
-                if is_same
-                else state.delivery_complete_count
-            )
+            complete_count = state.delivery_complete_count
         update = Update(
             snapshot_epoch=state.snapshot_epoch,
             leader_epoch=state.leader_epoch,
@@ -287,8 +293,9 @@ class ShareShard:
         Raises InvalidRequest, FencedLeaderEpoch, UnknownTopicOrPartition.
         """
         _check(partition, leader_epoch=leader_epoch)
-        state = self._initialized(partition, leader_epoch)
+        state = self._require_state(partition, leader_epoch)
         _check_exists(partition, context)
+
         stored = StoredState(
             state.state_epoch,
             leader_epoch,
@@ -298,6 +305,7 @@ class ShareShard:
         )
         if leader_epoch == state.leader_epoch:
             return Outcome(stored)
+        # Store the new leader epoch before the reply leaves. This fences the earlier leaders.
         update = Update(
             snapshot_epoch=state.snapshot_epoch,
             leader_epoch=leader_epoch,
@@ -331,8 +339,8 @@ class ShareShard:
         _check_exists(partition, context)
         return Outcome(None, [StateRecord(partition, None)] if partition in self.states else ())
 
-    def _initialized(self, partition: SharePartition, leader_epoch: LeaderEpoch) -> _State:
-        """Raises InvalidRequest, FencedLeaderEpoch."""
+    def _require_state(self, partition: SharePartition, leader_epoch: LeaderEpoch) -> _State:
+        """Return the state for a leader. Raises InvalidRequest, FencedLeaderEpoch."""
         state = self.states.get(partition)
         if state is None:
             raise InvalidRequest(f"the state of {partition} is not initialized")
@@ -363,8 +371,9 @@ class ShareShard:
         return Outcome(None, [StateRecord(partition, snapshot)])
 
     def cold_partitions(self, oldest_ms: int) -> list[SharePartition]:
-        """Return the partitions whose snapshots, written at `oldest_ms` or before, prevent that
-        other records are deleted.
+        """Return the share partitions whose last snapshot was written at or before `oldest_ms`.
+
+        Such an old snapshot keeps all later records in the log from being deleted.
         """
         if self._end_offset - self.first_needed_offset <= len(self.states):
             return []  # There is nothing but snapshots.
@@ -383,7 +392,7 @@ class ShareShard:
 def _snapshot_work(
     partition: SharePartition, state: _State, context: TurnContext
 ) -> Sequence[SnapshotDue]:
-    """Have a snapshot written after this update, if it is time."""
+    """Return the work item for a snapshot if enough updates were written, or else nothing."""
     updates_max = context.settings.share_coordinator_snapshot_update_records_per_snapshot
     if state.update_count - state.snapshot_tried_count < updates_max:
         return ()
@@ -394,7 +403,7 @@ def _snapshot_work(
 def _check(
     partition: SharePartition, *, leader_epoch: LeaderEpoch = 0, state_epoch: int = 0
 ) -> None:
-    """Raises InvalidRequest, with Kafka's messages."""
+    """Raise InvalidRequest, with Kafka's message, for a negative partition or epoch."""
     for name, number in (
         ("partition id", partition.partition),
         ("leader epoch", leader_epoch),
@@ -405,7 +414,7 @@ def _check(
 
 
 def _check_exists(partition: SharePartition, context: TurnContext) -> None:
-    """Raises UnknownTopicOrPartition."""
+    """Raise UnknownTopicOrPartition unless the topic partition exists."""
     topic = context.image.topics.get(context.image.topic_names.get(partition.topic_id, ""))
     if topic is None or partition.partition not in topic.partitions:
         raise UnknownTopicOrPartition(

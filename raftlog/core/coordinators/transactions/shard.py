@@ -1,13 +1,16 @@
-"""The transactional ids of one partition of `__transaction_state`: every request about transactions
-is decided here.
+"""The transaction coordinator's decisions, for one partition of `__transaction_state`.
 
-A transaction ends in three steps. First its outcome is committed here, which is the answer to the
-producer. Then all partitions get a marker. Then the transaction is complete, and the producer can
-start the next one.
+A transaction ends in three steps:
 
-Timeouts are measured with the monotonic clock: a wall clock that is set must not end a healthy
-transaction. A new coordinator has only the stored wall time, by another node's clock, and takes it
-for as late as it may be.
+1. Its outcome is committed here, as PREPARE_COMMIT or PREPARE_ABORT. The producer then gets its
+   reply, and the outcome can never change.
+2. A marker is written to every partition of the transaction. A new coordinator repeats this step
+   for each prepared transaction that it finds in the log.
+3. The transaction is recorded as complete. Only then can the producer start the next one.
+
+Timeouts are measured on the monotonic clock, so that setting the wall clock never aborts a healthy
+transaction. A new coordinator has only the wall time that another node stored. It allows for
+`CLOCK_ERROR_MS_MAX`, and so assumes the latest time at which the transaction may have begun.
 """
 
 from __future__ import annotations
@@ -41,18 +44,20 @@ from raftlog.errors import (
 from raftlog.ids import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_EPOCH
 
-# The clock that a stored time is from may have been ahead by this, or the present one may be.
+# The largest difference that is expected between this node's clock and the clock that wrote a
+# stored timestamp.
 CLOCK_ERROR_MS_MAX: Final = 3_600_000
-# The reply of a decision that has to be repeated with a new producer id. Nothing has happened.
+# The reply of a decision that changed nothing, and must be repeated with a new producer id.
 NEW_ID_NEEDED: Final = None
 
 
 class WriteMarkers(Struct, frozen=True, kw_only=True):
-    """Work outside the shard: write a marker to all partitions of a prepared transaction, and go on
-    with `TransactionShard.complete`.
+    """Work outside the shard: write a marker to every partition of a prepared transaction.
 
-    `transaction_version` is that of the client that has ended the transaction. From 2 on,
-    `producer_epoch` is new with this marker. `has_timed_out` is for the metrics.
+    `TransactionShard.complete` is called afterwards.
+
+    `transaction_version` is the version of the client that ended the transaction. From version 2
+    on, this marker bumps the epoch to `producer_epoch`. `has_timed_out` is for the metrics.
     """
 
     transactional_id: str
@@ -66,7 +71,7 @@ class WriteMarkers(Struct, frozen=True, kw_only=True):
 
 
 class TransactionShard:
-    """A `core.coordinators.shard.Shard`.
+    """The transactional ids of one partition. Implements `core.coordinators.shard.Shard`.
 
     Every method that returns an `Outcome` is one decision about one transactional id.
     """
@@ -75,7 +80,9 @@ class TransactionShard:
         self.transactions: dict[str, Transaction] = {}
         self.open_count = 0  # The number of transactions that have not ended.
         self.committing_count = 0  # The number of those that have committed, and may lack markers.
-        self._unmarked: set[str] = set()  # Transactions that the last coordinator has prepared.
+        # Transactions that the previous coordinator prepared, and whose markers this one has not
+        # asked for yet.
+        self._unmarked: set[str] = set()
         # The time of the last decision. None while the log is read.
         self._now: Instant | None = None
         # When each transaction began, or an id without one was last used, on the monotonic clock.
@@ -91,6 +98,7 @@ class TransactionShard:
         self.committing_count += _is_committing(transaction) - _is_committing(former)
         if transaction is not None:
             self.transactions[transactional_id] = transaction
+            # Adding partitions to an open transaction does not restart its timeout.
             if self._now is not None and not (_is_open(former) and _is_open(transaction)):
                 self._since_ms[transactional_id] = self._now.monotonic_ms
         elif former is not None:
@@ -98,15 +106,14 @@ class TransactionShard:
             self._since_ms.pop(transactional_id, None)
 
     def loaded(self, context: TurnContext) -> Iterator[str]:
-        self._note(context)
+        self._remember_context(context)
         for transactional_id, transaction in self.transactions.items():
             if transaction.state.is_prepared:
                 self._unmarked.add(transactional_id)
             stored_ms = transaction.started_ms if _is_open(transaction) else transaction.updated_ms
             age_ms = context.now.trusted_wall_ms - stored_ms - CLOCK_ERROR_MS_MAX
-            self._since_ms[transactional_id] = context.now.monotonic_ms - min(
-                max(age_ms, 0), self._lifetime_ms(transaction)
-            )
+            age_ms = min(max(age_ms, 0), self._lifetime_ms(transaction))
+            self._since_ms[transactional_id] = context.now.monotonic_ms - age_ms
             yield transactional_id
 
     def metadata_changed(self, delta: MetadataDelta, context: TurnContext) -> Iterator[str]:
@@ -122,10 +129,8 @@ class TransactionShard:
         return self._since_ms[transactional_id] + self._lifetime_ms(transaction)
 
     def expire(self, transactional_id: str, context: TurnContext) -> Outcome[str]:
-        """Go on with a prepared transaction, abort one that has timed out, or forget an id that has
-        not been used for long.
-        """
-        self._note(context)
+        """Resume a prepared transaction, abort one that has timed out, or delete an unused id."""
+        self._remember_context(context)
         transaction = self.transactions.get(transactional_id)
         if transaction is None:
             return Outcome("")
@@ -134,9 +139,9 @@ class TransactionShard:
                 return Outcome("")
             self._unmarked.discard(transactional_id)
             return Outcome("", work=[_markers(transactional_id, transaction, context)])
-        if context.now.monotonic_ms < self._since_ms[transactional_id] + self._lifetime_ms(
-            transaction
-        ):
+
+        deadline_ms = self._since_ms[transactional_id] + self._lifetime_ms(transaction)
+        if context.now.monotonic_ms < deadline_ms:
             return Outcome("")
         if transaction.state is State.ONGOING:
             reason = f"aborted, because it took more than {transaction.timeout_ms} ms"
@@ -159,7 +164,7 @@ class TransactionShard:
             self._since_ms.pop(transactional_id, None)
             yield transactional_id
 
-    def _note(self, context: TurnContext) -> None:
+    def _remember_context(self, context: TurnContext) -> None:
         """Remember what `replay` and `next_deadline_ms` depend on."""
         self._now = context.now
         self._expiration_ms = context.settings.transactional_id_expiration_ms
@@ -179,20 +184,23 @@ class TransactionShard:
         new_id: ProducerId | None,
         context: TurnContext,
     ) -> Outcome[Producer | None]:
-        """Give the producer a new epoch, which fences the one that used the id before.
+        """Give the producer a new epoch, which fences the previous user of the id.
 
-        `current`: a producer goes on after an error.
+        `current` is set when a producer continues after an error: it is the identity that the
+        producer has. `new_id` is an unused producer id. If one is needed and none is given, the
+        reply is `NEW_ID_NEEDED`.
 
         Raises InvalidRequest, InvalidTransactionTimeout, ProducerFenced, and ConcurrentTransactions
         while the last transaction ends.
         """
-        self._note(context)
-        _check(transactional_id)
+        self._remember_context(context)
+        _check_id(transactional_id)
         if not 0 < timeout_ms <= context.settings.transaction_max_timeout_ms:
             raise InvalidTransactionTimeout(
                 f"the timeout {timeout_ms} ms is not within 1 and "
                 f"{context.settings.transaction_max_timeout_ms}"
             )
+
         now_ms = context.now.wall_ms
         transaction = self.transactions.get(transactional_id)
         if transaction is None:
@@ -202,15 +210,21 @@ class TransactionShard:
                 producer_id=new_id, epoch=0, timeout_ms=timeout_ms, updated_ms=now_ms
             )
             return Outcome(transaction.producer, [TransactionRecord(transactional_id, transaction)])
+
+        # A producer that sends its previous identity retries a request whose response was lost.
         is_repeated = (
             current == transaction.last_producer and transaction.state is not State.ONGOING
         )
         if current is not None and current != transaction.producer and not is_repeated:
-            raise _fenced(current, transaction)
+            raise _fenced_error(current, transaction)
         if transaction.state.is_prepared:
-            raise _is_ending(transactional_id)
+            raise _still_ending_error(transactional_id)
         if transaction.state is State.ONGOING:
-            return _fence(transactional_id, transaction, _is_ending(transactional_id), context)
+            # Abort the open transaction first. The reply makes the producer try again.
+            return _fence(
+                transactional_id, transaction, _still_ending_error(transactional_id), context
+            )
+
         if is_repeated and transaction.epoch < EPOCH_MAX:
             return Outcome(transaction.producer)
         if transaction.is_exhausted and new_id is None:
@@ -234,15 +248,15 @@ class TransactionShard:
         client_version: int,
         context: TurnContext,
     ) -> Outcome[None]:
-        """Take partitions into the producer's transaction, and start it if there is none.
+        """Add partitions to the producer's transaction, and start one if none is open.
 
         Raises InvalidProducerIdMapping, ProducerFenced, and ConcurrentTransactions while the last
         transaction ends.
         """
-        self._note(context)
-        transaction = self._of(transactional_id, producer)
+        self._remember_context(context)
+        transaction = self._require_owner(transactional_id, producer)
         if transaction.state.is_prepared:
-            raise _is_ending(transactional_id)
+            raise _still_ending_error(transactional_id)
         if transaction.state is State.ONGOING and partitions <= transaction.partitions:
             return Outcome(None)
         transaction = transaction.extended(
@@ -253,22 +267,18 @@ class TransactionShard:
     def verify_partitions(
         self, transactional_id: str, producer: Producer, partitions: Set[TopicPartition]
     ) -> Mapping[TopicPartition, ErrorCode]:
-        """Say which partitions are in the producer's transaction.
-
-        The others get TRANSACTION_ABORTABLE.
+        """Return NONE for each partition in the transaction, and TRANSACTION_ABORTABLE otherwise.
 
         Raises InvalidProducerIdMapping, ProducerFenced, and ConcurrentTransactions while the last
         transaction ends.
         """
-        transaction = self._of(transactional_id, producer)
+        transaction = self._require_owner(transactional_id, producer)
         if transaction.state.is_prepared:
-            raise _is_ending(transactional_id)
-        return {
-            one: ErrorCode.none
-            if one in transaction.partitions
-            else ErrorCode.transaction_abortable
-            for one in partitions
-        }
+            raise _still_ending_error(transactional_id)
+        codes = dict.fromkeys(partitions, ErrorCode.transaction_abortable)
+        for partition in partitions & transaction.partitions:
+            codes[partition] = ErrorCode.none
+        return codes
 
     def end(
         self,
@@ -282,14 +292,16 @@ class TransactionShard:
     ) -> Outcome[Producer | None]:
         """Commit or abort the producer's transaction.
 
-        The reply is the producer's identity in the next one.
+        The reply is the producer's identity for its next transaction.
 
-        From client version 2 on, this is a new epoch. Then a repeated request has the last one, and
-        a producer may abort without a transaction, so that its late writes are refused. Raises
-        InvalidProducerIdMapping, ProducerFenced, InvalidTxnState, and ConcurrentTransactions while
-        the transaction ends.
+        From client version 2 on, ending a transaction bumps the epoch. A retried request then
+        carries the previous epoch. Such a producer may also abort without an open transaction, so
+        that its late writes are refused.
+
+        Raises InvalidProducerIdMapping, ProducerFenced, InvalidTxnState, and ConcurrentTransactions
+        while the transaction ends.
         """
-        self._note(context)
+        self._remember_context(context)
         is_bumped = client_version >= BUMPING_VERSION
         transaction = self.transactions.get(transactional_id)
         is_repeated = (
@@ -299,23 +311,24 @@ class TransactionShard:
             and transaction.state.is_ended
         )
         if not is_repeated:
-            transaction = self._of(transactional_id, producer)
+            transaction = self._require_owner(transactional_id, producer)
         assert transaction is not None
         state = transaction.state
+
         if state.is_prepared:
-            raise _is_ending(transactional_id)
-        if (
-            state.is_complete
-            and (is_repeated or not is_bumped)
-            and committed == state.is_committed
-            and transaction.epoch < EPOCH_MAX
-        ):
+            raise _still_ending_error(transactional_id)
+        # A retry of a request that has succeeded gets the same reply, and writes nothing.
+        has_same_outcome = state.is_complete and committed == state.is_committed
+        may_be_retry = is_repeated or not is_bumped
+        if has_same_outcome and may_be_retry and transaction.epoch < EPOCH_MAX:
             return Outcome(transaction.producer)
-        if is_repeated or (state is not State.ONGOING and (committed or not is_bumped)):
+        needs_open_transaction = committed or not is_bumped
+        if is_repeated or (needs_open_transaction and state is not State.ONGOING):
             raise InvalidTxnState(
                 f"{transactional_id} has no transaction to {'commit' if committed else 'abort'}: "
                 f"its state is {state.label}"
             )
+
         if is_bumped and transaction.is_exhausted and new_id is None:
             return Outcome(NEW_ID_NEEDED)
         transaction = transaction.prepared(
@@ -328,8 +341,8 @@ class TransactionShard:
         return _end(transactional_id, transaction, transaction.next_producer, context)
 
     def complete(self, work: WriteMarkers, context: TurnContext) -> Outcome[None]:
-        """All partitions have the markers. The producer can start its next transaction."""
-        self._note(context)
+        """Record that all markers are written, so that the next transaction can start."""
+        self._remember_context(context)
         transaction = self.transactions.get(work.transactional_id)
         if (
             transaction is None
@@ -337,36 +350,34 @@ class TransactionShard:
             or transaction.producer != (work.producer_id, work.producer_epoch)
         ):
             return Outcome(None)
-        return Outcome(
-            None,
-            [TransactionRecord(work.transactional_id, transaction.completed(context.now.wall_ms))],
-        )
+        completed = transaction.completed(context.now.wall_ms)
+        return Outcome(None, [TransactionRecord(work.transactional_id, completed)])
 
     def require(self, transactional_id: str) -> Transaction:
-        """Raises InvalidRequest, TransactionalIdNotFound."""
-        _check(transactional_id)
+        """Return the state of an id. Raises InvalidRequest, TransactionalIdNotFound."""
+        _check_id(transactional_id)
         transaction = self.transactions.get(transactional_id)
         if transaction is None:
             raise TransactionalIdNotFound(f"there is no transactional id {transactional_id}")
         return transaction
 
-    def _of(self, transactional_id: str, producer: Producer) -> Transaction:
+    def _require_owner(self, transactional_id: str, producer: Producer) -> Transaction:
         """Return the state of an id that the producer owns.
 
         Raises InvalidRequest, InvalidProducerIdMapping, ProducerFenced.
         """
-        _check(transactional_id)
+        _check_id(transactional_id)
         transaction = self.transactions.get(transactional_id)
         if transaction is None or transaction.producer_id != producer.id:
             raise InvalidProducerIdMapping(
                 f"the transactional id {transactional_id} does not belong to producer {producer.id}"
             )
         if transaction.epoch != producer.epoch:
-            raise _fenced(producer, transaction)
+            raise _fenced_error(producer, transaction)
         return transaction
 
 
-def _check(transactional_id: str) -> None:
+def _check_id(transactional_id: str) -> None:
     if not transactional_id:
         raise InvalidRequest("the transactional id is empty")
 
@@ -389,9 +400,9 @@ def _end(
 ) -> Outcome[Any]:
     """Commit the outcome of a transaction, then have the markers written."""
     if not prepared.partitions:
-        return Outcome(
-            reply, [TransactionRecord(transactional_id, prepared.completed(context.now.wall_ms))]
-        )
+        # No markers are needed, so one record completes the transaction.
+        completed = prepared.completed(context.now.wall_ms)
+        return Outcome(reply, [TransactionRecord(transactional_id, completed)])
     work = _markers(transactional_id, prepared, context, has_timed_out=has_timed_out)
     return Outcome(reply, [TransactionRecord(transactional_id, prepared)], work=[work])
 
@@ -404,7 +415,7 @@ def _fence(
     *,
     has_timed_out: bool = False,
 ) -> Outcome[Any]:
-    """Abort a transaction without its producer, whose epoch is too old from now on."""
+    """Abort a transaction on the coordinator's own decision, and fence its producer."""
     version = context.image.features.get(TRANSACTION_VERSION_FEATURE, 0)
     prepared = ongoing.prepared(
         committed=False,
@@ -435,11 +446,11 @@ def _markers(
     )
 
 
-def _is_ending(transactional_id: str) -> ConcurrentTransactions:
+def _still_ending_error(transactional_id: str) -> ConcurrentTransactions:
     return ConcurrentTransactions(f"the last transaction of {transactional_id} has not ended yet")
 
 
-def _fenced(producer: Producer, transaction: Transaction) -> ProducerFenced:
+def _fenced_error(producer: Producer, transaction: Transaction) -> ProducerFenced:
     return ProducerFenced(
         f"epoch {producer.epoch} of producer {producer.id} is replaced by {transaction.producer}"
     )

@@ -18,9 +18,9 @@ from raftlog.ids import NO_TIMESTAMP, ProducerEpoch, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_EPOCH, NO_PRODUCER_ID
 from raftlog.protocol.declarations import Int8, Int16, Int32, Int64, Stored, String, Versions
 
-# No client gets this epoch. So there is always a higher one to fence a producer with.
+# No client gets this epoch, so there is always a higher one with which to fence a producer.
 EPOCH_MAX: Final = 2**15 - 1
-# All idle ids share it: each set takes 216 bytes.
+# All idle ids share this object, because even an empty set takes 216 bytes.
 NO_PARTITIONS: Final[frozenset[TopicPartition]] = frozenset()
 # The level of transaction.version since which each transaction has an epoch of its own (KIP-890).
 BUMPING_VERSION: Final = 2
@@ -48,7 +48,7 @@ class State(enum.IntEnum):
 
     @property
     def is_prepared(self) -> bool:
-        """The outcome is decided, and the markers are being written."""
+        """True if the outcome is decided and the markers are being written."""
         return self in (State.PREPARE_COMMIT, State.PREPARE_ABORT)
 
     @property
@@ -57,7 +57,7 @@ class State(enum.IntEnum):
 
     @property
     def is_ended(self) -> bool:
-        """The outcome is decided."""
+        """True if the outcome is decided, whether or not the markers are written."""
         return self.is_prepared or self.is_complete
 
     @property
@@ -91,14 +91,12 @@ class TopicPartitions(NamedTuple):
 
 
 def _load_partitions(topics: tuple[TopicPartitions, ...] | None) -> frozenset[TopicPartition]:
-    return (
-        frozenset(
-            TopicPartition(topic, partition)
-            for topic, partitions in topics or ()
-            for partition in partitions
-        )
-        or NO_PARTITIONS
+    loaded = frozenset(
+        TopicPartition(topic, partition)
+        for topic, partitions in topics or ()
+        for partition in partitions
     )
+    return loaded or NO_PARTITIONS
 
 
 def _dump_partitions(partitions: frozenset[TopicPartition]) -> tuple[TopicPartitions, ...]:
@@ -111,10 +109,13 @@ def _dump_partitions(partitions: frozenset[TopicPartition]) -> tuple[TopicPartit
 class Transaction(Struct, frozen=True, kw_only=True, gc=False):
     """The value of a record of `__transaction_state`, in Kafka's order of fields.
 
-    `previous_producer_id` is set while epoch 0 of `producer_id` is in use: its epochs had run out.
-    `next_producer_id` replaces `producer_id` when the present transaction is complete. `last_epoch`
-    is the epoch that the producer itself had before the present one. A request with it repeats one
-    whose response got lost. Kafka's coordinator only remembers it, and skips the field.
+    When the epochs of a producer id run out, the producer gets a new id. `next_producer_id`
+    replaces `producer_id` when the current transaction is complete. `previous_producer_id` then
+    holds the old id while epoch 0 of the new one is in use.
+
+    `last_epoch` is the epoch that the same producer had before the current one. A request that
+    carries it is a retry after a lost response. Kafka's coordinator keeps it only in memory, and
+    skips this field.
     """
 
     producer_id: Int64
@@ -138,14 +139,15 @@ class Transaction(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def last_producer(self) -> Producer:
-        """The identity that the producer had before the present one, or no valid one."""
+        """The producer's previous identity. Its epoch is -1 if there is none."""
         last_epoch = self.last_epoch
         if (
             last_epoch == NO_PRODUCER_EPOCH
             and self.client_version >= BUMPING_VERSION
             and self.state.is_ended
         ):
-            # Kafka has written the record.
+            # Kafka wrote this record, without `last_epoch`. Ending the transaction bumped the
+            # epoch.
             last_epoch = EPOCH_MAX - 1 if self.epoch == 0 else self.epoch - 1
         is_replaced = self.epoch == 0 and self.previous_producer_id != NO_PRODUCER_ID
         return Producer(self.previous_producer_id if is_replaced else self.producer_id, last_epoch)
@@ -153,15 +155,13 @@ class Transaction(Struct, frozen=True, kw_only=True, gc=False):
     @property
     def next_producer(self) -> Producer:
         """The identity of the producer in its next transaction."""
-        return (
-            self.producer
-            if self.next_producer_id == NO_PRODUCER_ID
-            else Producer(self.next_producer_id, 0)
-        )
+        if self.next_producer_id == NO_PRODUCER_ID:
+            return self.producer
+        return Producer(self.next_producer_id, 0)
 
     @property
     def has_tagged_fields(self) -> bool:
-        """Only version 1 of the record can hold it."""
+        """True if a field is set that only version 1 of the record can store."""
         tagged = (
             self.previous_producer_id,
             self.next_producer_id,
@@ -172,13 +172,13 @@ class Transaction(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def is_exhausted(self) -> bool:
-        """The next epoch needs a new producer id."""
+        """True if the next epoch bump needs a new producer id."""
         return self.epoch >= EPOCH_MAX - 1
 
     def initialized(
         self, *, timeout_ms: int, last_epoch: ProducerEpoch, new_id: ProducerId | None, now_ms: int
     ) -> Transaction:
-        """The producer has got a new epoch, or epoch 0 of a new producer id."""
+        """Return the state in which the producer has the next epoch, or epoch 0 of `new_id`."""
         return self._next(
             State.EMPTY,
             producer_id=self.producer_id if new_id is None else new_id,
@@ -193,7 +193,7 @@ class Transaction(Struct, frozen=True, kw_only=True, gc=False):
     def extended(
         self, partitions: frozenset[TopicPartition], *, client_version: int, now_ms: int
     ) -> Transaction:
-        """The transaction writes to more partitions. The first ones start it."""
+        """Return the state with more partitions. The first partitions start the transaction."""
         started_ms = self.started_ms if self.state is State.ONGOING else now_ms
         partitions |= self.partitions
         return self._next(
@@ -213,9 +213,9 @@ class Transaction(Struct, frozen=True, kw_only=True, gc=False):
         new_id: ProducerId | None,
         now_ms: int,
     ) -> Transaction:
-        """The transaction's outcome is decided.
+        """Return the state in which the transaction's outcome is decided.
 
-        With a new epoch, late writes of the old one cannot get into the next transaction.
+        A bumped epoch keeps late writes of this transaction out of the next one.
         """
         return self._next(
             State.PREPARE_COMMIT if committed else State.PREPARE_ABORT,
@@ -229,7 +229,7 @@ class Transaction(Struct, frozen=True, kw_only=True, gc=False):
         )
 
     def completed(self, now_ms: int) -> Transaction:
-        """All partitions have the marker."""
+        """Return the state in which all partitions have their marker."""
         changes: dict[str, Any] = {"partitions": frozenset(), "updated_ms": now_ms}
         if self.next_producer_id != NO_PRODUCER_ID:
             changes |= {

@@ -20,7 +20,7 @@ class ListedTransaction(TypedDict):
 
 
 class TransactionFilter(NamedTuple):
-    """Which transactions to list. An empty set, and None, allow all."""
+    """The filters of ListTransactions. An empty set or None matches every transaction."""
 
     states: Set[str]
     producer_ids: Set[ProducerId]
@@ -39,9 +39,9 @@ class TransactionFilter(NamedTuple):
 def list_transactions(
     shard: TransactionShard, wanted: TransactionFilter
 ) -> Iterator[ListedTransaction | None]:
-    """Yield the transactions that are wanted, and None in place of the others."""
+    """Yield each transaction that matches the filter, and None for each one that does not."""
     for transactional_id in list(shard.transactions):
-        # It may have expired in the meantime.
+        # The id may have expired while this generator was suspended.
         transaction = shard.transactions.get(transactional_id)
         if transaction is None or not wanted.allows(transactional_id, transaction):
             yield None

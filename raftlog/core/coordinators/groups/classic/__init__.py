@@ -1,5 +1,7 @@
 """The classic group protocol: JoinGroup, SyncGroup, Heartbeat, LeaveGroup.
 
-group.py      one group and its members: start here    rebalance.py    the decisions about it
-requests.py   requests and replies                     records.py      its record in the log
+group.py       one group and its members: start here
+rebalance.py   the decisions about a group: joins, syncs, heartbeats, leaves and timeouts
+requests.py    the requests and their replies
+records.py     the group's record in the log
 """

@@ -1,9 +1,11 @@
-"""A classic group: its members, its state, and which requests wait.
+"""A classic group: its members, its state, and the requests that wait for a reply.
 
 The rules of rebalancing are in `rebalance.py`.
 
-A record keeps the group as of its last assignment. What no record keeps, such as a rebalance in
-progress, is lost with the coordinator. Deadlines are in ms on the monotonic clock.
+One record stores the group as of its last assignment. Everything else, such as a rebalance in
+progress, exists only in memory and is lost when the coordinator changes. Deadlines are in ms on the
+monotonic clock.
+
 Source: KIP-62 (rebalance timeout), KIP-134 (initial delay), KIP-345 (static members), KIP-394
 (member id required).
 """
@@ -32,12 +34,12 @@ from raftlog.protocol.consumer_protocol import CONSUMER_PROTOCOL_TYPE, read_subs
 
 NO_MEMBER_ID: Final = ""
 NO_GENERATION: Final = -1
-# All empty groups share it: each set takes 216 bytes.
+# All empty groups share this object, because even an empty set takes 216 bytes.
 NO_TOPICS: Final[frozenset[str]] = frozenset()
 
 
 class State(enum.Enum):
-    """Values are the names that clients see."""
+    """The states of a group. The values are the names that clients see."""
 
     EMPTY = "Empty"
     PREPARING_REBALANCE = "PreparingRebalance"
@@ -55,16 +57,17 @@ NEXT: Final[Mapping[State, frozenset[State]]] = {
 
 
 class MemberProtocol(NamedTuple):
-    """An assignment strategy that a member supports, with its subscription in that strategy's form."""
+    """An assignment strategy that a member supports, with its subscription for that strategy."""
 
     name: str
     metadata: bytes
 
 
 class Member(Struct):
-    """One member.
+    """One member of a classic group.
 
-    `session_deadline_ms` None: it waits for a reply, and no heartbeat is expected before that.
+    `session_deadline_ms` is None while the member waits for a reply, because it sends no heartbeats
+    until then.
     """
 
     member_id: str
@@ -83,9 +86,9 @@ class Member(Struct):
 
     @property
     def is_waiting(self) -> bool:
-        """True if it waits for a reply and so sends no heartbeats.
+        """True if the member waits for a reply, and so sends no heartbeats.
 
-        The first join of a new member has a time limit all the same.
+        A new member never counts as waiting, so that its first join has a time limit.
         """
         return not self.is_new and (self.join_ticket is not None or self.sync_ticket is not None)
 
@@ -105,8 +108,9 @@ class Member(Struct):
 
 
 class InitialDelay(Struct):
-    """Progress of `group.initial.rebalance.delay.ms`: the length of this step, and how much longer
-    new members may extend it.
+    """The progress of `group.initial.rebalance.delay.ms`.
+
+    `step_ms` is the length of the current wait. New members may extend it by `remaining_ms`.
     """
 
     step_ms: int
@@ -169,7 +173,7 @@ class ClassicGroup(Struct):
         return max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
 
     def next_deadline_ms(self) -> int | None:
-        # An election asks each of the many empty groups.
+        # A fast path, because an election calls this for each of the many empty groups.
         if not self.members and not self.pending_joins and self.join_deadline_ms is None:
             return self.sync_deadline_ms
         deadlines = [self.join_deadline_ms, self.sync_deadline_ms, *self.pending_joins.values()]
@@ -179,9 +183,9 @@ class ClassicGroup(Struct):
     # -- members
 
     def add(self, member: Member, protocol_type: str) -> None:
-        """Add a member that supports a common protocol.
+        """Add a member that has a protocol in common with the others.
 
-        The first one gives the group its type and leads it.
+        The first member sets the group's protocol type and becomes its leader.
         """
         assert member.member_id not in self.members
         if not self.members:
@@ -210,13 +214,14 @@ class ClassicGroup(Struct):
         self.pending_joins.pop(member_id, None)
 
     def rename(self, member: Member, member_id: str) -> None:
-        """Give a static member, which has started again, its new member id."""
+        """Give a restarted static member its new member id."""
         assert member.group_instance_id is not None
         if self.leader == member.member_id:
             self.leader = member_id
         del self.members[member.member_id]
         self.members[member_id] = member
-        self.static_members[member.group_instance_id] = member.member_id = member_id
+        member.member_id = member_id
+        self.static_members[member.group_instance_id] = member_id
 
     def set_protocols(self, member: Member, protocols: tuple[MemberProtocol, ...]) -> None:
         self._count(member.protocols, -1)
@@ -228,22 +233,16 @@ class ClassicGroup(Struct):
             self.supported[name] = self.supported.get(name, 0) + change
 
     def elect_joined_leader(self) -> bool:
-        """Let a member lead that has rejoined. False if none has."""
+        """Make sure that the leader is a member that has rejoined. Return False if none has."""
         if self.leader is None:
             return False
-        if self.members[self.leader].join_ticket is None:
-            joined = next(
-                (
-                    member.member_id
-                    for member in self.members.values()
-                    if member.join_ticket is not None
-                ),
-                None,
-            )
-            if joined is None:
-                return False
-            self.leader = joined
-        return True
+        if self.members[self.leader].join_ticket is not None:
+            return True
+        for member in self.members.values():
+            if member.join_ticket is not None:
+                self.leader = member.member_id
+                return True
+        return False
 
     # -- protocols
 
@@ -259,12 +258,11 @@ class ClassicGroup(Struct):
         """Return the protocol that all members support and most prefer."""
         candidates = {name for name, count in self.supported.items() if count == len(self.members)}
         votes = Counter(member.vote(candidates) for member in self.members.values())
-        return votes.most_common(1)[0][0]
+        [(protocol, _)] = votes.most_common(1)
+        return protocol
 
     def compute_subscribed_topics(self) -> frozenset[str] | None:
-        """Return the topics that the members subscribe to, or None if their subscriptions can't be
-        read.
-        """
+        """Return the topics that the members subscribe to, or None if they can't be read."""
         if self.protocol_type != CONSUMER_PROTOCOL_TYPE:
             return None
         if not self.members:
@@ -272,7 +270,7 @@ class ClassicGroup(Struct):
         if self.protocol is None:
             return None
         try:
-            # Most members have the same one.
+            # Most members have the same subscription, so parse each distinct one only once.
             subscriptions = {member.metadata(self.protocol) for member in self.members.values()}
             return frozenset(
                 topic
@@ -284,27 +282,29 @@ class ClassicGroup(Struct):
 
     def is_subscribed(self, topic: str) -> bool:
         if self.subscribed_topics is None:
+            # The subscriptions are not known. Assume that consumers read every topic, so that their
+            # offsets are kept.
             return self.protocol_type == CONSUMER_PROTOCOL_TYPE
         return topic in self.subscribed_topics
 
     def topics_changed(self, names: Set[TopicName]) -> None:
-        """The members find out by themselves."""
+        """Do nothing: classic members notice changed topics themselves."""
 
     def offset_expiry_base_ms(self, commit_timestamp_ms: int) -> int | None:
         """Return when the retention of an offset began, or None if it has not.
 
-        It begins when the group becomes empty. It begins with the commit if the group has no type,
-        so its consumers are not members, or if it is known not to consume that topic any more.
+        Retention normally begins when the group becomes empty. It begins at the commit in two
+        cases. The group has no protocol type, so its consumers are not members. Or its
+        subscriptions are known, so that the caller can expire the offsets of other topics.
+
         Source: KIP-211.
         """
         if self.protocol_type is None:
             return commit_timestamp_ms
         if self.state is State.EMPTY:
-            return (
-                commit_timestamp_ms
-                if self.state_timestamp_ms == NO_TIMESTAMP_MS
-                else self.state_timestamp_ms
-            )
+            if self.state_timestamp_ms == NO_TIMESTAMP_MS:
+                return commit_timestamp_ms
+            return self.state_timestamp_ms
         knows_topics = (
             self.state is State.STABLE
             and self.protocol_type == CONSUMER_PROTOCOL_TYPE
@@ -315,7 +315,7 @@ class ClassicGroup(Struct):
     # -- checks
 
     def validate_member(self, member_id: str, group_instance_id: str | None) -> Member:
-        """Raises UnknownMemberId, FencedInstanceId."""
+        """Return the member with these ids. Raises UnknownMemberId, FencedInstanceId."""
         if group_instance_id is not None:
             current = self.static_members.get(group_instance_id)
             if current is None:
@@ -329,7 +329,7 @@ class ClassicGroup(Struct):
         return self.members[member_id]
 
     def validate_generation(self, generation: int) -> None:
-        """Raises IllegalGeneration."""
+        """Raise IllegalGeneration unless `generation` is the current one."""
         if generation != self.generation:
             raise IllegalGeneration(
                 f"generation {generation} is not the current one, {self.generation}"
@@ -338,13 +338,13 @@ class ClassicGroup(Struct):
     def validate_commit(
         self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False
     ) -> None:
-        """Check who commits offsets.
+        """Check that the sender may commit offsets.
 
-        A generation below 0 comes from a consumer that is not a member.
+        A generation below 0 comes from a consumer that is not a member. In a transaction, it may
+        also come from a producer that was not given its consumer's group metadata. Outside a
+        transaction, a member's commit counts as a heartbeat.
 
-        In a transaction, it also comes from a producer that was not told which member it works for.
-        Otherwise a member's commit counts as a heartbeat. Raises UnknownMemberId, FencedInstanceId,
-        IllegalGeneration, RebalanceInProgress.
+        Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, RebalanceInProgress.
         """
         generation = request.generation
         if generation < 0 and self.state is State.EMPTY:
@@ -360,7 +360,7 @@ class ClassicGroup(Struct):
             self.members[request.member_id].expect_heartbeat(context.now)
 
     def validate_fetch(self, *, member_id: str | None, epoch: int) -> None:
-        """All may read the offsets."""
+        """Do nothing: any client may fetch the offsets of a classic group."""
 
     # -- records
 
@@ -399,29 +399,25 @@ class ClassicGroup(Struct):
         )
 
     def apply(self, key: GroupKey, value: GroupValue) -> None:
-        """The group is stable with these members, or empty.
+        """Apply a committed record: the group is stable with its members, or empty.
 
-        Members that are known already keep what no record has: their session, and the protocols
-        that are not in use.
+        Members that are already known keep their in-memory state: their sessions, and the
+        protocols that are not in use.
         """
-        known = (
-            {
-                member.group_instance_id or member.member_id: member
-                for member in self.members.values()
-            }
-            if self.members
-            else {}
-        )
+        # A static member is found by its instance id, because the record may change its member id.
+        known = {}
+        for member in self.members.values():
+            known[member.group_instance_id or member.member_id] = member
+
         self.members = {}
         self.static_members = {}
         self.supported = {}
         self.state = State.STABLE if value.members else State.EMPTY
         self.state_timestamp_ms = value.state_timestamp_ms
-        self.generation, self.protocol, self.protocol_type = (
-            value.generation,
-            value.protocol,
-            value.protocol_type or None,
-        )
+        self.generation = value.generation
+        self.protocol = value.protocol
+        self.protocol_type = value.protocol_type or None
+
         for stored in value.members:
             member = known.get(stored.group_instance_id or stored.member_id) or Member(
                 stored.member_id, stored.group_instance_id
@@ -437,6 +433,7 @@ class ClassicGroup(Struct):
             if protocol not in member.protocols:
                 member.protocols = (protocol,)
             self.add(member, value.protocol_type)
+
         self.leader = value.leader
         self.stored = value
         self.subscribed_topics = self.compute_subscribed_topics()

@@ -1,8 +1,13 @@
 """Decisions about a classic group: members join, sync, send heartbeats, leave, or miss a deadline.
 
-A rebalance has two steps. Members join until all have, or the time is over; all replies leave
-together and begin a generation. Then the leader sends everybody's assignment; once that is
-committed, all get theirs.
+A rebalance has two phases:
+
+1. Members send JoinGroup until all have joined or the rebalance timeout ends. All replies are then
+   sent together, and they begin a new generation.
+2. The leader sends every member's assignment in its SyncGroup. The members get their assignments
+   only after the group's record is committed. So a new coordinator knows every assignment that a
+   member may be using.
+
 Source: KIP-62, KIP-134, KIP-345, KIP-394, KIP-814 (a static leader skips the assignment).
 """
 
@@ -40,12 +45,13 @@ from raftlog.errors import (
     RebalanceInProgress,
 )
 
-# A new member sends no heartbeats while its join waits, and may have gone.
+# A new member sends no heartbeats while its join waits, so only this limit removes one that has
+# died.
 NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 300_000
 
 
 def check_join(request: JoinRequest, settings: Settings) -> None:
-    """Raises InvalidSessionTimeout."""
+    """Raise InvalidSessionTimeout if the session timeout is outside the allowed range."""
     low = settings.group_min_session_timeout_ms
     high = settings.group_max_session_timeout_ms
     if not low <= request.session_timeout_ms <= high:
@@ -55,9 +61,10 @@ def check_join(request: JoinRequest, settings: Settings) -> None:
 
 
 class Rebalance:
-    """One decision about a group, as `groups.group.Decisions`.
+    """One decision about a classic group. Implements `groups.group.Decisions`.
 
-    It changes the group at once, apart from what its record keeps.
+    It changes the group in memory at once. The assignments and the STABLE state take effect only
+    when the record in `value` is committed.
     """
 
     def __init__(self, group: ClassicGroup, context: TurnContext) -> None:
@@ -68,17 +75,15 @@ class Rebalance:
         self.answers: list[Answer] = []
 
     def outcome(self, reply: Reply | Later = LATER) -> Outcome[Reply]:
-        records = (
-            ()
-            if self.value is None
-            else (CoordinatorRecord(GroupKey(self.group.group_id), self.value),)
-        )
+        records: Sequence[CoordinatorRecord] = ()
+        if self.value is not None:
+            records = (CoordinatorRecord(GroupKey(self.group.group_id), self.value),)
         return Outcome(reply, records, self.answers)
 
     # -- join
 
     def join(self, request: JoinRequest) -> Outcome[JoinReply]:
-        """A member asks to join. The reply comes at once, or when the generation is complete.
+        """Handle JoinGroup. The reply is sent at once, or when the generation is complete.
 
         Raises InconsistentGroupProtocol, UnknownMemberId, FencedInstanceId.
         """
@@ -98,15 +103,15 @@ class Rebalance:
         elif request.member_id in group.pending_joins and request.group_instance_id is None:
             self._add_member(request, request.member_id)
         else:
-            self._rejoin(
-                request, group.validate_member(request.member_id, request.group_instance_id)
-            )
+            member = group.validate_member(request.member_id, request.group_instance_id)
+            self._rejoin(request, member)
         return self.outcome()
 
     def _has_room(self, member_id: str) -> bool:
-        """While members join, only those that wait count.
+        """True if `group.max.size` allows this member to join.
 
-        So the last ones to rejoin a group that is too large are refused.
+        During the join phase, only members that have already joined count. So a group that is too
+        large refuses the last members that rejoin.
         """
         group = self.group
         size_max = self.context.settings.group_max_size
@@ -115,9 +120,8 @@ class Rebalance:
         member = group.members.get(member_id)
         if group.state is State.PREPARING_REBALANCE:
             joined_count = sum(member.join_ticket is not None for member in group.members.values())
-            return (
-                member is not None and member.join_ticket is not None
-            ) or joined_count < size_max
+            has_joined = member is not None and member.join_ticket is not None
+            return has_joined or joined_count < size_max
         return member is not None
 
     def _join_new(self, request: JoinRequest) -> None:
@@ -125,9 +129,8 @@ class Rebalance:
         instance_id = request.group_instance_id
         member_id = request.new_member_id(self.context)
         if instance_id is not None and instance_id in group.static_members:
-            self._replace_static_member(
-                request, group.members[group.static_members[instance_id]], member_id
-            )
+            former = group.members[group.static_members[instance_id]]
+            self._replace_static_member(request, former, member_id)
         elif instance_id is None and request.member_id_required:
             group.pending_joins[member_id] = self.now_ms + request.session_timeout_ms
             self._reply(JoinReply(error=ErrorCode.member_id_required, member_id=member_id))
@@ -149,11 +152,8 @@ class Rebalance:
             self._rebalance_or_complete_join()
         else:
             # The reply may have been lost: send the current generation again.
-            self._reply(
-                self._joined(
-                    member, with_members=is_leader and group.state is State.COMPLETING_REBALANCE
-                )
-            )
+            must_assign = is_leader and group.state is State.COMPLETING_REBALANCE
+            self._reply(self._join_reply(member, with_members=must_assign))
 
     def _add_member(self, request: JoinRequest, member_id: str) -> None:
         group = self.group
@@ -175,7 +175,8 @@ class Rebalance:
 
     def _update_member(self, member: Member, request: JoinRequest) -> None:
         self._set_preferences(member, request)
-        # An earlier join of the same member may still wait: its client has given up.
+        # An earlier join of this member may still be waiting, although its client has given up on
+        # it.
         self._answer_join(
             member, JoinReply(error=ErrorCode.rebalance_in_progress, member_id=member.member_id)
         )
@@ -187,11 +188,9 @@ class Rebalance:
         member.session_timeout_ms = request.session_timeout_ms
 
     def _replace_static_member(self, request: JoinRequest, member: Member, member_id: str) -> None:
-        """A static member has started again.
-
-        The new process takes the place and the assignment of the former one.
-        """
+        """Let a restarted static member take over the place and assignment of its old process."""
         group = self.group
+        # Fence the requests of the old process that are still waiting.
         self._answer_join(
             member, JoinReply(error=ErrorCode.fenced_instance_id, member_id=member.member_id)
         )
@@ -203,13 +202,14 @@ class Rebalance:
             return
         group.rename(member, member_id)
         member.join_ticket = self.context.ticket
-        # While a rebalance completes, the leader may assign to the former member id.
+        # Rebalance even if one is completing, because its leader may assign partitions to the old
+        # member id.
         self._rebalance_or_complete_join()
 
     def _write_static_member(self, request: JoinRequest, member: Member, member_id: str) -> None:
-        """Go on without a rebalance.
+        """Record the new member id of a static member, without a rebalance.
 
-        The former process is a member until the record is committed.
+        The old process remains the member until the record is committed.
         """
         group = self.group
         value = group.to_value(
@@ -223,14 +223,15 @@ class Rebalance:
         self.value = replace(
             value, members=members, leader=member_id if is_leader else group.leader
         )
-        reply = replace(self._joined(member, with_members=False), member_id=member_id)
+        reply = replace(self._join_reply(member, with_members=False), member_id=member_id)
         if is_leader and request.can_skip_assignment:
             joined = tuple(
                 JoinedMember(stored.member_id, stored.group_instance_id, stored.subscription)
                 for stored in members
             )
             reply = replace(reply, leader=member_id, skip_assignment=True, members=joined)
-        # An older client would assign if it were told that it leads: it is given the former leader.
+        # An older client would compute an assignment if it were named as the leader, so its reply
+        # names the former leader.
         self._reply(reply)
 
     # -- rebalance
@@ -242,7 +243,7 @@ class Rebalance:
             self.prepare_rebalance()
 
     def prepare_rebalance(self) -> None:
-        """Let all members join again."""
+        """Begin the join phase, in which all members must join again."""
         group = self.group
         for member in group.members.values():
             member.must_sync = False
@@ -262,9 +263,7 @@ class Rebalance:
             group.join_deadline_ms = self.now_ms + group.rebalance_timeout_ms
 
     def _complete_join_if_ready(self) -> None:
-        """Complete the join when all members have joined, unless the group still waits for its
-        first ones.
-        """
+        """Complete the join phase if all members have joined and the initial delay is over."""
         group = self.group
         if (
             group.state is State.PREPARING_REBALANCE
@@ -274,7 +273,7 @@ class Rebalance:
             self._complete_join()
 
     def _end_initial_delay(self, delay: InitialDelay) -> None:
-        """Wait once more if new members came, but not longer than their rebalance timeout in all."""
+        """Extend the delay if new members joined during it, up to the rebalance timeout."""
         group = self.group
         if not (group.new_member_added and delay.remaining_ms):
             self._complete_join()
@@ -285,21 +284,24 @@ class Rebalance:
         group.join_deadline_ms = self.now_ms + step_ms
 
     def _complete_join(self) -> None:
-        """Begin the next generation with the members that have joined.
+        """Begin the next generation, and remove the dynamic members that have not rejoined.
 
-        Static members stay: they may still come back to it.
+        Static members stay in the group, because they may still come back.
         """
         group = self.group
         group.join_deadline_ms = group.initial_delay = None
-        for member in [
+        absent = [
             member
             for member in group.members.values()
             if member.join_ticket is None and member.group_instance_id is None
-        ]:
+        ]
+        for member in absent:
             group.remove(member.member_id)
         if not group.elect_joined_leader() and group.members:
+            # Only static members are left, and none of them has rejoined. Wait again.
             group.join_deadline_ms = self.now_ms + group.rebalance_timeout_ms
             return
+
         group.generation += 1
         if group.members:
             group.protocol = group.select_protocol()
@@ -309,7 +311,7 @@ class Rebalance:
                 member.must_sync = True
                 member.is_new = False
                 self._answer_join(
-                    member, self._joined(member, with_members=member.member_id == group.leader)
+                    member, self._join_reply(member, with_members=member.member_id == group.leader)
                 )
                 member.expect_heartbeat(self.context.now)
         else:
@@ -318,7 +320,7 @@ class Rebalance:
             self.value = group.to_value({})
         group.subscribed_topics = group.compute_subscribed_topics()
 
-    def _joined(self, member: Member, *, with_members: bool) -> JoinReply:
+    def _join_reply(self, member: Member, *, with_members: bool) -> JoinReply:
         group = self.group
         others = group.members.values() if with_members else ()
         return JoinReply(
@@ -338,9 +340,9 @@ class Rebalance:
     # -- sync
 
     def sync(self, request: SyncRequest) -> Outcome[SyncReply]:
-        """A member asks for its assignment; the leader sends all of them.
+        """Handle SyncGroup: a member asks for its assignment, and the leader sends all of them.
 
-        The replies leave when these are committed.
+        The replies are sent when the assignments are committed.
 
         Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol,
         RebalanceInProgress.
@@ -356,22 +358,24 @@ class Rebalance:
                 raise InconsistentGroupProtocol(f"protocol {asked} is not the group's, {actual}")
         if group.state is State.PREPARING_REBALANCE:
             raise RebalanceInProgress(f"group {group.group_id} is rebalancing")
+
         member.must_sync = False
         if group.state is State.STABLE:
-            self._reply(self._synced(member.assignment))
+            self._reply(self._sync_reply(member.assignment))
             return self.outcome()
-        # An earlier request: its client has given up.
+        # An earlier sync of this member may still be waiting, although its client has given up on
+        # it.
         self._answer_sync(member, SyncReply(error=ErrorCode.rebalance_in_progress))
         member.sync_ticket = self.context.ticket
         if member.member_id == group.leader:
             self.value = group.to_value(request.assignments)
             for other in group.members.values():
                 self._answer_sync(
-                    other, self._synced(request.assignments.get(other.member_id, b""))
+                    other, self._sync_reply(request.assignments.get(other.member_id, b""))
                 )
         return self.outcome()
 
-    def _synced(self, assignment: bytes) -> SyncReply:
+    def _sync_reply(self, assignment: bytes) -> SyncReply:
         return SyncReply(
             protocol_type=self.group.protocol_type,
             protocol=self.group.protocol,
@@ -381,8 +385,10 @@ class Rebalance:
     # -- heartbeat and leave
 
     def heartbeat(self, identity: MemberIdentity, generation: int) -> Outcome[None]:
-        """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration; RebalanceInProgress, which
-        extends the session as well.
+        """Extend a member's session.
+
+        Raises UnknownMemberId, FencedInstanceId, IllegalGeneration. Raises RebalanceInProgress
+        after it has extended the session, to make the member rejoin.
         """
         member = self.group.validate_member(*identity)
         self.group.validate_generation(generation)
@@ -413,7 +419,7 @@ class Rebalance:
         return ErrorCode.none
 
     def _drop_member(self, member: Member) -> None:
-        """Remove a member. If its client still lives, the reply makes it join again."""
+        """Remove a member. If its client is still alive, the reply makes it join again."""
         self._answer_join(member, JoinReply(error=ErrorCode.unknown_member_id))
         self._answer_sync(member, SyncReply(error=ErrorCode.unknown_member_id))
         self.group.remove(member.member_id)
@@ -427,26 +433,10 @@ class Rebalance:
     # -- time
 
     def expire(self) -> Outcome[str]:
+        """Act on the deadlines of pending joins, of sessions, and of the two rebalance phases."""
         group = self.group
-        for member_id in [
-            member_id
-            for member_id, deadline_ms in group.pending_joins.items()
-            if deadline_ms <= self.now_ms
-        ]:
-            group.remove(member_id)
-            self._complete_join_if_ready()
-        for member in [
-            member for member in group.members.values() if self._is_due(member.session_deadline_ms)
-        ]:
-            if member.member_id not in group.members or not self._is_due(
-                member.session_deadline_ms
-            ):
-                continue  # An earlier one has completed the join.
-            if member.is_waiting:
-                member.session_deadline_ms = None  # The reply begins a new session.
-                continue
-            self._drop_member(member)
-            self._members_left()
+        self._expire_pending_joins()
+        self._expire_sessions()
         if self._is_due(group.join_deadline_ms):
             if group.initial_delay is not None:
                 self._end_initial_delay(group.initial_delay)
@@ -455,6 +445,36 @@ class Rebalance:
         if self._is_due(group.sync_deadline_ms):
             self._expire_sync()
         return self.outcome("")
+
+    def _expire_pending_joins(self) -> None:
+        """Forget the member ids that were handed out, but not used to join in time."""
+        late_ids = [
+            member_id
+            for member_id, deadline_ms in self.group.pending_joins.items()
+            if deadline_ms <= self.now_ms
+        ]
+        for member_id in late_ids:
+            self.group.remove(member_id)
+            self._complete_join_if_ready()
+
+    def _expire_sessions(self) -> None:
+        """Remove the members that have sent no heartbeat within their session timeout."""
+        group = self.group
+        late = [
+            member for member in group.members.values() if self._is_due(member.session_deadline_ms)
+        ]
+        for member in late:
+            # Check again. Removing an earlier member may have completed the join phase, which
+            # removes members and begins new sessions.
+            if member.member_id not in group.members:
+                continue
+            if not self._is_due(member.session_deadline_ms):
+                continue
+            if member.is_waiting:
+                member.session_deadline_ms = None  # The reply begins a new session.
+                continue
+            self._drop_member(member)
+            self._members_left()
 
     def _expire_sync(self) -> None:
         """Remove the members that have not asked for their assignment in time."""
@@ -468,21 +488,21 @@ class Rebalance:
     def _is_due(self, deadline_ms: int | None) -> bool:
         return deadline_ms is not None and deadline_ms <= self.now_ms
 
-    # -- beginning and end of a coordinator, and of a protocol
+    # -- loading and converting a group
 
     def begin(self, *, must_rebalance: bool = False) -> None:
-        """Begin new sessions: the group was read from the log, or was a consumer group until now."""
+        """Start new sessions, after the group was loaded or converted from a consumer group."""
         group = self.group
         for member in group.members.values():
             member.expect_heartbeat(self.context.now)
-        if group.members and (
-            must_rebalance or len(group.members) > self.context.settings.group_max_size
-        ):
+        is_too_large = len(group.members) > self.context.settings.group_max_size
+        if group.members and (must_rebalance or is_too_large):
             self.prepare_rebalance()
 
     def interrupt(self) -> list[Answer]:
-        """Return the replies that make all waiting members join again: the group becomes a consumer
-        group.
+        """Return the replies that make all waiting members rejoin.
+
+        This is for a group that is being converted to a consumer group.
         """
         for member in self.group.members.values():
             self._answer_join(
@@ -502,7 +522,7 @@ class Rebalance:
             member.join_ticket = None
 
     def _answer_sync(self, member: Member, reply: SyncReply) -> None:
-        """Answer, and begin a new session: its deadline may have passed while the member waited."""
+        """Answer a waiting sync, and start a new session: the old one may have ended meanwhile."""
         if member.sync_ticket is not None:
             self.answers.append(Answer(member.sync_ticket, reply))
             member.sync_ticket = None

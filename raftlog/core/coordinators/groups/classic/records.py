@@ -19,8 +19,9 @@ class GroupKey(NamedTuple):
 
 
 class MemberValue(Struct, frozen=True):
-    """One member of a group as of an assignment; `rebalance_timeout_ms` is -1 if an old record
-    lacks it.
+    """One member of a group, as of an assignment.
+
+    `rebalance_timeout_ms` is -1 if an old record lacks it.
     """
 
     member_id: String

@@ -15,7 +15,8 @@ from raftlog.core.coordinators.groups.classic.group import (
 from raftlog.core.coordinators.shard import TurnContext
 from raftlog.errors import ErrorCode
 
-# Characters of up to 4 bytes each. With more, the id could be longer than Kafka's strings can be.
+# The number of characters of a name that go into a member id. Each takes up to 4 bytes, and the id
+# must fit into a string of Kafka's protocol.
 NAME_IN_ID_MAX: Final = 8000
 
 

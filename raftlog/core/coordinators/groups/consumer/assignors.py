@@ -1,5 +1,4 @@
-"""The server-side assignors of the consumer protocol (KIP-848): they divide partitions among the
-members of a group.
+"""The server-side assignors of the consumer protocol (KIP-848).
 
 An assignment depends only on the members, their subscriptions and their last targets, so every
 coordinator computes the same one. Every partition of a subscribed topic goes to exactly one
@@ -24,14 +23,15 @@ from raftlog.ids import TopicId
 UNIFORM: Final = "uniform"
 RANGE: Final = "range"
 
-Place: TypeAlias = tuple[TopicId, int]  # One partition.
+Place: TypeAlias = tuple[TopicId, int]  # A topic id and a partition number.
 PartitionCounts: TypeAlias = Mapping[TopicId, int]
 
 
 class AssignedMember(NamedTuple):
-    """What an assignor knows of a member.
+    """An assignor's input about one member.
 
-    All of `topics` exist; `current` is its last target, in which some may be deleted.
+    All `topics` exist. `current` is the member's last target assignment, which may include deleted
+    topics.
     """
 
     instance_id: str | None
@@ -56,14 +56,14 @@ def assign_uniform(
     owned = _kept(members, span)
     kept = {member_id: tuple(places) for member_id, places in owned.items()}
     if len(subscriptions) <= 1:
-        _balance_alike(owned, span.size)
+        _balance_homogeneous(owned, span.size)
     else:
-        _balance_mixed(members, owned, span)
+        _balance_heterogeneous(members, owned, span)
     shares = {}
     for member_id, places in owned.items():
         current = members[member_id].current
-        # Most members keep all that they have. To group that again would cost as much as all the
-        # rest.
+        # Most members keep all their partitions. Grouping those by topic again would cost as much
+        # as the rest of the assignment.
         is_as_before = (
             tuple(places) == kept[member_id]
             and all(current.values())
@@ -88,8 +88,8 @@ def assign_range(
         subscribers = [member_id for member_id in order if topic_id in members[member_id].topics]
         quota, extra = divmod(counts[topic_id], len(subscribers))
         start = 0
-        for place, member_id in enumerate(subscribers):
-            end = start + quota + (place < extra)
+        for index, member_id in enumerate(subscribers):
+            end = start + quota + (index < extra)
             if end > start:
                 shares[member_id][topic_id] = frozenset(range(start, end))
             start = end
@@ -108,8 +108,9 @@ def _topics(subscriptions: Iterable[frozenset[TopicId]]) -> list[TopicId]:
 
 
 class _Span(NamedTuple):
-    """All partitions of some topics as one range of numbers, because hashing topic ids would take
-    most of the time.
+    """Numbers all partitions of some topics consecutively. Such a number is called a "place".
+
+    The assignor works on these numbers, because hashing topic ids would take most of its time.
     """
 
     topics: tuple[TopicId, ...]  # Ascending.
@@ -126,7 +127,7 @@ class _Span(NamedTuple):
         return cls(tuple(topics), ranges, end)
 
     def grouped(self, places: Iterable[int]) -> Partitions:
-        """Return the partitions by topic, with their own numbers."""
+        """Convert places back to partition numbers, grouped by topic."""
         numbers: dict[TopicId, set[int]] = {}
         found: set[int] = set()
         start = end = 0
@@ -143,8 +144,9 @@ class _Span(NamedTuple):
 
 
 def _kept(members: Mapping[str, AssignedMember], span: _Span) -> dict[str, list[int]]:
-    """Return what each member keeps: partitions of its last target that exist, in topics that it
-    still subscribes to.
+    """Return the places that each member can keep from its last target assignment.
+
+    These are the partitions that still exist, in topics that the member still subscribes to.
     """
     taken = bytearray(span.size)
     kept: dict[str, list[int]] = {}
@@ -162,14 +164,17 @@ def _kept(members: Mapping[str, AssignedMember], span: _Span) -> dict[str, list[
     return kept
 
 
-def _balance_alike(owned: dict[str, list[int]], size: int) -> None:
-    """All members have the same subscription: each keeps up to its share, and the others get the
-    rest.
+def _balance_homogeneous(owned: dict[str, list[int]], size: int) -> None:
+    """Balance `owned` in place, for members that all have the same subscription.
+
+    Each member keeps its partitions up to its share. The rest go to members below their share.
     """
     if not owned:
         return
     quota, extra = divmod(size, len(owned))
     shares = {}
+    # The remainder goes first to members that already have more than the quota, so that fewer
+    # partitions move.
     for member_id, kept in owned.items():
         has_extra = extra > 0 and len(kept) > quota
         extra -= has_extra
@@ -179,15 +184,17 @@ def _balance_alike(owned: dict[str, list[int]], size: int) -> None:
         if extra > 0 and shares[member_id] == quota:
             shares[member_id] += 1
             extra -= 1
-    hungry = [member_id for member_id in owned if len(owned[member_id]) < shares[member_id]]
+
+    underloaded = [member_id for member_id in owned if len(owned[member_id]) < shares[member_id]]
     turn = 0
-    # In the order of topics, so that each topic is spread over the members.
+    # Deal the free partitions round robin, in the order of topics, so that each topic is spread
+    # over the members.
     for place in _free(owned, range(size)):
-        turn %= len(hungry)
-        member_id = hungry[turn]
+        turn %= len(underloaded)
+        member_id = underloaded[turn]
         owned[member_id].append(place)
         if len(owned[member_id]) == shares[member_id]:
-            hungry.pop(turn)
+            underloaded.pop(turn)
         else:
             turn += 1
 
@@ -197,37 +204,40 @@ def _free(owned: Mapping[str, list[int]], places: Iterable[int]) -> list[int]:
     return [place for place in places if place not in taken]
 
 
-def _balance_mixed(
+def _balance_heterogeneous(
     members: Mapping[str, AssignedMember], owned: dict[str, list[int]], span: _Span
 ) -> None:
-    """Subscriptions differ: give free partitions to the least loaded members, then level topic by
-    topic until nothing moves.
+    """Balance `owned` in place, for members with different subscriptions.
+
+    First give each free partition to its least loaded subscriber. Then move partitions, topic by
+    topic, until no move improves the balance.
     """
     subscribers = {
         topic_id: [member_id for member_id in owned if topic_id in members[member_id].topics]
         for topic_id in span.topics
     }
-    for topic_id in sorted(
-        span.topics, key=lambda topic_id: (len(subscribers[topic_id]), topic_id)
-    ):
+    # Topics with few subscribers go first, because they leave the least choice.
+    ordered = sorted(span.topics, key=lambda topic_id: (len(subscribers[topic_id]), topic_id))
+    for topic_id in ordered:
         loads = [(len(owned[member_id]), member_id) for member_id in subscribers[topic_id]]
         heapify(loads)
         for place in _free(owned, span.ranges[topic_id]):
             load, least = loads[0]
             owned[least].append(place)
             heapreplace(loads, (load + 1, least))
-    # Each move makes the sum of the squares of the loads smaller, so this ends.
-    while any(
-        [_level(span.ranges[topic_id], subscribers[topic_id], owned) for topic_id in span.topics]
-    ):
-        pass
+
+    # Each move reduces the sum of the squares of the loads, so this loop ends.
+    has_moved = True
+    while has_moved:
+        has_moved = False
+        for topic_id in span.topics:
+            has_moved |= _level(span.ranges[topic_id], subscribers[topic_id], owned)
 
 
 def _level(topic: range, subscribers: list[str], owned: dict[str, list[int]]) -> bool:
-    """Move partitions of a topic from the most to the least loaded member while they differ by two
-    or more.
+    """Move a topic's partitions from its most loaded owner to its least loaded subscriber.
 
-    True if any moved.
+    Stop when their loads differ by less than two. Return True if any partition moved.
     """
     has_moved = False
     places = {
@@ -243,7 +253,7 @@ def _level(topic: range, subscribers: list[str], owned: dict[str, list[int]]) ->
         if len(owned[most]) - len(owned[least]) < 2:
             return has_moved
         place = max(places[most])
-        for of in (places, owned):
-            of[most].remove(place)
-            of[least].append(place)
+        for by_member in (places, owned):
+            by_member[most].remove(place)
+            by_member[least].append(place)
         has_moved = True

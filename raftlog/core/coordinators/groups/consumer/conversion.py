@@ -1,4 +1,4 @@
-"""The conversion of groups between the two protocols while they work.
+"""Converts a running group between the classic protocol and the consumer protocol.
 
 A classic group becomes a consumer group when the first member of the new protocol joins it, and is
 classic again when the last one has left. The epoch continues from the generation. Members keep
@@ -49,9 +49,9 @@ T = TypeVar("T")
 
 
 def can_upgrade(group: ClassicGroup, settings: Settings) -> bool:
-    """An empty group always can.
+    """True if the classic group can become a consumer group.
 
-    With members, that depends on `group.consumer.migration.policy`.
+    An empty group always can. For a group with members, `group.consumer.migration.policy` decides.
     """
     is_enabled = settings.group_consumer_migration_policy in ("bidirectional", "upgrade")
     is_consumers = group.protocol_type == CONSUMER_PROTOCOL_TYPE
@@ -61,8 +61,9 @@ def can_upgrade(group: ClassicGroup, settings: Settings) -> bool:
 
 
 def upgrade(group: ClassicGroup, update: GroupUpdate) -> None:
-    """Write the members of `group` to the consumer group that replaces it, on an `update` of an
-    empty one.
+    """Add the records that replace the classic `group` by a consumer group with its members.
+
+    `update` must be an update of a new, empty consumer group.
 
     Raises GroupIdNotFound if the members' subscriptions or assignments can't be read.
     """
@@ -97,7 +98,7 @@ def upgrade(group: ClassicGroup, update: GroupUpdate) -> None:
             rebalance_timeout_ms=member.rebalance_timeout_ms,
             classic=r.ClassicMetadata(
                 member.session_timeout_ms,
-                tuple(r.ClassicProtocol(*one) for one in member.protocols),
+                tuple(r.ClassicProtocol(*supported) for supported in member.protocols),
             ),
         )
         owned = grouped(places)
@@ -126,19 +127,20 @@ def by_id(partitions: Mapping[str, frozenset[int]], image: MetadataImage) -> r.P
 def can_downgrade(
     group: ConsumerGroup, settings: Settings, *, without: Collection[str] = ()
 ) -> bool:
-    """True if only members of the classic protocol are left once `without` are gone, and they have
-    a protocol in common.
+    """True if the group can become a classic group once the members in `without` are gone.
+
+    All remaining members must use the classic protocol and have an assignment protocol in common.
+    `group.consumer.migration.policy` and `group.max.size` must allow it.
     """
     left = [member for member_id, member in group.members.items() if member_id not in without]
     if not left or not all(member.is_classic for member in left):
         return False
-    common = set.intersection(
-        *(
-            {protocol.name for protocol in member.metadata.classic.protocols}
-            for member in left
-            if member.metadata.classic
-        )
-    )
+    supported = [
+        {protocol.name for protocol in member.metadata.classic.protocols}
+        for member in left
+        if member.metadata.classic
+    ]
+    common = set.intersection(*supported)
     is_enabled = settings.group_consumer_migration_policy in ("bidirectional", "downgrade")
     return is_enabled and len(left) <= settings.group_max_size and bool(common)
 
@@ -146,9 +148,9 @@ def can_downgrade(
 def downgrade(
     group: ConsumerGroup, context: TurnContext, *, without: Collection[str] = ()
 ) -> ClassicGroup:
-    """Return the classic group of the members that are left.
+    """Return a classic group of the members that are not in `without`.
 
-    It is stable, and each has what it owned.
+    The group is stable, and each member keeps its assigned partitions.
     """
     classic = ClassicGroup(
         group.group_id,
@@ -187,9 +189,8 @@ def remove_members(
     If only members of the classic protocol are left, the group becomes classic again.
     """
     if can_downgrade(group, context.settings, without=member_ids):
-        return replace_by_classic(
-            group, downgrade(group, context, without=member_ids), reply, must_rebalance=True
-        )
+        classic = downgrade(group, context, without=member_ids)
+        return replace_by_classic(group, classic, reply, must_rebalance=True)
     update = GroupUpdate(group, context)
     update.remove(member_ids)
     return Outcome(reply, update.records)
@@ -198,12 +199,13 @@ def remove_members(
 def replace_by_classic(
     group: ConsumerGroup, classic: ClassicGroup, reply: T, *, must_rebalance: bool
 ) -> Outcome[T]:
+    """Return the outcome that deletes the consumer group and stores `classic` in its place."""
     assignments = {member.member_id: member.assignment for member in classic.members.values()}
     classic.stored = classic.to_value(assignments)
     records = [*group.tombstones(), CoordinatorRecord(GroupKey(group.group_id), classic.stored)]
 
     def begin(shard: Groups, context: TurnContext) -> Outcome[None]:
-        """Keep what the record of a converted group lacks: the protocols that are not in use."""
+        """Install `classic` itself, because its record lacks the protocols that are not in use."""
         shard.groups[group.group_id] = classic
         rebalance = Rebalance(classic, context)
         rebalance.begin(must_rebalance=must_rebalance)
@@ -213,9 +215,7 @@ def replace_by_classic(
 
 
 def assignment_of(member: ConsumerMember, image: MetadataImage) -> bytes:
-    """Return what a member owns in the classic protocol's form, without topics that no longer
-    exist.
-    """
+    """Return a member's assignment in the classic encoding, without deleted topics."""
     assert member.metadata.classic is not None
     names = image.topic_names
     partitions = {
@@ -223,5 +223,6 @@ def assignment_of(member: ConsumerMember, image: MetadataImage) -> bytes:
         for topic_id, numbers in member.current.assigned.items()
         if (name := names.get(topic_id)) is not None
     }
+    # Answer in the version of the member's subscription, which is in its first two bytes.
     version = int.from_bytes(member.metadata.classic.protocols[0].metadata[:2], "big", signed=True)
     return encode_assignment(partitions, version=max(0, version))

@@ -1,9 +1,9 @@
-"""Decisions that all types of groups have, for a consumer group: above all the requests of members
-that use the classic protocol.
+"""Timeouts in a consumer group, and the requests of its members that use the classic protocol.
 
-Such a member sees its epoch as the generation. The reply to a heartbeat makes it rejoin when it
-must give up partitions or can get some. The reply to a join comes at once: no other member is
-waited for, and there is no leader. The sync returns what it owns.
+A classic member sees its member epoch as the generation. The reply to its heartbeat makes it rejoin
+when it must revoke partitions or can get new ones. Its join is answered at once: there is no
+leader, and the coordinator does not wait for other members. Its sync returns its assignment.
+
 Source: KIP-848, "Online migration".
 """
 
@@ -50,20 +50,19 @@ from raftlog.protocol.consumer_protocol import (
 
 
 class ConsumerDecisions(GroupUpdate):
-    """One decision about a group: see `groups.group.Decisions`."""
+    """One decision about a consumer group. Implements `groups.group.Decisions`."""
 
     def expire(self) -> Outcome[str]:
         late = self.group.late_members(self.context.now.monotonic_ms)
-        return (
-            remove_members(self.group, late, removal_text(late), self.context)
-            if late
-            else Outcome("")
-        )
+        if not late:
+            return Outcome("")
+        return remove_members(self.group, late, removal_text(late), self.context)
 
     def join(self, request: JoinRequest) -> Outcome[JoinReply]:
-        """An empty group is replaced by a classic one.
+        """Handle JoinGroup.
 
-        So is one whose last member of the consumer protocol this member replaces.
+        The group becomes a classic group if it is empty, or if this member replaces the last
+        member that uses the consumer protocol.
 
         Raises GroupMaxSizeReached, InconsistentGroupProtocol, UnknownMemberId, FencedInstanceId.
         """
@@ -90,20 +89,22 @@ class ConsumerDecisions(GroupUpdate):
         self.check_room(
             self.context.settings.group_consumer_max_size, member_id, request.group_instance_id
         )
-        subscription = _supported(self.group, request)
+        subscription = _read_supported_subscription(self.group, request)
         if is_unknown and request.group_instance_id is None and request.member_id_required:
             return JoinReply(error=ErrorCode.member_id_required, member_id=member_id)
-        former = _enter(self, request, member_id)
-        metadata = _with_news(former.metadata, request, subscription)
+
+        former = _admit_member(self, request, member_id)
+        metadata = _updated_metadata(former.metadata, request, subscription)
         has_changed = self.set_metadata(member_id, metadata)
         if former.metadata.regex:
             self.set_regex(former.metadata.regex, None)
             has_changed = True
-        self.follow_subscriptions(has_changed=has_changed)
-        self.follow_epoch()
+        self.bump_epoch_if_changed(has_changed=has_changed)
+        self.update_target_assignment()
         current = self.reconcile(
             member_id, owned=by_id(subscription.owned, self.context.image), has_changed=has_changed
         )
+
         self.group.memory.cancel(Deadline.JOIN, member_id)
         self.group.memory.set(Deadline.SYNC, member_id, self.due_ms(request.rebalance_timeout_ms))
         self.expect_heartbeat(member_id, metadata)
@@ -115,7 +116,9 @@ class ConsumerDecisions(GroupUpdate):
         )
 
     def sync(self, request: SyncRequest) -> Outcome[SyncReply]:
-        """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol,
+        """Handle SyncGroup: return the member's current assignment.
+
+        Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol,
         RebalanceInProgress.
         """
         group = self.group
@@ -129,8 +132,8 @@ class ConsumerDecisions(GroupUpdate):
                 raise InconsistentGroupProtocol(
                     f"protocol {asked} is not the one of member {request.member_id}, {actual}"
                 )
-        # A member that must give up partitions has rejoined already. It needs the assignment to
-        # know what it keeps.
+        # A member that is behind the group's epoch must rejoin, unless it is revoking partitions.
+        # Then it needs the assignment to learn which ones it keeps.
         if (
             group.epoch > member.current.epoch
             and member.current.state is not r.MemberState.UNREVOKED
@@ -149,8 +152,10 @@ class ConsumerDecisions(GroupUpdate):
         )
 
     def heartbeat(self, identity: MemberIdentity, generation: int) -> Outcome[None]:
-        """Raises UnknownMemberId, FencedInstanceId, IllegalGeneration; RebalanceInProgress, which
-        extends the session as well.
+        """Extend a classic member's session.
+
+        Raises UnknownMemberId, FencedInstanceId, IllegalGeneration. Raises RebalanceInProgress
+        after it has extended the session, to make the member rejoin.
         """
         group = self.group
         member_id = identity.member_id
@@ -158,10 +163,10 @@ class ConsumerDecisions(GroupUpdate):
         current = member.current
         _check_generation(current, generation)
         self.expect_heartbeat(member_id, member.metadata)
-        is_free = current.state is r.MemberState.UNRELEASED and not _waits_for_others(
-            group, member_id, current
-        )
-        if current.epoch < group.epoch or current.state is r.MemberState.UNREVOKED or is_free:
+
+        is_waiting = current.state is r.MemberState.UNRELEASED
+        can_get_partitions = is_waiting and not _waits_for_others(group, member_id, current)
+        if current.epoch < group.epoch or member.is_revoking or can_get_partitions:
             self._expect_join(member_id, member.metadata)
             raise RebalanceInProgress(f"group {group.group_id} is rebalancing")
         return Outcome(None)
@@ -171,12 +176,11 @@ class ConsumerDecisions(GroupUpdate):
         group = self.group
         leaving = list[str]()
         codes = []
-        for one in members:
+        for member_id, instance_id in members:
+            if not member_id:
+                member_id = group.static_members.get(instance_id or "", NO_MEMBER_ID)
             try:
-                member_id = one.member_id or group.static_members.get(
-                    one.group_instance_id or "", NO_MEMBER_ID
-                )
-                group.member(member_id, one.group_instance_id)
+                group.member(member_id, instance_id)
             except ApiError as error:
                 codes.append(error.code)
                 continue
@@ -191,24 +195,23 @@ class ConsumerDecisions(GroupUpdate):
         )
 
 
-def _supported(group: ConsumerGroup, request: JoinRequest) -> ConsumerSubscription:
-    """Return the member's subscription.
+def _read_supported_subscription(
+    group: ConsumerGroup, request: JoinRequest
+) -> ConsumerSubscription:
+    """Return the subscription of a joining member.
 
-    It needs a protocol in common with all other classic members.
+    Raises InconsistentGroupProtocol if it can't be read, or if the member has no protocol in common
+    with all classic members.
     """
     classic = [
         member.metadata.classic
         for member in group.members.values()
         if member.metadata.classic is not None
     ]
-    common = (
-        set.intersection(
-            *({protocol.name for protocol in metadata.protocols} for metadata in classic)
-        )
-        if classic
-        else None
-    )
-    is_supported = any(common is None or protocol.name in common for protocol in request.protocols)
+    common = {protocol.name for protocol in request.protocols}
+    for metadata in classic:
+        common &= {protocol.name for protocol in metadata.protocols}
+    is_supported = bool(common)
     if request.protocol_type != CONSUMER_PROTOCOL_TYPE or not is_supported:
         raise InconsistentGroupProtocol(
             f"Member {request.member_id}'s protocols are not supported."
@@ -219,10 +222,10 @@ def _supported(group: ConsumerGroup, request: JoinRequest) -> ConsumerSubscripti
         raise InconsistentGroupProtocol(str(error)) from error
 
 
-def _enter(update: GroupUpdate, request: JoinRequest, member_id: str) -> ConsumerMember:
-    """Return the member as it was.
+def _admit_member(update: GroupUpdate, request: JoinRequest, member_id: str) -> ConsumerMember:
+    """Return the member as it was before this request, or a blank member if it is new.
 
-    A static member that has started again replaces the former one.
+    A restarted static member replaces its old member id.
     """
     group = update.group
     instance_id = request.group_instance_id
@@ -236,17 +239,16 @@ def _enter(update: GroupUpdate, request: JoinRequest, member_id: str) -> Consume
     return update.group.members[member_id]
 
 
-def _with_news(
+def _updated_metadata(
     known: r.MemberMetadata, request: JoinRequest, subscription: ConsumerSubscription
 ) -> r.MemberMetadata:
     protocols = tuple(
         r.ClassicProtocol(protocol.name, protocol.metadata) for protocol in request.protocols
     )
+    instance_id = request.group_instance_id
     return replace(
         known,
-        instance_id=known.instance_id
-        if request.group_instance_id is None
-        else request.group_instance_id,
+        instance_id=known.instance_id if instance_id is None else instance_id,
         rack_id=known.rack_id if subscription.rack_id is None else subscription.rack_id,
         client_id=request.client_id,
         client_host=request.client_host,
@@ -269,7 +271,10 @@ def _waits_for_others(group: ConsumerGroup, member_id: str, current: r.CurrentAs
 def _classic_member(
     group: ConsumerGroup, member_id: str, instance_id: str | None
 ) -> tuple[ConsumerMember, r.ClassicMetadata]:
-    """Raises UnknownMemberId, also for a member of the consumer protocol; FencedInstanceId."""
+    """Return a member and its classic metadata.
+
+    Raises UnknownMemberId, also for a member of the consumer protocol, and FencedInstanceId.
+    """
     member = group.member(member_id, instance_id)
     if member.metadata.classic is None:
         raise UnknownMemberId(f"Member {member_id} does not use the classic protocol.")

@@ -1,9 +1,13 @@
 """A group of the consumer protocol (KIP-848).
 
-Only `apply` changes it, record by record, apart from the sessions, which no record keeps. A change
-passes through three epochs. The group's epoch rises when members or their topics change. The target
-assignment gets that epoch when it is computed. Each member gets it when it has given up what is no
-longer its own. A member owns a partition until it says that it has given it up, or is removed.
+Only `apply` changes the stored state, one record at a time. Sessions exist only in memory. A change
+passes through three epochs:
+
+1. The group epoch rises when the members or their topics change.
+2. The target assignment gets that epoch when it is computed.
+3. Each member gets that epoch when it has revoked the partitions that it loses.
+
+A member owns a partition until it reports that it has revoked it, or until it is removed.
 """
 
 from __future__ import annotations
@@ -32,12 +36,12 @@ from raftlog.core.coordinators.groups.records import Key, RecordKind
 from raftlog.core.coordinators.shard import TurnContext
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import IllegalGeneration, UnsupportedVersion
-from raftlog.ids import EPOCH_MAX, TopicName
+from raftlog.ids import EPOCH_MAX, TopicId, TopicName
 from raftlog.protocol.consumer_protocol import CONSUMER_PROTOCOL_TYPE
 
 
 class ConsumerState(enum.Enum):
-    """Values are the names that clients see."""
+    """The states of a group. The values are the names that clients see."""
 
     EMPTY = "Empty"
     ASSIGNING = "Assigning"
@@ -46,16 +50,17 @@ class ConsumerState(enum.Enum):
 
 
 class Memory(Sessions):
-    """What no record keeps of a group; each coordinator begins it again.
+    """The in-memory state of a consumer group. A new coordinator starts it afresh.
 
     Times are in ms on the monotonic clock.
     """
 
-    # Members that have not said yet that they have their assignment. Each response repeats it,
-    # because librdkafka does not ask again after a response that came too late, and would keep what
-    # it must give up.
+    # Members that have not yet confirmed their assignment. Every response to them repeats it.
+    # librdkafka does not ask again after a response that came too late, and would keep partitions
+    # that it must revoke.
     unconfirmed: set[str] = field(default_factory=set)
-    # The group's regular expressions are being resolved, or that has failed.
+    # Until this time, no new resolution of the regular expressions starts: one is running, or has
+    # failed.
     resolving_until_ms: int = 0
 
 
@@ -83,12 +88,12 @@ class ConsumerMember(Member, frozen=True):
         return self.current.state is r.MemberState.UNREVOKED
 
     def must_meet(self, deadline: Deadline) -> bool:
-        return super().must_meet(deadline) or (
-            self.is_classic and deadline is not Deadline.REBALANCE
-        )
+        # Only a classic member has deadlines for its JoinGroup and SyncGroup.
+        is_classic_deadline = self.is_classic and deadline is not Deadline.REBALANCE
+        return super().must_meet(deadline) or is_classic_deadline
 
     def check_epoch(self, epoch: int) -> None:
-        """Raises StaleMemberEpoch, IllegalGeneration."""
+        """Raise StaleMemberEpoch for a wrong epoch, or IllegalGeneration for a classic member."""
         if self.is_classic and epoch != self.current.epoch:
             raise IllegalGeneration(
                 f"The received generation id {epoch} does not match the expected member epoch "
@@ -119,7 +124,7 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
     memory: Memory = field(default_factory=Memory)
     has_partition_metadata: bool = False
     metadata_checked: bool = False  # The topics have not changed since their hash was compared.
-    # The subscribed topics, unless members or regexes have changed since.
+    # A cache of `subscribed_topics`. It is cleared when members or regular expressions change.
     _topics: frozenset[str] | None = None
 
     # -- records
@@ -152,14 +157,15 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
                 self.regexes, key.regex, value if isinstance(value, r.ResolvedRegex) else None
             )
 
-    def _hold(
+    def _update_owners(
         self, member_id: str, former: r.CurrentAssignment, current: r.CurrentAssignment
     ) -> None:
         for place in places_of(former.assigned, former.revoking):
             if self.owners.get(place) == member_id:
                 del self.owners[place]
         for place in places_of(current.assigned, current.revoking):
-            # Compaction may have removed the record in which another member gave it up.
+            # Overwrite any other owner: compaction may have removed the record in which that member
+            # revoked the partition.
             self.owners[place] = member_id
 
     def as_stored(self) -> Self:
@@ -186,7 +192,7 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
         return CONSUMER_PROTOCOL_TYPE
 
     def preferred_assignor(self, default: str) -> str:
-        """Return the assignor that most members ask for, or the first by name of several."""
+        """Return the assignor that most members ask for. The first name wins a tie."""
         votes = Counter(
             member.metadata.server_assignor
             for member in self.members.values()
@@ -199,11 +205,9 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
     def topics_of(self, metadata: r.MemberMetadata) -> frozenset[str]:
         """Return the topics that a member subscribes to, whether they exist or not."""
         resolved = self.regexes.get(metadata.regex) if metadata.regex else None
-        return (
-            frozenset(metadata.topics)
-            if resolved is None
-            else resolved.topics.union(metadata.topics)
-        )
+        if resolved is None:
+            return frozenset(metadata.topics)
+        return resolved.topics.union(metadata.topics)
 
     @property
     def subscribed_topics(self) -> frozenset[str]:
@@ -237,12 +241,12 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
     def validate_commit(
         self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False
     ) -> None:
-        """Check who commits offsets. An epoch below 0 comes from a consumer that is not a member.
+        """Check that the sender may commit offsets.
 
-        In a transaction, it also comes from a producer that was not told which member it works for.
-        The member may not know its newest epoch yet: an older one will do if it has had the
-        partitions since then (KIP-1251). Raises UnknownMemberId, StaleMemberEpoch,
-        IllegalGeneration, UnsupportedVersion.
+        An epoch below 0 comes from a consumer that is not a member. In a transaction, it may also
+        come from a producer that was not given its consumer's group metadata.
+
+        Raises UnknownMemberId, StaleMemberEpoch, IllegalGeneration, UnsupportedVersion.
         """
         epoch = request.generation
         if epoch < 0 and (self.is_empty or (in_transaction and request.names_no_member)):
@@ -253,11 +257,14 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
                 f"OffsetCommit version {MEMBER_EPOCHS_FROM} or above must be used by members of "
                 "the consumer protocol"
             )
-        if not (
-            0 <= epoch < member.current.epoch
-            and all(member.has_since(epoch, place) for place in request.places(context.image))
-        ):
-            member.check_epoch(epoch)
+
+        # The member may not know its newest epoch yet. An older one is accepted if the member has
+        # owned all these partitions since that epoch (KIP-1251).
+        is_older = 0 <= epoch < member.current.epoch
+        places = request.places(context.image)
+        if is_older and all(member.has_since(epoch, place) for place in places):
+            return
+        member.check_epoch(epoch)
 
 
 def places_of(*several: r.Partitions | r.Owned) -> Iterator[Place]:
@@ -271,7 +278,7 @@ def places_of(*several: r.Partitions | r.Owned) -> Iterator[Place]:
 
 def grouped(places: Iterable[Place]) -> r.Partitions:
     """The inverse of `places_of`."""
-    numbers: dict[Place | object, set[int]] = {}
+    numbers: dict[TopicId, set[int]] = {}
     for topic_id, number in places:
         numbers.setdefault(topic_id, set()).add(number)
-    return {topic_id: frozenset(found) for topic_id, found in numbers.items()}  # type: ignore[misc]
+    return {topic_id: frozenset(found) for topic_id, found in numbers.items()}

@@ -1,5 +1,8 @@
-"""ConsumerGroupHeartbeat (KIP-848): the one request with which a member joins, stays in and leaves
-a consumer group.
+"""ConsumerGroupHeartbeat (KIP-848): a member joins, stays in or leaves a consumer group.
+
+A heartbeat stores the member's metadata, bumps the group epoch if a subscription has changed,
+computes a new target assignment for a new epoch, and moves the member towards its target. The
+records of all these steps are committed together, before the reply is sent.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ from raftlog.ids import GroupId
 
 
 def check_heartbeat(group_id: str, request: HeartbeatRequest, settings: Settings) -> None:
-    """Raises InvalidRequest, UnsupportedAssignor, with Kafka's messages."""
+    """Validate a request. Raises InvalidRequest, UnsupportedAssignor, with Kafka's messages."""
     for name, text in (
         ("GroupId", group_id),
         ("InstanceId", request.instance_id),
@@ -41,9 +44,8 @@ def check_heartbeat(group_id: str, request: HeartbeatRequest, settings: Settings
     ):
         if text is not None and not text.strip():
             raise InvalidRequest(f"{name} can't be empty.")
-    if (
-        request.version >= 1 or request.member_epoch != JOIN_EPOCH
-    ) and not request.member_id.strip():
+    needs_member_id = request.version >= 1 or request.member_epoch != JOIN_EPOCH
+    if needs_member_id and not request.member_id.strip():
         raise InvalidRequest("MemberId can't be empty.")
     if request.member_epoch == JOIN_EPOCH:
         if request.rebalance_timeout_ms == -1:
@@ -74,11 +76,11 @@ def check_heartbeat(group_id: str, request: HeartbeatRequest, settings: Settings
 def consumer_heartbeat(
     shard: Groups, group_id: GroupId, request: HeartbeatRequest, context: TurnContext
 ) -> Outcome[HeartbeatReply]:
-    """A member joins, stays or leaves.
+    """Handle a heartbeat with which a member joins, stays or leaves.
 
-    A classic group becomes a consumer group when the first such member joins.
+    A classic group becomes a consumer group when the first member of this protocol joins it.
 
-    Raises GroupIdNotFound, and what `heartbeat` does.
+    Raises GroupIdNotFound, and the errors of `heartbeat`.
     """
     if request.member_epoch != JOIN_EPOCH:
         shard.require_type(group_id, ConsumerGroup)
@@ -111,34 +113,31 @@ def _create(
             raise GroupIdNotFound(f"Group {group_id} is not a consumer group.")
         upgrade(former, update)
     reply = heartbeat(update, request)
+    # Take the waiting requests from the classic group only here, when nothing can refuse the join
+    # any more.
     if former is not None:
         waiting = Rebalance(former, context).interrupt()
     created = update.group
 
     def begin(shard: Groups, context: TurnContext) -> Outcome[None]:
-        """Keep the sessions of the new group: its records have none."""
+        """Give the sessions to the replayed group, because no record stores them."""
         shard.require_type(group_id, ConsumerGroup).memory = created.memory
         return Outcome(None)
 
-    return Outcome(
-        reply,
-        update.records,
-        waiting,
-        begin,
-        regex_work(created, request, shard.topics_version, context),
-    )
+    work = regex_work(created, request, shard.topics_version, context)
+    return Outcome(reply, update.records, waiting, then=begin, work=work)
 
 
 def _leave(
     group: ConsumerGroup, request: HeartbeatRequest, context: TurnContext
 ) -> Outcome[HeartbeatReply]:
-    """Raises UnknownMemberId, FencedInstanceId."""
+    """Let a member leave. Raises UnknownMemberId, FencedInstanceId."""
     member_id = request.member_id
     group.member(member_id, request.instance_id)
     reply = HeartbeatReply(member_id, request.member_epoch, 0, None)
     if request.member_epoch != STATIC_LEAVE_EPOCH:
         return remove_members(group, [member_id], reply, context)
-    # It will come back: it keeps its partitions until its session ends.
+    # A static member will come back, so it keeps its partitions until its session ends.
     current = replace(group.members[member_id].current, epoch=STATIC_LEAVE_EPOCH, revoking={})
     update = GroupUpdate(group, context)
     update.write(r.CurrentAssignmentKey(group.group_id, member_id), current)
@@ -146,7 +145,7 @@ def _leave(
 
 
 def heartbeat(update: GroupUpdate, request: HeartbeatRequest) -> HeartbeatReply:
-    """A member joins, or begins a new session and says what has changed.
+    """Add or update a member, extend its session, and return the reply.
 
     Raises GroupMaxSizeReached, UnknownMemberId, FencedMemberEpoch, FencedInstanceId,
     UnreleasedInstanceId, InvalidRegularExpression.
@@ -155,19 +154,21 @@ def heartbeat(update: GroupUpdate, request: HeartbeatRequest) -> HeartbeatReply:
     update.check_room(
         update.context.settings.group_consumer_max_size, member_id, request.instance_id
     )
-    former = _enter(update, request)
-    metadata = _with_news(former.metadata, request)
+    former = _admit_member(update, request)
+    metadata = _updated_metadata(former.metadata, request)
     names_changed = update.set_metadata(member_id, metadata)
     regex_changed = metadata.regex != former.metadata.regex
     is_resolved = regex_changed and update.set_regex(former.metadata.regex, metadata.regex)
-    # An expression that is not resolved yet raises the epoch when it is.
-    update.follow_subscriptions(has_changed=names_changed or is_resolved)
-    update.follow_epoch()
+
+    # A regular expression that is not resolved yet bumps the epoch later, in `resolve`.
+    update.bump_epoch_if_changed(has_changed=names_changed or is_resolved)
+    update.update_target_assignment()
     current = update.reconcile(
         member_id, owned=request.owned, has_changed=names_changed or regex_changed
     )
     update.expect_heartbeat(member_id, metadata)
-    is_news = (
+
+    needs_assignment = (
         request.member_epoch == JOIN_EPOCH
         or request.is_full
         or current.assigned != former.current.assigned
@@ -176,43 +177,48 @@ def heartbeat(update: GroupUpdate, request: HeartbeatRequest) -> HeartbeatReply:
     assigned = r.partitions_of(current.assigned)
     if request.owned == assigned:
         unconfirmed.discard(member_id)
-    elif is_news:
+    elif needs_assignment:
         unconfirmed.add(member_id)
-    is_told = is_news or member_id in unconfirmed
+    sends_assignment = needs_assignment or member_id in unconfirmed
     return HeartbeatReply(
-        member_id, current.epoch, update.config.heartbeat_interval_ms, assigned if is_told else None
+        member_id,
+        current.epoch,
+        update.config.heartbeat_interval_ms,
+        assigned if sends_assignment else None,
     )
 
 
-def _enter(update: GroupUpdate, request: HeartbeatRequest) -> ConsumerMember:
-    """Return the member as it was.
+def _admit_member(update: GroupUpdate, request: HeartbeatRequest) -> ConsumerMember:
+    """Return the member as it was before this request.
 
-    A new one is empty; one that replaces a static member has the assignment of that one.
+    A new member is blank. One that replaces a static member has that member's assignment.
     """
     group = update.group
     member_id = request.member_id
     instance_id = request.instance_id
     is_joining = request.member_epoch == JOIN_EPOCH
     if instance_id is None or not is_joining:
-        is_new = is_joining and member_id not in group.members
-        return (
-            ConsumerMember() if is_new else _checked(group.member(member_id, instance_id), request)
-        )
+        if is_joining and member_id not in group.members:
+            return ConsumerMember()
+        return _require_valid_epoch(group.member(member_id, instance_id), request)
+
     owner_id = group.static_members.get(instance_id)
     if owner_id is None:
         return group.members.get(member_id, ConsumerMember())
     owner = group.members[owner_id]
     if not owner.is_classic and owner.current.epoch != STATIC_LEAVE_EPOCH:
         if owner_id == member_id:
-            return _checked(owner, request)
+            return _require_valid_epoch(owner, request)
         raise unreleased(instance_id, member_id, owner_id)
     update.replace_static(owner_id, member_id)
     return update.group.members[member_id]
 
 
-def _checked(member: ConsumerMember, request: HeartbeatRequest) -> ConsumerMember:
-    """Raises FencedMemberEpoch unless the epoch is the member's, or the one before because the last
-    reply was lost.
+def _require_valid_epoch(member: ConsumerMember, request: HeartbeatRequest) -> ConsumerMember:
+    """Return the member if the request has a valid epoch, or else raise FencedMemberEpoch.
+
+    The previous epoch is also valid, because the last reply may have been lost. The member must
+    then own no partition outside its assignment.
     """
     epoch = request.member_epoch
     current = member.current
@@ -234,8 +240,10 @@ def _is_subset(owned: r.Partitions | None, assigned: r.Owned) -> bool:
     )
 
 
-def _with_news(known: r.MemberMetadata, request: HeartbeatRequest) -> r.MemberMetadata:
-    """Return what is known of the member, with what it has just said."""
+def _updated_metadata(known: r.MemberMetadata, request: HeartbeatRequest) -> r.MemberMetadata:
+    """Return the member's metadata, updated with the fields that the request has."""
+    timeout_ms = request.rebalance_timeout_ms
+    assignor = request.server_assignor
     return replace(
         known,
         instance_id=known.instance_id if request.instance_id is None else request.instance_id,
@@ -244,11 +252,7 @@ def _with_news(known: r.MemberMetadata, request: HeartbeatRequest) -> r.MemberMe
         client_host=request.client_host,
         topics=known.topics if request.topics is None else request.topics,
         regex=known.regex if request.regex is None else request.regex,
-        rebalance_timeout_ms=known.rebalance_timeout_ms
-        if request.rebalance_timeout_ms == -1
-        else request.rebalance_timeout_ms,
-        server_assignor=known.server_assignor
-        if request.server_assignor is None
-        else request.server_assignor,
+        rebalance_timeout_ms=known.rebalance_timeout_ms if timeout_ms == -1 else timeout_ms,
+        server_assignor=known.server_assignor if assignor is None else assignor,
         classic=None,
     )

@@ -1,8 +1,11 @@
-"""How a member of a consumer group gets from its current assignment to its target.
+"""Moves a member of a consumer group from its current assignment to its target.
 
-First it gives up the partitions that are not in its target, at its old epoch. Then it gets the new
-epoch and the free partitions of its target. Then it waits for those that other members still own.
-So no partition is ever assigned while another member owns it.
+1. The member revokes the partitions that are not in its target, and stays at its old epoch.
+2. It gets the new epoch, and the partitions of its target that no other member owns.
+3. It waits for the remaining partitions until their owners have revoked them.
+
+So a partition is never assigned while another member owns it.
+
 Source: KIP-848, "Reconciliation of the group".
 """
 
@@ -27,9 +30,9 @@ from raftlog.ids import TopicId
 class Reconciliation(Struct, frozen=True, kw_only=True):
     """The next step of one member.
 
-    `owned` is what the member says it owns (None: it did not say). `subscribed` is set if its
-    subscription has just changed: then it must give up other topics at once, even before a new
-    target is computed.
+    `owned` is what the member reports that it owns, or None if the request does not say.
+    `subscribed` is set if its subscription has just changed. It must then revoke other topics at
+    once, even before a new target is computed.
     """
 
     member_id: str
@@ -53,10 +56,13 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
         if current.state is MemberState.UNREVOKED:
             if self._holds(current.revoking):
                 return self._without_unsubscribed()
-            # The state may come from a change of its subscription, before there was a new target.
+            # A changed subscription can cause this state before there is a new target, so the epoch
+            # must not pass the target's.
             return self._towards_target(min(current.epoch + 1, self.target_epoch))
         if current.state is MemberState.UNRELEASED:
             return self._towards_target(current.epoch)
+        # A later release wrote a state that this one does not know. The member may continue only if
+        # it owns nothing.
         if self.owned is None or self.owned:
             raise FencedMemberEpoch(
                 "The consumer group member is in an unknown state. "
@@ -65,7 +71,7 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
         return self._towards_target(self.target_epoch)
 
     def _holds(self, partitions: Owned) -> bool:
-        """True if the member may still own any of them."""
+        """True if the member may still own any of these partitions."""
         if self.owned is None:
             return True
         return any(
@@ -74,7 +80,7 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
         )
 
     def _towards_target(self, epoch: int) -> CurrentAssignment:
-        """Go towards the target. The member stays at `epoch` while it has partitions to give up."""
+        """Return the next assignment. The member stays at `epoch` while it must revoke any."""
         kept: dict[TopicId, Mapping[int, int]] = {}
         revoking: dict[TopicId, Mapping[int, int]] = {}
         free: dict[TopicId, Mapping[int, int]] = {}
@@ -91,11 +97,12 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
                 if self.owners.get((topic_id, number)) in (None, self.member_id)
             }
             is_unreleased = is_unreleased or len(released) < len(missing)
-            retained = {number: epoch for number, epoch in assigned.items() if number in target}
-            lost = {number: epoch for number, epoch in assigned.items() if number not in target}
+            retained = {number: since for number, since in assigned.items() if number in target}
+            lost = {number: since for number, since in assigned.items() if number not in target}
             for gathered, numbers in ((kept, retained), (revoking, lost), (free, released)):
                 if numbers:
                     gathered[topic_id] = numbers
+
         if revoking and self._holds(revoking):
             return self._moved(epoch, MemberState.UNREVOKED, kept, revoking)
         state = MemberState.UNRELEASED if is_unreleased else MemberState.STABLE

@@ -1,5 +1,6 @@
-"""The records of consumer groups (KIP-848) in `__consumer_offsets`, with Kafka's keys and values
-byte for byte.
+"""The records of consumer groups (KIP-848) in `__consumer_offsets`.
+
+Keys and values are Kafka's, byte for byte.
 
 A coordinator keeps the values themselves as the state of the group. All values are version 0 and
 flexible.
@@ -41,7 +42,7 @@ def _by_topic(topics: Iterable[TopicPartitions]) -> Mapping[TopicId, frozenset[i
 
 
 def _in_order(partitions: Mapping[TopicId, frozenset[int]]) -> list[TopicPartitions]:
-    """Equal values give equal bytes."""
+    """Return the partitions sorted, so that equal values are encoded as equal bytes."""
     return [
         TopicPartitions(topic_id, tuple(sorted(partitions[topic_id])))
         for topic_id in sorted(partitions, key=lambda topic_id: topic_id.bytes)
@@ -55,7 +56,10 @@ Partitions: TypeAlias = Annotated[
 
 
 class OwnedPartitions(Struct, frozen=True):
-    """The epochs in which the member got the partitions. They are missing before Kafka 4.3."""
+    """Partitions of a topic, with the epoch in which the member got each.
+
+    Records from before Kafka 4.3 have no epochs.
+    """
 
     topic_id: Uuid
     partitions: tuple[Int32, ...]
@@ -65,11 +69,9 @@ class OwnedPartitions(Struct, frozen=True):
 def _owned_by_topic(topics: Iterable[OwnedPartitions]) -> Mapping[TopicId, Mapping[int, int]]:
     owned = {}
     for topic in topics:
-        epochs = (
-            topic.epochs
-            if topic.epochs and len(topic.epochs) == len(topic.partitions)
-            else [EPOCH_MAX] * len(topic.partitions)
-        )
+        epochs = topic.epochs
+        if not epochs or len(epochs) != len(topic.partitions):
+            epochs = (EPOCH_MAX,) * len(topic.partitions)
         if topic.partitions:
             owned[topic.topic_id] = dict(zip(topic.partitions, epochs, strict=True))
     return owned
@@ -98,8 +100,8 @@ def partitions_of(owned: Owned) -> Partitions:
 
 
 class MemberState(enum.IntEnum):
-    STABLE = 0  # It has what its epoch's target gives it.
-    UNREVOKED = 1  # It must give partitions up before it may go on to the next epoch.
+    STABLE = 0  # The member has the whole target assignment of its epoch.
+    UNREVOKED = 1  # It must revoke partitions before it gets the next epoch.
     UNRELEASED = 2  # It is at the newest epoch and waits for partitions that others still own.
     UNKNOWN = 127  # Written by a later release.
 
@@ -112,7 +114,7 @@ class ConsumerGroupKey(ByGroup): ...
 
 
 class PartitionMetadataKey(ByGroup):
-    """What the group knew of its topics: written before Kafka 4.1 in place of the metadata hash."""
+    """The metadata of the group's topics. Kafka before 4.1 wrote it instead of a hash."""
 
 
 class MemberMetadataKey(ByMember): ...
@@ -133,9 +135,9 @@ class RegexKey(NamedTuple):
 
 
 class ConsumerGroupValue(Struct, frozen=True):
-    """`metadata_hash` changes when the topics do that the group is subscribed to.
+    """The group epoch, and a hash of the subscribed topics.
 
-    0: it has none, or the hash is not known.
+    `metadata_hash` is 0 if the group has no topics, or if the hash is not known.
     """
 
     epoch: Int32
@@ -143,7 +145,7 @@ class ConsumerGroupValue(Struct, frozen=True):
 
 
 class PartitionMetadataValue(Struct, frozen=True):
-    """Its content is not read: the record is only there to be deleted."""
+    """A record whose content is ignored. It is decoded only so that it can be deleted."""
 
 
 class ClassicProtocol(NamedTuple):
@@ -152,9 +154,9 @@ class ClassicProtocol(NamedTuple):
 
 
 class ClassicMetadata(Struct, frozen=True):
-    """What a member of the classic protocol in a consumer group has joined with.
+    """The JoinGroup data of a classic member of a consumer group.
 
-    Its protocols are in its own order.
+    `protocols` are in the member's order of preference.
     """
 
     session_timeout_ms: Int32
@@ -187,7 +189,7 @@ class TargetMemberValue(Struct, frozen=True):
 
 
 class CurrentAssignment(Struct, frozen=True, kw_only=True):
-    """What a member owns: `assigned`, and `revoking` until it says that it has given those up."""
+    """The partitions that a member owns. It owns `revoking` until it reports them revoked."""
 
     epoch: Int32 = 0
     previous_epoch: Int32 = NO_EPOCH

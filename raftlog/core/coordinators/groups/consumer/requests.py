@@ -12,12 +12,13 @@ from raftlog.ids import TopicName
 
 
 class HeartbeatRequest(Struct, frozen=True, kw_only=True):
-    """ConsumerGroupHeartbeat.
+    """A ConsumerGroupHeartbeat request.
 
-    None, and -1 as a timeout: not changed since the last one. `topics` are sorted.
+    A field that is None, or -1 for the timeout, has not changed since the last heartbeat. `topics`
+    are sorted.
 
-    `may_see` says whether the member may see a topic. Its regular expression finds only such
-    topics. None: it may see all.
+    `may_see` returns True if the member is authorized to see a topic, and its regular expression
+    matches only those topics. If `may_see` is None, the member may see all topics.
     """
 
     member_id: str
@@ -48,7 +49,7 @@ class HeartbeatRequest(Struct, frozen=True, kw_only=True):
 
 
 class HeartbeatReply(NamedTuple):
-    """`assignment` None: not changed since the last one."""
+    """The reply to a heartbeat. `assignment` is None if it has not changed."""
 
     member_id: str
     member_epoch: int

@@ -1,4 +1,4 @@
-"""Which topics match the regular expressions that a consumer group subscribes to.
+"""Finds the topics that match the regular expressions that a consumer group subscribes to.
 
 Finding them takes long, so it is done outside the shard.
 """
@@ -21,8 +21,9 @@ RESOLVE_PAUSE_MS: Final = 10_000
 
 
 class ResolveRegexes(NamedTuple):
-    """Work outside the shard: find the topics that match and that the member may see, and go on
-    with `store_resolved`.
+    """Work outside the shard: find the matching topics that the member may see.
+
+    `store_resolved` is called with the result.
     """
 
     group_id: GroupId
@@ -33,8 +34,10 @@ class ResolveRegexes(NamedTuple):
 def regex_work(
     group: ConsumerGroup, request: HeartbeatRequest, topics_version: Offset, context: TurnContext
 ) -> Sequence[ResolveRegexes]:
-    """Have all of a group's expressions resolved if one is new, topics were created or deleted, or
-    it was long ago.
+    """Return the work item that resolves the group's regular expressions, if that is due.
+
+    It is due if an expression is new, if topics were created or deleted, or if the refresh interval
+    has passed.
     """
     regexes = sorted(group.subscribed_regexes)
     if not regexes or context.now.monotonic_ms < group.memory.resolving_until_ms:
@@ -45,9 +48,9 @@ def regex_work(
         newest_ms = max(regex.timestamp_ms for regex in resolved)
         is_old = now_ms > newest_ms + context.settings.group_consumer_regex_refresh_interval_ms
         has_new_topics = any(regex.version < topics_version for regex in resolved)
-        # Not if the clock was set back since then.
-        is_new = newest_ms <= now_ms <= newest_ms + RESOLVE_PAUSE_MS
-        if is_new or not (is_old or has_new_topics):
+        # The first comparison ends the pause if the wall clock was set back.
+        is_recent = newest_ms <= now_ms <= newest_ms + RESOLVE_PAUSE_MS
+        if is_recent or not (is_old or has_new_topics):
             return ()
     group.memory.resolving_until_ms = context.now.monotonic_ms + RESOLVE_PAUSE_MS
     return (ResolveRegexes(group.group_id, regexes, request.may_see),)

@@ -1,10 +1,15 @@
 """The steps of a decision about a consumer group.
 
-They gather records, and apply them to a copy of the group.
+The requests of both protocols are made of these steps, in this order:
 
-The requests of both protocols are made of these steps: members come, change and go; a change raises
-the group's epoch; a new epoch needs a new target assignment; and a member is brought nearer to its
-target. Only sessions change at once, since no record keeps them.
+1. A member is added, changed or removed.
+2. A change bumps the group epoch.
+3. A new group epoch leads to a new target assignment.
+4. The member is moved towards its target.
+
+Each step collects records and applies them to a copy of the group. Only the sessions change at
+once, because no record stores them.
+
 Source: KIP-848; Kafka's GroupMetadataManager.
 """
 
@@ -45,9 +50,10 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
         return metadata.topics != (() if known is None else known.metadata.topics)
 
     def set_regex(self, former: str | None, regex: str | None) -> bool:
-        """Follow a member that changed its regular expression, after `set_metadata`.
+        """Handle a change of a member's regular expression. Call it after `set_metadata`.
 
-        True if the topics of the new one are known.
+        Return True if the change takes effect at once: the new expression is already resolved, or
+        the member has dropped its expression.
 
         Raises InvalidRegularExpression.
         """
@@ -55,6 +61,7 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
         if not regex:
             return bool(former)
         if regex not in self.group.regexes:
+            # Only to validate the expression. It is resolved later, outside the shard.
             compile_regex(regex)
             return False
         return True
@@ -67,9 +74,7 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
                 self.write(r.RegexKey(group.group_id, regex), None)
 
     def replace_static(self, former_id: str, member_id: str) -> None:
-        """A static member has started again: its new member id takes the partitions of the former
-        one, from epoch 0.
-        """
+        """Move the partitions of a restarted static member to its new member id, at epoch 0."""
         group_id = self.group.group_id
         former = self.group.members[former_id]
         target = self.group.targets.get(former_id, {})
@@ -96,8 +101,8 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
             r.ConsumerGroupValue(self.group.epoch + 1, metadata_hash),
         )
 
-    def follow_subscriptions(self, *, has_changed: bool) -> None:
-        """Raise the epoch if the subscriptions have changed, or the topics in them.
+    def bump_epoch_if_changed(self, *, has_changed: bool) -> None:
+        """Bump the group epoch if the subscriptions or the subscribed topics have changed.
 
         A new group always gets its first epoch.
         """
@@ -108,11 +113,13 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
         if has_changed or metadata_hash != self.group.metadata_hash:
             self.raise_epoch(metadata_hash)
         else:
+            # Set this only when the hash needs no record. If a write fails, the next heartbeat
+            # compares the hashes again.
             self._committed.metadata_checked = True
         if self.group.has_partition_metadata:
             self.write(r.PartitionMetadataKey(self.group.group_id), None)
 
-    def follow_epoch(self) -> None:
+    def update_target_assignment(self) -> None:
         """Compute a new target assignment if the group's epoch is newer than the last one."""
         group = self.group
         image = self.context.image
@@ -122,7 +129,8 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
         name = group.preferred_assignor(assignors[0])
         # A former coordinator may have accepted an assignor that this one does not have.
         assign = ASSIGNORS[name if name in assignors else assignors[0]]
-        # Most members have the same subscription.
+
+        # Most members have the same subscription, so look up each distinct one only once.
         subscribed: dict[tuple[tuple[str, ...], str | None], frozenset[TopicId]] = {}
         members = {}
         for member_id, member in group.members.items():
@@ -139,6 +147,7 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
             topic_id: len(image.topics[image.topic_names[topic_id]].partitions)
             for topic_id in topics
         }
+
         for member_id, partitions in assign(members, counts).items():
             target = group.targets.get(member_id)
             if target is not partitions and target != partitions:
@@ -159,9 +168,9 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
     def reconcile(
         self, member_id: str, *, owned: r.Partitions | None, has_changed: bool
     ) -> r.CurrentAssignment:
-        """Bring a member nearer to its target.
+        """Move a member towards its target, and return its assignment.
 
-        `has_changed`: its subscription just has. Raises FencedMemberEpoch.
+        `has_changed` is True if its subscription has just changed. Raises FencedMemberEpoch.
         """
         group = self.group
         member = group.members[member_id]
@@ -179,7 +188,7 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
         if current is not member.current:
             self.write(r.CurrentAssignmentKey(group.group_id, member_id), current)
             if not member.is_classic:
-                self._time_revocation(member_id)
+                self._update_rebalance_deadline(member_id)
         return current
 
     # -- regular expressions
@@ -200,16 +209,14 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
     # -- time
 
     def begin(self) -> None:
-        """Give all members a new session, and the whole time again to give up partitions: the group
-        was read from the log.
-        """
+        """Restart all session and rebalance timeouts, after the group was loaded from the log."""
         for member_id, member in self.group.members.items():
             self.expect_heartbeat(member_id, member.metadata)
             if not member.is_classic:
-                self._time_revocation(member_id)
+                self._update_rebalance_deadline(member_id)
 
     def expect_heartbeat(self, member_id: str, metadata: r.MemberMetadata) -> None:
-        """Begin a new session, as long as is configured now."""
+        """Start a new session, with the timeout that is currently configured."""
         timeout_ms = (
             self.config.session_timeout_ms
             if metadata.classic is None

@@ -1,8 +1,8 @@
-"""The assignor of share groups, Kafka's `simple`: partitions are shared, so that every member has
-something to read.
+"""The assignor of share groups, Kafka's `simple`.
 
-With more members than partitions, each partition has about equally many members. Otherwise each
-partition has one. Members keep what they have where that is even enough.
+Members share partitions, so that every member has something to read. With more members than
+partitions, each partition has about equally many members. Otherwise each partition has one member.
+Members keep their partitions as far as the balance allows.
 """
 
 from __future__ import annotations
@@ -27,25 +27,27 @@ def assign_simple(
 ) -> dict[str, Partitions]:
     """Return the partitions of each member.
 
-    `assignable` has the partitions that can be read; `current` is the last assignment.
-
-    If members have different subscriptions, each topic is shared among its subscribers for itself.
+    `assignable` has the partitions that can be read, and `current` is the last assignment. If the
+    subscriptions differ, each topic is shared among its subscribers separately.
     """
     if len(set(subscriptions.values())) <= 1:
         topics = next(iter(subscriptions.values()), frozenset())
         pools = [(sorted(subscriptions), sorted(topics & assignable.keys()))]
     else:
         topics = frozenset().union(*subscriptions.values()) & assignable.keys()
-        pools = [
-            (sorted(member_id for member_id, of in subscriptions.items() if topic in of), [topic])
-            for topic in sorted(topics)
-        ]
+        pools = []
+        for topic in sorted(topics):
+            subscribers = [
+                member_id for member_id, subscribed in subscriptions.items() if topic in subscribed
+            ]
+            pools.append((sorted(subscribers), [topic]))
+
     shares: dict[str, dict[TopicId, frozenset[int]]] = {
         member_id: {} for member_id in subscriptions
     }
     for member_ids, pool in pools:
-        # The partitions of all topics as one range of numbers, because hashing topic ids would take
-        # most of the time.
+        # Number the partitions of all topics consecutively, as "places", because hashing topic ids
+        # would take most of the time.
         sizes = [max(assignable[topic_id], default=-1) + 1 for topic_id in pool]
         starts = list(accumulate(sizes, initial=0))
         start_of = dict(zip(pool, starts, strict=False))
@@ -82,11 +84,15 @@ def _share(places: Sequence[int], current: Mapping[str, Sequence[int]]) -> dict[
     """Share the places among the members. Each place gets a member, and each member a place."""
     if not places:
         return {}
-    members_per_place = -(-len(current) // len(places))
+    members_per_place = -(-len(current) // len(places))  # Rounded up.
     quota, extra = divmod(members_per_place * len(places), len(current))
+    # The number of members that each place still needs.
     missing = dict.fromkeys(places, members_per_place)
     shares: dict[str, set[int]] = {}
-    room: list[tuple[int, str]] = []  # A heap: the member that can take most is first.
+    # The negated number of places that each member can still take, so the emptiest sorts first.
+    room: list[tuple[int, str]] = []
+
+    # Members keep their places, up to the quota. The remainder allows some to keep one more.
     for member_id, owned in current.items():
         kept = [place for place in owned if missing.get(place)]
         size = quota + (extra > 0 and len(kept) > quota)
@@ -95,27 +101,40 @@ def _share(places: Sequence[int], current: Mapping[str, Sequence[int]]) -> dict[
         for place in shares[member_id]:
             missing[place] -= 1
         room.append((len(shares[member_id]) - size, member_id))
+    # What is left of the remainder goes to the members with the most room.
     room = [
         (left - 1, member_id) if index < extra else (left, member_id)
         for index, (left, member_id) in enumerate(sorted(room))
     ]
+
     if members_per_place == 1:
         free = iter([place for place in places if missing[place]])
         for left, member_id in room:
             shares[member_id].update(islice(free, -left))
         return shares
+    _fill_shared_places(missing, room, shares)
+    return shares
+
+
+def _fill_shared_places(
+    missing: dict[int, int], room: list[tuple[int, str]], shares: dict[str, set[int]]
+) -> None:
+    """Give each place its missing members, choosing those with the most room first."""
     heapify(room)
-    for place in sorted(places, key=lambda place: -missing[place]):
-        passed = []
-        while missing[place] and room and room[0][0] < 0:
-            left, member_id = heappop(room)
+    for place in sorted(missing, key=lambda place: -missing[place]):
+        # Members stay out of the heap until this place is done, so that none is tried twice.
+        tried = []
+        while missing[place] and room:
+            negated_room, member_id = room[0]
+            if negated_room >= 0:
+                break
+            heappop(room)
             if place in shares[member_id]:
-                passed.append((left, member_id))
+                tried.append((negated_room, member_id))
                 continue
             shares[member_id].add(place)
             missing[place] -= 1
-            if left < -1:
-                passed.append((left + 1, member_id))
-        for entry in passed:
+            if negated_room < -1:
+                tried.append((negated_room + 1, member_id))
+        for entry in tried:
             heappush(room, entry)
-    return shares

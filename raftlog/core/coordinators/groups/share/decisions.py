@@ -22,7 +22,7 @@ from raftlog.errors import InconsistentGroupProtocol
 
 
 class ShareDecisions(MemberUpdate[ShareGroup]):
-    """One decision about a group: see `groups.group.Decisions`."""
+    """One decision about a share group. Implements `groups.group.Decisions`."""
 
     @property
     def config(self) -> ShareGroupConfig:
@@ -45,7 +45,7 @@ class ShareDecisions(MemberUpdate[ShareGroup]):
             r.ShareGroupValue(self.group.epoch + 1, topics_hash),
         )
 
-    def follow_topics(self, *, has_changed: bool) -> None:
+    def bump_epoch_if_changed(self, *, has_changed: bool) -> None:
         """Raise the epoch if the subscriptions have changed, or the topics in them.
 
         A new group always gets its first epoch.
@@ -59,7 +59,7 @@ class ShareDecisions(MemberUpdate[ShareGroup]):
         else:
             self._committed.metadata_checked = True
 
-    def follow_epoch(self) -> None:
+    def update_target_assignment(self) -> None:
         """Compute a new target assignment if the group's epoch is newer than the last one.
 
         Only partitions with a state are assigned.
@@ -77,9 +77,8 @@ class ShareDecisions(MemberUpdate[ShareGroup]):
         assignable = {
             topic_id: topic.partitions for topic_id, topic in group.states.initialized.items()
         }
-        for member_id, partitions in assign_simple(
-            subscriptions, group.targets, assignable
-        ).items():
+        targets = assign_simple(subscriptions, group.targets, assignable)
+        for member_id, partitions in targets.items():
             if group.targets.get(member_id) != partitions:
                 self.write(r.ShareTargetKey(group.group_id, member_id), r.ShareTarget(partitions))
         self.write(
@@ -103,13 +102,13 @@ class ShareDecisions(MemberUpdate[ShareGroup]):
     # -- time
 
     def begin(self) -> None:
-        """Give all members a new session: the group was read from the log."""
+        """Start new sessions for all members, after the group was loaded from the log."""
         for member_id in self.group.members:
             self.expect_heartbeat(member_id)
         self.group.memory.may_lack_topics = True
 
     def expect_heartbeat(self, member_id: str) -> None:
-        """Begin a new session, as long as is configured now."""
+        """Start a new session, with the timeout that is currently configured."""
         self.group.memory.set(
             Deadline.SESSION, member_id, self.due_ms(self.config.session_timeout_ms)
         )
@@ -122,6 +121,7 @@ class ShareDecisions(MemberUpdate[ShareGroup]):
             if states != group.states:
                 self.write(r.ShareStatesKey(group.group_id), states)
                 return Outcome("", self.records)
+            # Clear the flag only when nothing is left to write, so that a failed write is retried.
             group.memory.may_lack_topics = False
         late = group.late_members(self.context.now.monotonic_ms)
         if late:
@@ -129,5 +129,5 @@ class ShareDecisions(MemberUpdate[ShareGroup]):
         return Outcome(removal_text(late), self.records)
 
     def join(self, request: JoinRequest) -> NoReturn:
-        """Raises InconsistentGroupProtocol."""
+        """Refuse a classic member with InconsistentGroupProtocol."""
         raise InconsistentGroupProtocol(f"Group {self.group.group_id} is a share group.")

@@ -1,9 +1,9 @@
 """A share group (KIP-932).
 
-Only `apply` changes it, record by record, apart from what no record keeps. The group's epoch rises
-when members or their topics change, and when partitions can be read for the first time. Each member
-gets the newest assignment with its next heartbeat. It need not wait for others, because partitions
-are shared.
+Only `apply` changes the stored state, one record at a time. The group epoch rises when the members
+or their topics change, and when partitions can be read for the first time. Each member gets the
+newest assignment with its next heartbeat. It never waits for other members, because partitions are
+shared.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from raftlog.ids import TopicName
 
 
 class ShareGroupState(enum.Enum):
-    """Values are the names that clients see."""
+    """The states of a group. The values are the names that clients see."""
 
     EMPTY = "Empty"
     STABLE = "Stable"
@@ -45,14 +45,15 @@ class ShareMember(Member, frozen=True):
 
 
 class Memory(Sessions):
-    """What no record keeps of a group; each coordinator begins it again.
+    """The in-memory state of a share group. A new coordinator starts it afresh.
 
     Times are in ms on the monotonic clock.
     """
 
-    # The states of these partitions are being initialized.
+    # The partitions whose states are being initialized, and when that began.
     initializing_since_ms: dict[Place, int] = field(default_factory=dict)
-    # Nothing has changed since it was found that all subscribed partitions have a state.
+    # True if the last check found a state for every subscribed partition, and nothing has changed
+    # since.
     has_all_states: bool = False
     may_lack_topics: bool = False  # The group may have states of topics that were deleted.
 
@@ -118,7 +119,7 @@ class ShareGroup(MemberGroup[ShareMember]):
 
     @property
     def is_unused(self) -> bool:
-        """It knows where it has stopped reading, so it is never deleted by itself."""
+        """Always False: a share group never expires, so that it keeps its positions."""
         return False
 
     def next_deadline_ms(self) -> int | None:
@@ -132,13 +133,12 @@ class ShareGroup(MemberGroup[ShareMember]):
         return any(topic in member.metadata.topics for member in self.members.values())
 
     def topics_changed(self, names: Set[TopicName]) -> bool:
-        """If the group reads one of them, the next heartbeat computes a new assignment.
+        """Make the next heartbeat check the topics again, if the group reads one of these.
 
-        True if one of them may be deleted.
+        Return True if the group may have the state of a deleted topic.
         """
-        if (
-            self.metadata_checked or self.memory.has_all_states
-        ) and not self.subscribed_topics.isdisjoint(names):
+        has_cached_checks = self.metadata_checked or self.memory.has_all_states
+        if has_cached_checks and not self.subscribed_topics.isdisjoint(names):
             self.metadata_checked = self.memory.has_all_states = False
         stored = {
             topic.name

@@ -1,6 +1,4 @@
-"""ShareGroupHeartbeat (KIP-932): the one request with which a member joins, stays in and leaves a
-share group.
-"""
+"""ShareGroupHeartbeat (KIP-932): a member joins, stays in or leaves a share group."""
 
 from __future__ import annotations
 
@@ -19,13 +17,17 @@ from raftlog.core.coordinators.shard import Outcome, TurnContext
 from raftlog.errors import FencedMemberEpoch, GroupIdNotFound, InvalidRequest
 from raftlog.ids import GroupId
 
-# Between heartbeats while new partitions are prepared, so that their first records come soon.
+# The heartbeat interval while partitions are being initialized, so that members get them soon.
 PENDING_INTERVAL_MS: Final = 200
-PENDING_MS_MAX: Final = 3000  # Then it takes longer for a reason that heartbeats do not help.
+# The short interval ends after this time: more heartbeats do not help a slow initialization.
+PENDING_MS_MAX: Final = 3000
 
 
 class ShareHeartbeat(NamedTuple):
-    """The request. None: not changed since the last one. `topics` are sorted."""
+    """A ShareGroupHeartbeat request.
+
+    A field that is None has not changed since the last heartbeat. `topics` are sorted.
+    """
 
     member_id: str
     member_epoch: int
@@ -36,7 +38,7 @@ class ShareHeartbeat(NamedTuple):
 
 
 class ShareHeartbeatReply(NamedTuple):
-    """`assignment` None: not changed since the last one."""
+    """The reply to a heartbeat. `assignment` is None if it has not changed."""
 
     member_id: str
     member_epoch: int
@@ -45,7 +47,7 @@ class ShareHeartbeatReply(NamedTuple):
 
 
 def check_share_heartbeat(group_id: GroupId, request: ShareHeartbeat) -> None:
-    """Raises InvalidRequest, with Kafka's messages."""
+    """Validate a request. Raises InvalidRequest, with Kafka's messages."""
     for name, text in (
         ("MemberId", request.member_id),
         ("GroupId", group_id),
@@ -62,7 +64,7 @@ def check_share_heartbeat(group_id: GroupId, request: ShareHeartbeat) -> None:
 def share_heartbeat(
     shard: Groups, group_id: GroupId, request: ShareHeartbeat, context: TurnContext
 ) -> Outcome[ShareHeartbeatReply]:
-    """A member joins, stays or leaves.
+    """Handle a heartbeat with which a member joins, stays or leaves.
 
     Raises GroupIdNotFound, also for a group of another type; GroupMaxSizeReached, UnknownMemberId,
     FencedMemberEpoch.
@@ -72,42 +74,39 @@ def share_heartbeat(
         group = ShareGroup(group_id)
     elif isinstance(former, ShareGroup):
         group = former
+    elif former is None:
+        raise GroupIdNotFound(f"Share group {group_id} not found.")
     else:
-        raise GroupIdNotFound(
-            f"Share group {group_id} not found."
-            if former is None
-            else f"Group {group_id} is not a share group."
-        )
+        raise GroupIdNotFound(f"Group {group_id} is not a share group.")
+
     update = ShareDecisions(group, context)
     if request.member_epoch == LEAVE_EPOCH:
         group.member(request.member_id)
         update.remove([request.member_id])
         return Outcome(ShareHeartbeatReply(request.member_id, LEAVE_EPOCH), update.records)
-    reply = _stay(update, request)
+
+    reply = _update_member(update, request)
     work = []
     if start_offsets := new_partitions(update.group, context):
         states, initializing = initialize(update.group, start_offsets, context)
         update.write(r.ShareStatesKey(group_id), states)
         work.append(initializing)
-    if (
-        context.now.monotonic_ms
-        - max(group.memory.initializing_since_ms.values(), default=-PENDING_MS_MAX)
-        < PENDING_MS_MAX
-    ):
+    since_ms = max(group.memory.initializing_since_ms.values(), default=-PENDING_MS_MAX)
+    if context.now.monotonic_ms - since_ms < PENDING_MS_MAX:
         reply = reply._replace(
             heartbeat_interval_ms=min(reply.heartbeat_interval_ms, PENDING_INTERVAL_MS)
         )
 
     def begin(shard: Groups, context: TurnContext) -> Outcome[None]:
-        """Keep the memory of a new group: its records have none."""
+        """Give the in-memory state to the replayed group, because no record stores it."""
         shard.require_type(group_id, ShareGroup).memory = group.memory
         return Outcome(None)
 
     return Outcome(reply, update.records, then=begin if former is None else None, work=work)
 
 
-def _stay(update: ShareDecisions, request: ShareHeartbeat) -> ShareHeartbeatReply:
-    """A member joins, or begins a new session and says what has changed."""
+def _update_member(update: ShareDecisions, request: ShareHeartbeat) -> ShareHeartbeatReply:
+    """Add or update a member, extend its session, and return the reply."""
     group = update.group
     member_id = request.member_id
     update.check_room(update.context.settings.group_share_max_size, member_id)
@@ -124,24 +123,27 @@ def _stay(update: ShareDecisions, request: ShareHeartbeat) -> ShareHeartbeatRepl
     )
     if metadata != former.metadata or member_id not in group.members:
         update.write(r.ShareMemberKey(group.group_id, member_id), metadata)
-    update.follow_topics(has_changed=metadata.topics != former.metadata.topics)
-    update.follow_epoch()
+
+    update.bump_epoch_if_changed(has_changed=metadata.topics != former.metadata.topics)
+    update.update_target_assignment()
     assigned = update.assign(member_id)
     update.expect_heartbeat(member_id)
-    is_told = (
+
+    sends_assignment = (
         is_joining or request.topics is not None or assigned.assigned != former.current.assigned
     )
     return ShareHeartbeatReply(
         member_id,
         assigned.epoch,
         update.config.heartbeat_interval_ms,
-        assigned.assigned if is_told else None,
+        assigned.assigned if sends_assignment else None,
     )
 
 
 def _check_epoch(current: r.ShareAssignment, epoch: int) -> None:
-    """Raises FencedMemberEpoch unless the epoch is the member's, or the one before because the last
-    reply was lost.
+    """Raise FencedMemberEpoch unless `epoch` is the member's current or previous epoch.
+
+    The previous epoch is valid because the last reply may have been lost.
     """
     if epoch in (current.epoch, current.previous_epoch):
         return

@@ -1,5 +1,6 @@
-"""The records of share groups (KIP-932) in `__consumer_offsets`, with Kafka's keys and values byte
-for byte.
+"""The records of share groups (KIP-932) in `__consumer_offsets`.
+
+Keys and values are Kafka's, byte for byte.
 
 A coordinator keeps the values themselves as the state of the group. All values are version 0 and
 flexible.
@@ -48,10 +49,7 @@ class ShareMember(Struct, frozen=True, kw_only=True):
 
 
 class ShareGroupValue(Struct, frozen=True):
-    """`metadata_hash` changes when the topics do that the group is subscribed to.
-
-    0: it has none.
-    """
+    """The group epoch, and a hash of the subscribed topics, which is 0 if there are none."""
 
     epoch: Int32
     metadata_hash: Int64 = 0
@@ -67,9 +65,9 @@ class ShareTarget(Struct, frozen=True):
 
 
 class ShareAssignment(Struct, frozen=True, kw_only=True):
-    """What a member reads, and the epoch that its heartbeats must have.
+    """The partitions that a member reads, and the epoch that its heartbeats must have.
 
-    `state` is always stable: nobody has to give anything up first.
+    `state` is always stable, because members of a share group never have to revoke partitions.
     """
 
     epoch: Int32 = 0

@@ -1,8 +1,13 @@
-"""Which partitions of a share group have a stored state.
+"""Tracks which partitions of a share group have a state at the share coordinators.
 
-A partition can be assigned once its state is initialized by the share coordinators. Their part is
-outside the group: a decision here says what to ask them, and a second one stores what came of it.
-The records say what is under way, so that a new coordinator can go on.
+A partition is assigned only after its state is initialized. Initializing or deleting a state takes
+three steps:
+
+1. A decision records the partitions as `initializing`, or their topics as `deleting`.
+2. The broker sends the requests to the share coordinators, outside the shard.
+3. A second decision records the result.
+
+The first record lets a new group coordinator see which work was interrupted.
 """
 
 from __future__ import annotations
@@ -28,8 +33,9 @@ _States: TypeAlias = Mapping[TopicId, r.TopicStates]
 
 
 class InitializeStates(NamedTuple):
-    """Work outside the shard: initialize the states of partitions at these offsets, and go on with
-    `store_initialized`.
+    """Work outside the shard: initialize the states of partitions at these offsets.
+
+    `store_initialized` is called with the result.
     """
 
     group_id: GroupId
@@ -41,10 +47,10 @@ class InitializeStates(NamedTuple):
 
 
 def new_partitions(group: ShareGroup, context: TurnContext) -> Mapping[Place, Offset]:
-    """Return where the group begins to read the partitions that it subscribes to and has no state
-    of.
+    """Return the start offset of each subscribed partition whose state must be initialized.
 
-    Partitions that were added to a topic which the group reads already are read from the start.
+    A partition that was added to a topic which the group already reads starts at offset 0. A
+    partition whose initialization is in progress is left out until the retry interval has passed.
     """
     if group.memory.has_all_states:
         return {}
@@ -67,7 +73,7 @@ def new_partitions(group: ShareGroup, context: TurnContext) -> Mapping[Place, Of
 def initialize(
     group: ShareGroup, start_offsets: Mapping[Place, Offset], context: TurnContext
 ) -> tuple[r.ShareStates, InitializeStates]:
-    """Return the record that says so, and the work."""
+    """Return the record that marks these partitions as initializing, and the work item."""
     group.memory.initializing_since_ms.update(
         dict.fromkeys(start_offsets, context.now.monotonic_ms)
     )
@@ -76,34 +82,37 @@ def initialize(
     deleting = {
         topic_id: name for topic_id, name in states.deleting.items() if topic_id not in initializing
     }
-    return r.ShareStates(initializing, states.initialized, deleting), InitializeStates(
-        group.group_id, group.epoch, start_offsets
-    )
+    after = r.ShareStates(initializing, states.initialized, deleting)
+    return after, InitializeStates(group.group_id, group.epoch, start_offsets)
 
 
 def store_initialized(
     shard: Groups, work: InitializeStates, done: Collection[Place], context: TurnContext
 ) -> Outcome[None]:
-    """The states of `done` are initialized, the others are tried again.
+    """Record that the states of `done` are initialized. The others will be tried again.
 
     The group gets a new epoch, so that its members get the partitions.
-
-    A new topic counts only as a whole. Otherwise the rest of it would be read from the start.
     """
     group = shard.groups.get(work.group_id)
     if not isinstance(group, ShareGroup):
         return Outcome(None)
     for place in work.start_offsets:
         group.memory.initializing_since_ms.pop(place, None)
+
     states = group.states
+    # A new topic is stored only if all its partitions succeeded. Otherwise `new_partitions` would
+    # treat the rest as added partitions, and start them at offset 0.
     partial = {
         topic_id
         for topic_id, _ in work.start_offsets.keys() - set(done)
         if topic_id not in states.initialized
     }
     stored = [
-        place for place in done if place[0] not in partial and place[0] in context.image.topic_names
+        (topic_id, number)
+        for topic_id, number in done
+        if topic_id not in partial and topic_id in context.image.topic_names
     ]
+
     initialized = _with(states.initialized, stored, context.image)
     after = r.ShareStates(
         _without(states.initializing, work.start_offsets), initialized, states.deleting
@@ -125,12 +134,12 @@ def store_initialized(
 def set_offsets(
     shard: Groups, group_id: GroupId, offsets: Mapping[Place, Offset], context: TurnContext
 ) -> Outcome[InitializeStates]:
-    """Let an empty group, or a new one, read partitions from other offsets.
+    """Set the start offsets of an empty group, which is created if it does not exist.
 
-    The reply says what to ask the share coordinators.
+    The reply is the work item for the share coordinators. The group gets a new epoch, so that
+    partition leaders can't continue with the former state.
 
-    The group gets a new epoch, so that leaders do not go on with the former state. Raises
-    GroupIdNotFound, NonEmptyGroup.
+    Raises GroupIdNotFound, NonEmptyGroup.
     """
     group = shard.groups.get(group_id)
     if group is None:
@@ -153,9 +162,9 @@ def set_offsets(
 def begin_deletion(
     shard: Groups, group_id: GroupId, names: Collection[TopicName] | None, context: TurnContext
 ) -> Outcome[Sequence[Place]]:
-    """Return the partitions whose states are to be deleted: of these topics, or of all.
+    """Mark the states of these topics, or of all topics for None, as being deleted.
 
-    `end_deletion` follows.
+    The reply has their partitions. Call `end_deletion` when their states are deleted.
 
     Raises GroupIdNotFound, NonEmptyGroup.
     """
@@ -174,13 +183,13 @@ def begin_deletion(
         for topic_id, topic in topics.items()
         for number in topic.partitions
     }
-    # Their deletion has failed before.
+    # Also retry the topics whose earlier deletion has failed.
     places.update(
         (topic_id, number)
         for topic_id in states.deleting.keys() & wanted
         for number in image.topics[image.topic_names[topic_id]].partitions
     )
-    chosen = sorted(place for place in places if place[0] in wanted)
+    chosen = sorted((topic_id, number) for topic_id, number in places if topic_id in wanted)
     if not chosen:
         return Outcome(())
     deleting = {
@@ -194,7 +203,7 @@ def begin_deletion(
 
 
 def end_deletion(shard: Groups, group_id: GroupId, deleted: Collection[TopicId]) -> Outcome[None]:
-    """The states of these topics are deleted."""
+    """Record that the states of these topics have been deleted."""
     group = shard.groups.get(group_id)
     if not isinstance(group, ShareGroup) or group.states.deleting.keys().isdisjoint(deleted):
         return Outcome(None)

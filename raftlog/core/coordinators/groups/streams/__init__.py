@@ -1,11 +1,16 @@
-"""Groups of Kafka Streams (KIP-1071): the coordinator divides the tasks of an application among its
-members.
+"""Groups of Kafka Streams (KIP-1071): the coordinator assigns an application's tasks to members.
 
-group.py           one group and its members: start here     heartbeat.py         the protocol's own request
-update.py          the steps that decisions are made of      reconciliation.py    moves a member to its target step by step
-assignor.py        divides the tasks                         warmups.py           lets a task's state be restored before the task moves
-topics.py          the topics of a topology                  topology.py          what an application reads, writes and keeps
-decisions.py       deadlines, and the classic protocol       requests.py          the request and its reply
-endpoints.py       where interactive queries find a key      descriptions.py      topologies as people read them
-records.py         the records in the log
+group.py            one group and its members: start here
+heartbeat.py        handles StreamsGroupHeartbeat
+requests.py         that request and its reply
+update.py           the steps that decisions are made of
+decisions.py        timeouts, and joins of members that use the classic protocol
+assignor.py         `sticky`, which computes the target assignment
+reconciliation.py   moves a member to its target assignment, step by step
+warmups.py          restores the state of a task on its new member before the task moves
+topology.py         the topics that an application reads, writes and keeps its state in
+topics.py           checks those topics against the cluster, and derives their partition counts
+endpoints.py        tells interactive queries which member has a partition
+descriptions.py     the human-readable description of a topology
+records.py          the records in the log
 """

@@ -19,15 +19,15 @@ STICKY: Final = "sticky"
 TASKS_PER_STEP: Final = 100  # A step takes less than a millisecond.
 MEMBERS_PER_STEP: Final = 50
 PAIRS_PER_STEP: Final = 10  # Pairs of members. The first may give a standby to the second.
-# Per member. Where a few instances have hundreds of threads, no other one may have a suitable
-# standby.
+# The most members that are asked for a standby on behalf of one member. If a few instances have
+# hundreds of threads, it may be that none of them has a suitable one.
 GIVERS_MAX: Final = 20
 
 
 class AssignedMember(NamedTuple):
-    """What the assignor knows of a member.
+    """The assignor's input about one member.
 
-    `offsets` are those that it has of each task's state, in all changelogs together.
+    `offsets` tells how much of each task's state the member has, summed over all changelogs.
     """
 
     process_id: str
@@ -37,8 +37,10 @@ class AssignedMember(NamedTuple):
 
 
 class WantedTasks(NamedTuple):
-    """The number of tasks of each subtopology, those that have state, and the number of standbys of
-    each task with state.
+    """The tasks to assign.
+
+    `counts` has the number of tasks of each subtopology, and `stateful` the subtopologies that have
+    state. Each of their tasks should get `standby_count` standbys.
     """
 
     counts: Mapping[str, int]
@@ -52,28 +54,48 @@ def assign_sticky(
     """Return the tasks of each member. Yields after each small step."""
     if not members:
         return {}
-    division = _Division()
-    for place, member_id in enumerate(sorted(members)):
-        if place % MEMBERS_PER_STEP == 0:
+    assignment = _Assignment()
+    for index, member_id in enumerate(sorted(members)):
+        if index % MEMBERS_PER_STEP == 0:
             yield
-        division.add(member_id, members[member_id])
+        assignment.add(member_id, members[member_id])
     tasks: list[Task] = []
     for subtopology_id, count in wanted.counts.items():
         yield
         tasks += [Task(subtopology_id, number) for number in range(count)]
-    yield from division.assign_active(tasks)
+    yield from assignment.assign_active(tasks)
     if wanted.standby_count:
-        yield from division.assign_standbys(
+        yield from assignment.assign_standbys(
             [task for task in tasks if task.subtopology_id in wanted.stateful], wanted.standby_count
         )
     assigned = {}
-    for place, member in enumerate(division.members):
-        if place % MEMBERS_PER_STEP == 0:
+    for index, member in enumerate(assignment.members):
+        if index % MEMBERS_PER_STEP == 0:
             yield
         assigned[member.member_id] = TaskSets(
             active=frozenset(member.active), standby=frozenset(member.standby)
         )
     return assigned
+
+
+class _Rank(NamedTuple):
+    """The position of an instance in a heap. The lowest rank gets the next task."""
+
+    lowest_load: int
+    average_load: float
+    process_id: str
+    process: _Process
+
+
+class _LocalState(NamedTuple):
+    """A member that has some of a task's state. Lower values mark the better candidate."""
+
+    lacks_standby: bool
+    negated_offset: int
+    member: _Member
+
+    def order(self) -> tuple[bool, int, int, str]:
+        return self.lacks_standby, self.negated_offset, self.member.load, self.member.member_id
 
 
 class _Process:
@@ -84,11 +106,9 @@ class _Process:
         self.tasks: set[Task] = set()
         self.members: list[tuple[int, str, _Member]] = []  # A heap by load.
 
-    def rank(self) -> tuple[int, float, str, _Process]:
-        """The lowest gets the next task: by the load of its least loaded member, then by its load
-        as a whole.
-        """
-        return self.members[0][0], len(self.tasks) / len(self.members), self.process_id, self
+    def rank(self) -> _Rank:
+        lowest_load, _, _ = self.members[0]
+        return _Rank(lowest_load, len(self.tasks) / len(self.members), self.process_id, self)
 
 
 class _Member:
@@ -107,14 +127,14 @@ class _Member:
         self.process.tasks.add(task)
 
     def give_standby(self, taker: _Member) -> bool:
-        """Give a standby to a member whose instance lacks the task, if there is one.
+        """Move one standby to `taker`, if its instance can take any. Return True if one moved.
 
-        The last that was assigned is the first to move.
+        The standby that was assigned last moves first.
         """
-        for place in range(len(self.standby) - 1, -1, -1):
-            task = self.standby[place]
+        for index in range(len(self.standby) - 1, -1, -1):
+            task = self.standby[index]
             if self.process is taker.process or task not in taker.process.tasks:
-                del self.standby[place]
+                del self.standby[index]
                 self.process.tasks.discard(task)
                 taker.take(task, active=False)
                 return True
@@ -122,25 +142,30 @@ class _Member:
 
 
 class _Share:
-    """How many tasks a member may keep: the average, and one more as long as there is a remainder."""
+    """How many tasks a member may keep: the average, plus one while the remainder lasts."""
 
     def __init__(self, total: int, member_count: int) -> None:
         self._quota, self._extra = divmod(total, member_count)
 
     def has_room(self, count: int) -> bool:
-        """True if a member with `count` tasks may keep another one, which it then must."""
+        """True if a member with `count` tasks may keep another one.
+
+        The caller must then give it the task, because this call may use up a part of the remainder.
+        """
         if count == self._quota and self._extra:
             self._extra -= 1
             return True
         return count < self._quota
 
 
-class _Division:
+class _Assignment:
+    """An assignment that is being computed."""
+
     def __init__(self) -> None:
         self.members: list[_Member] = []
         self._processes: dict[str, _Process] = {}
-        self._active: dict[Task, _Member] = {}  # Who had each task, and who has some of its state.
-        self._states: dict[Task, list[tuple[bool, int, _Member]]] = {}
+        self._active: dict[Task, _Member] = {}  # The member on which each task was active.
+        self._states: dict[Task, list[_LocalState]] = {}
 
     def add(self, member_id: str, known: AssignedMember) -> None:
         process = self._processes.setdefault(known.process_id, _Process(known.process_id))
@@ -149,11 +174,11 @@ class _Division:
         self._active.update(dict.fromkeys(known.active, member))
         standby = frozenset(known.standby)
         for task in standby.union(known.offsets):
-            self._states.setdefault(task, []).append(
-                (task not in standby, -known.offsets.get(task, 0), member)
-            )
+            state = _LocalState(task not in standby, -known.offsets.get(task, 0), member)
+            self._states.setdefault(task, []).append(state)
 
     def assign_active(self, tasks: list[Task]) -> Generator[None, None, None]:
+        """Give each task to its last owner, else to a member with its state, else by load."""
         share = _Share(len(tasks), len(self.members))
         moving = yield from self._keep(
             tasks, lambda task: [self._active[task]] if task in self._active else (), share
@@ -164,18 +189,21 @@ class _Division:
     def assign_standbys(self, tasks: list[Task], count: int) -> Generator[None, None, None]:
         """Assign `count` standbys of each task.
 
-        The member that had it active comes first: it has all its state.
+        The member on which the task was active is preferred, because it has all of the state.
         """
         share = _Share(
             sum(member.load for member in self.members) + count * len(tasks), len(self.members)
         )
         missing: list[Task] = []
-        for place, task in enumerate(tasks):
-            if place % TASKS_PER_STEP == 0:
+        for index, task in enumerate(tasks):
+            if index % TASKS_PER_STEP == 0:
                 yield
             assigned_count = 0
             former = self._active.get(task)
-            for member in (*([former] if former is not None else ()), *self._with_state(task)):
+            candidates = self._with_state(task)
+            if former is not None:
+                candidates.insert(0, former)
+            for member in candidates:
                 if (
                     assigned_count < count
                     and task not in member.process.tasks
@@ -188,24 +216,17 @@ class _Division:
         yield from self._level()
 
     def _with_state(self, task: Task) -> list[_Member]:
-        """Return the members that have some of a task's state: standbys first, then by how much
-        they have.
-        """
-        return [
-            member
-            for _, _, member in sorted(
-                self._states.get(task, ()),
-                key=lambda state: (*state[:2], state[2].load, state[2].member_id),
-            )
-        ]
+        """Return the members with some of a task's state: standbys first, then by their offset."""
+        states = sorted(self._states.get(task, ()), key=_LocalState.order)
+        return [state.member for state in states]
 
     def _keep(
         self, tasks: list[Task], owners: Callable[[Task], Iterable[_Member]], share: _Share
     ) -> Generator[None, None, list[Task]]:
         """Give tasks to the first of their `owners` that has room, and return the others."""
         left = []
-        for place, task in enumerate(tasks):
-            if place % TASKS_PER_STEP == 0:
+        for index, task in enumerate(tasks):
+            if index % TASKS_PER_STEP == 0:
                 yield
             owner = next((member for member in owners(task) if share.has_room(member.load)), None)
             if owner is None:
@@ -228,14 +249,14 @@ class _Division:
         yield
         ranks = [process.rank() for process in self._processes.values()]
         heapify(ranks)
-        for place, task in enumerate(tasks):
-            if place % TASKS_PER_STEP == 0:
+        for index, task in enumerate(tasks):
+            if index % TASKS_PER_STEP == 0:
                 yield
             skipped = []
-            while ranks and not active and task in ranks[0][3].tasks:
+            while ranks and not active and task in ranks[0].process.tasks:
                 skipped.append(heappop(ranks))
             if ranks:
-                process = ranks[0][3]
+                process = ranks[0].process
                 load, member_id, member = process.members[0]
                 member.take(task, active=active)
                 heapreplace(process.members, (load + 1, member_id, member))
@@ -244,9 +265,10 @@ class _Division:
                 heappush(ranks, rank)
 
     def _level(self) -> Generator[None, None, None]:
-        """Move standbys to members with at least two tasks less.
+        """Move standbys to members that have at least two tasks fewer.
 
-        There are some if the last tasks already were on their instances.
+        Such members exist if the last standbys could not go to them, because their instances
+        already had those tasks.
         """
         low = [(member.load, member.member_id, member) for member in self.members]
         high = [(-load, member_id, member) for load, member_id, member in low]
@@ -257,19 +279,17 @@ class _Division:
         while low:
             load, _, taker = heappop(low)
             skipped: list[tuple[int, str, _Member]] = []
-            while (
-                load == taker.load
-                and len(skipped) < GIVERS_MAX
-                and high
-                and -high[0][0] - load >= 2
-            ):
+            # `load` differs from `taker.load` if the entry is outdated, or after a standby moved.
+            while load == taker.load and len(skipped) < GIVERS_MAX and high:
+                negated_load, _, giver = high[0]
+                if -negated_load - load < 2:
+                    break
                 pair_count += 1
                 if pair_count % PAIRS_PER_STEP == 0:
                     yield
                 known = heappop(high)
-                giver = known[2]
-                if -known[0] != giver.load:
-                    continue  # It has given since. Its newer entry counts.
+                if -negated_load != giver.load:
+                    continue  # The entry is outdated: the giver's load has changed.
                 if (giver, taker.process) not in unsuitable and giver.give_standby(taker):
                     heappush(high, (-giver.load, giver.member_id, giver))
                     for member in (giver, taker):

@@ -1,8 +1,8 @@
-"""Decisions that all types of groups have, for a streams group.
+"""Timeouts in a streams group, and joins of members that use the classic protocol.
 
-Members of the classic protocol can't join while the group has members. An application moves from
-one protocol to the other by a stop of all its instances. It keeps its committed offsets, and the
-classic members its internal topics.
+A classic member can't join while the group has members. To move an application from one protocol to
+the other, stop all its instances first. It keeps its committed offsets, and classic members
+continue to use its internal topics.
 """
 
 from __future__ import annotations
@@ -15,9 +15,10 @@ from raftlog.errors import InconsistentGroupProtocol
 
 
 class StreamsDecisions(StreamsUpdate):
-    """One decision about a group: see `groups.group.Decisions`."""
+    """One decision about a streams group. Implements `groups.group.Decisions`."""
 
     def expire(self) -> Outcome[str]:
+        """Remove late members, or compute the first assignment when the initial delay ends."""
         now_ms = self.context.now.monotonic_ms
         memory = self.group.memory
         late = self.group.late_members(now_ms)
@@ -31,7 +32,7 @@ class StreamsDecisions(StreamsUpdate):
         return Outcome("")
 
     def join(self, request: JoinRequest) -> Outcome[JoinReply]:
-        """An empty group is replaced by a classic one. Raises InconsistentGroupProtocol."""
+        """Replace an empty group by a classic one. Otherwise raise InconsistentGroupProtocol."""
         group = self.group
         if not group.is_empty:
             raise InconsistentGroupProtocol(

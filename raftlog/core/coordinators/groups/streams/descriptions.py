@@ -1,8 +1,8 @@
-"""Descriptions of topologies for people, as `Topology.describe()` of Kafka Streams prints them
-(KIP-1331).
+"""Human-readable descriptions of topologies (KIP-1331).
 
-A member sends one when the response to its heartbeat asks for it. The coordinator keeps it in
-memory, and asks again if it lacks it.
+A description has what `Topology.describe()` of Kafka Streams prints. A member sends one when the
+response to its heartbeat asks for it. The coordinator keeps it only in memory, so a new coordinator
+asks again.
 """
 
 from __future__ import annotations
@@ -52,10 +52,8 @@ def store_description(
             f"Topology epoch {topology_epoch} does not match the group's current "
             f"topology epoch {epoch}."
         )
-    is_small = (
-        sum(len(each.nodes) for each in description.subtopologies) + len(description.global_stores)
-        <= NODES_MAX
-    )
+    node_count = sum(len(subtopology.nodes) for subtopology in description.subtopologies)
+    is_small = node_count + len(description.global_stores) <= NODES_MAX
     group.memory.description_epoch = epoch
     group.memory.description = description if is_small else None
     return Outcome(None)

@@ -1,5 +1,6 @@
-"""Where interactive queries find the data of a partition: the endpoints of the members, with the
-partitions that each processes or copies.
+"""Tells interactive queries which member has the data of a partition.
+
+Each member with an endpoint is listed with the partitions of its active and standby tasks.
 """
 
 from __future__ import annotations
@@ -16,18 +17,22 @@ from raftlog.core.metadata.image import MetadataImage
 def endpoints_of(group: StreamsGroup, image: MetadataImage) -> list[Mapping[str, Any]]:
     """Return an entry for each member that has an endpoint, in the form of the response.
 
-    Entries are kept until their member changes.
+    An entry is cached until its member changes.
     """
     topology = group.topology
-    kept = group.memory.endpoints
+    cache = group.memory.endpoints
     found = list[Mapping[str, Any]]()
     if topology is None:
         return found
     for member_id, member in group.members.items():
-        if member.metadata.endpoint is not None:
-            if member_id not in kept or kept[member_id][0] is not member:
-                kept[member_id] = member, _entry(member, topology, image)
-            found.append(kept[member_id][1])
+        if member.metadata.endpoint is None:
+            continue
+        # Members are immutable, so a member that has changed is another object.
+        cached_member, entry = cache.get(member_id, (None, {}))
+        if cached_member is not member:
+            entry = _entry(member, topology, image)
+            cache[member_id] = member, entry
+        found.append(entry)
     return found
 
 
@@ -51,10 +56,12 @@ def _partitions(
     """
     numbers = by_subtopology(tasks)
     found = list[Mapping[str, Any]]()
-    for subtopology in topology.subtopologies if numbers else ():
-        for name in (
-            sorted(set(subtopology.sources())) if subtopology.subtopology_id in numbers else ()
-        ):
+    if not numbers:
+        return found
+    for subtopology in topology.subtopologies:
+        if subtopology.subtopology_id not in numbers:
+            continue
+        for name in sorted(set(subtopology.sources())):
             count = len(image.topics[name].partitions) if name in image.topics else 0
             partitions = [
                 number for number in numbers[subtopology.subtopology_id] if number < count

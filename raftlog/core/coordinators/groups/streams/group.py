@@ -1,10 +1,13 @@
 """A group of Kafka Streams (KIP-1071).
 
-Only `apply` changes it, record by record, apart from `memory`, which no record keeps. A change
-passes through three epochs, as in a consumer group. The group's epoch rises when members, topics or
-configs change. The target assignment gets that epoch when it is computed. Each member gets it when
-it has given up what is no longer its own. A member has a task until it says that it has given it
-up, or is removed.
+Only `apply` changes the stored state, one record at a time. No record stores `memory`. As in a
+consumer group, a change passes through three epochs:
+
+1. The group epoch rises when members, topics or configs change.
+2. The target assignment gets that epoch when it is computed.
+3. Each member gets that epoch when it has revoked the tasks that it loses.
+
+A member owns a task until it reports that it has revoked it, or until it is removed.
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ FIRST_EPOCH: Final = 1
 
 
 class StreamsState(enum.Enum):
-    """Values are the names that clients see."""
+    """The states of a group. The values are the names that clients see."""
 
     EMPTY = "Empty"
     NOT_READY = "NotReady"
@@ -49,8 +52,9 @@ class StreamsState(enum.Enum):
 
 
 class TaskOffsets(Struct, frozen=True):
-    """How much of each task's state a member has, in records of all its changelogs together, and
-    how much there is.
+    """How much of each task's state a member has, and how much there is.
+
+    Both are offsets that are summed over all changelogs of the task.
     """
 
     offsets: Mapping[Task, int] = {}
@@ -65,26 +69,28 @@ class Move(NamedTuple):
 
 
 class Memory(Sessions):
-    """What no record keeps of a group; each coordinator begins it again.
+    """The in-memory state of a streams group. A new coordinator starts it afresh.
 
     Times are in ms on the monotonic clock.
     """
 
     configured: ConfiguredTopology | None = None
     metadata_checked: bool = False  # The topics have not changed since their hash was compared.
-    # The group was empty: its first tasks are assigned then.
+    # When the initial rebalance delay ends. Set when the first member joins an empty group.
     first_assignment_ms: int | None = None
     task_offsets: dict[str, TaskOffsets] = field(default_factory=dict)
     # Tasks that stay where they are until their state is restored elsewhere.
     moves: Mapping[Task, Move] = {}
-    # The last entry of each member, and for which state.
+    # The cache of `endpoints_of`: each member's entry, with the member that it was made from.
     endpoints: dict[str, tuple[StreamsMember, Any]] = field(default_factory=dict)
     endpoint_epoch: int = 0  # Rises when the tasks of a member with an endpoint change.
-    shutdown_by: str | None = None  # The member that wants all to stop.
+    # The member that has asked the whole application to shut down.
+    shutdown_by: str | None = None
     # The topology's description, as a member sent it. None if there is none, or if it is too long.
     description: Any = None
     description_epoch: int = r.NO_EPOCH
-    description_due_ms: int = 0  # A member is asked for it then.
+    # The earliest time at which a member is asked for the description.
+    description_due_ms: int = 0
 
 
 class StreamsMember(Member, frozen=True):
@@ -92,7 +98,7 @@ class StreamsMember(Member, frozen=True):
     current: r.CurrentAssignment = field(default_factory=r.CurrentAssignment)
 
     def has(self, task: Task) -> bool:
-        """True if it has the task in any role, or has not given it up yet."""
+        """True if the member has the task in any role, or is still revoking it."""
         current = self.current
         return self.runs(task) or any(
             task in tasks
@@ -172,7 +178,7 @@ class StreamsGroup(MemberGroup[StreamsMember]):
     def as_stored(self) -> Self:
         return replace(self, memory=Memory(), _readers=None)
 
-    def _hold(
+    def _update_owners(
         self, member_id: str, former: r.CurrentAssignment, current: r.CurrentAssignment
     ) -> None:
         before = _tasks_of(former)
@@ -211,10 +217,10 @@ class StreamsGroup(MemberGroup[StreamsMember]):
         return PROTOCOL_TYPE
 
     def next_deadline_ms(self) -> int | None:
-        first_ms = self.memory.first_assignment_ms
-        return min(
-            (*self.memory.due_ms.values(), *(() if first_ms is None else (first_ms,))), default=None
-        )
+        deadlines_ms = list(self.memory.due_ms.values())
+        if self.memory.first_assignment_ms is not None:
+            deadlines_ms.append(self.memory.first_assignment_ms)
+        return min(deadlines_ms, default=None)
 
     # -- topics
 
@@ -241,10 +247,11 @@ class StreamsGroup(MemberGroup[StreamsMember]):
     def validate_commit(
         self, request: CommitRequest, context: TurnContext, *, in_transaction: bool = False
     ) -> None:
-        """Check who commits offsets. An epoch below 0 comes from a client that is not a member.
+        """Check that the sender may commit offsets.
 
-        The member may not know its newest epoch yet: an older one will do if it has had the tasks
-        since then (KIP-1251). Raises UnknownMemberId, StaleMemberEpoch, UnsupportedVersion.
+        An epoch below 0 comes from a client that is not a member.
+
+        Raises UnknownMemberId, StaleMemberEpoch, UnsupportedVersion.
         """
         epoch = request.generation
         if epoch < 0 and (self.is_empty or (in_transaction and request.names_no_member)):
@@ -256,12 +263,14 @@ class StreamsGroup(MemberGroup[StreamsMember]):
                 "using the streams group protocol"
             )
             raise UnsupportedVersion(text)
+
+        # The member may not know its newest epoch yet. An older one is accepted if the member has
+        # owned all these tasks since that epoch (KIP-1251).
         tasks = (Task(self.readers.get(item.topic, ""), item.partition) for item in request.offsets)
-        if not (
-            0 <= epoch < member.current.epoch
-            and all(member.has_since(epoch, task) for task in tasks)
-        ):
-            member.check_epoch(epoch)
+        is_older = 0 <= epoch < member.current.epoch
+        if is_older and all(member.has_since(epoch, task) for task in tasks):
+            return
+        member.check_epoch(epoch)
 
 
 def _tasks_of(current: r.CurrentAssignment) -> frozenset[Task]:

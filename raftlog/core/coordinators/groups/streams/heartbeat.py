@@ -1,5 +1,8 @@
-"""StreamsGroupHeartbeat (KIP-1071): the one request with which a member joins, stays in and leaves
-a streams group.
+"""StreamsGroupHeartbeat (KIP-1071): a member joins, stays in or leaves a streams group.
+
+A heartbeat stores the topology and the member's metadata, bumps the group epoch after a change,
+computes a new target assignment unless that is delayed, and moves the member towards its target.
+The reply is sent after all these records are committed.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ DESCRIPTIONS_FROM: Final = 1
 
 
 def check_heartbeat(group_id: str, request: HeartbeatRequest) -> None:
-    """Raises InvalidRequest, with Kafka's messages."""
+    """Validate a request. Raises InvalidRequest, with Kafka's messages."""
     for name, text in (
         ("MemberId", request.member_id),
         ("GroupId", group_id),
@@ -65,17 +68,16 @@ def check_heartbeat(group_id: str, request: HeartbeatRequest) -> None:
 def streams_heartbeat(
     shard: Groups, group_id: GroupId, request: HeartbeatRequest, context: TurnContext
 ) -> Outcome[HeartbeatReply]:
-    """A member joins, stays or leaves.
+    """Handle a heartbeat with which a member joins, stays or leaves.
 
-    An empty classic group becomes a streams group when the first such member joins.
+    An empty classic group becomes a streams group when the first member of this protocol joins it.
 
-    Raises GroupIdNotFound, and what `heartbeat` does.
+    Raises GroupIdNotFound, and the errors of `_update_member` and `_reply`.
     """
     group = shard.groups.get(group_id)
     tombstones = list[CoordinatorRecord]()
-    if request.member_epoch == JOIN_EPOCH and (
-        group is None or (isinstance(group, ClassicGroup) and group.is_empty)
-    ):
+    is_replaceable = group is None or (isinstance(group, ClassicGroup) and group.is_empty)
+    if request.member_epoch == JOIN_EPOCH and is_replaceable:
         tombstones = [] if group is None else group.tombstones()
         group = StreamsGroup(group_id)
     elif group is None:
@@ -84,14 +86,13 @@ def streams_heartbeat(
         raise GroupIdNotFound(f"Group {group_id} is not a streams group.")
     if request.member_epoch < JOIN_EPOCH:
         return _leave(group, request, context)
+
     update = StreamsUpdate(group, context)
     update.records += tombstones
-    former = _follow_member(update, request)
-    if (
-        group.epoch < update.group.epoch
-        and group.is_empty
-        and update.config.initial_rebalance_delay_ms
-    ):
+    former = _update_member(update, request)
+    # `group` is still the committed group, and `update.group` includes this member.
+    is_first_member = group.is_empty and group.epoch < update.group.epoch
+    if is_first_member and update.config.initial_rebalance_delay_ms:
         group.memory.first_assignment_ms = (
             context.now.monotonic_ms + update.config.initial_rebalance_delay_ms
         )
@@ -101,7 +102,7 @@ def streams_heartbeat(
     memory = group.memory
 
     def keep_memory(shard: Groups, _: TurnContext) -> Outcome[None]:
-        """The records of a new group have none."""
+        """Give the in-memory state to the replayed group, which may be new."""
         shard.require_type(group_id, StreamsGroup).memory = memory
         return Outcome(None)
 
@@ -111,14 +112,14 @@ def streams_heartbeat(
 def _leave(
     group: StreamsGroup, request: HeartbeatRequest, context: TurnContext
 ) -> Outcome[HeartbeatReply]:
-    """Raises UnknownMemberId, FencedInstanceId."""
+    """Let a member leave. Raises UnknownMemberId, FencedInstanceId."""
     member_id = request.member_id
     group.member(member_id, request.instance_id)
     if request.shutdown:
         group.memory.shutdown_by = group.memory.shutdown_by or member_id
     update = StreamsUpdate(group, context)
     if request.member_epoch == STATIC_LEAVE_EPOCH:
-        # It will come back: it keeps its tasks until its session ends.
+        # A static member will come back, so it keeps its tasks until its session ends.
         current = group.members[member_id].current
         left = r.CurrentAssignment(
             epoch=STATIC_LEAVE_EPOCH,
@@ -134,8 +135,8 @@ def _leave(
     return Outcome(HeartbeatReply(member_id, request.member_epoch), update.records)
 
 
-def _follow_member(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsMember:
-    """A member joins, or begins a new session and says what has changed. Returns it as it was.
+def _update_member(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsMember:
+    """Add or update a member and extend its session. Return the member as it was before.
 
     Raises GroupMaxSizeReached, UnknownMemberId, FencedMemberEpoch, FencedInstanceId,
     UnreleasedInstanceId, InvalidRequest, StreamsInvalidTopology.
@@ -146,13 +147,16 @@ def _follow_member(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsM
         update.check_room(
             update.context.settings.group_streams_max_size, member_id, request.instance_id
         )
-    has_new_topology = _follow_topology(update, request)
-    former = _enter(update, request)
-    metadata = _with_news(former.metadata, request)
+
+    has_new_topology = _update_topology(update, request)
+    former = _admit_member(update, request)
+    metadata = _updated_metadata(former.metadata, request)
     if metadata != former.metadata or member_id not in update.group.members:
         update.write(r.MemberMetadataKey(update.group.group_id, member_id), metadata)
-    update.follow(has_changed=has_new_topology or _matters(former.metadata) != _matters(metadata))
+    has_new_inputs = _assignment_inputs(former.metadata) != _assignment_inputs(metadata)
+    update.bump_epoch_if_changed(has_changed=has_new_topology or has_new_inputs)
     _check_tasks(update, metadata, request.owned)
+
     if request.task_offsets is not None or request.task_end_offsets is not None:
         known = memory.task_offsets.get(member_id, TaskOffsets())
         memory.task_offsets[member_id] = TaskOffsets(
@@ -160,49 +164,49 @@ def _follow_member(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsM
             known.end_offsets if request.task_end_offsets is None else request.task_end_offsets,
         )
         end_warm_moves(update.group, member_id, update.config)
-    update.follow_moves(member_id)
+    update.bump_epoch_for_warmups(member_id)
+
     if request.shutdown:
         memory.shutdown_by = memory.shutdown_by or member_id
     update.expect_heartbeat(member_id)
     return former
 
 
-def _follow_topology(update: StreamsUpdate, request: HeartbeatRequest) -> bool:
-    """Take the topology of a member that joins, if it is newer than the group's.
+def _update_topology(update: StreamsUpdate, request: HeartbeatRequest) -> bool:
+    """Store the topology of a joining member if it is newer. Return True if it was stored.
 
-    Returns True if it was taken.
+    A group without members accepts any topology, so that an application can be stopped, changed and
+    started again. Kafka refuses both kinds of update.
 
-    A group without members takes any topology, so that an application can be stopped, changed and
-    started. (Kafka refuses both.) Raises InvalidRequest for another topology at the same epoch.
+    Raises InvalidRequest if the group has members and a different topology with the same epoch.
     """
     group = update.group
     topology = request.topology
     if topology is None:
         return False
-    if group.topology is not None and not group.is_empty and topology.epoch <= group.topology.epoch:
-        if topology.epoch == group.topology.epoch and not topology.has_same_content(group.topology):
+    stored = group.topology
+    if stored is not None:
+        is_same_epoch = topology.epoch == stored.epoch
+        if is_same_epoch and topology.has_same_content(stored):
+            return False
+        if is_same_epoch and not group.is_empty:
             raise InvalidRequest("Topology updates are not supported yet.")
-        return False
-    if (
-        group.topology is not None
-        and topology.epoch == group.topology.epoch
-        and topology.has_same_content(group.topology)
-    ):
-        return False
+        if topology.epoch < stored.epoch and not group.is_empty:
+            return False
     update.write(r.TopologyKey(group.group_id), topology)
     return True
 
 
-def _enter(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsMember:
-    """Return the member as it was.
+def _admit_member(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsMember:
+    """Return the member as it was before this request.
 
-    A new one is empty; one that replaces a static member has the tasks of that one.
+    A new member is blank. One that replaces a static member has that member's tasks.
     """
     group = update.group
     member_id = request.member_id
     instance_id = request.instance_id
     if request.member_epoch != JOIN_EPOCH:
-        return _checked(group.member(member_id, instance_id), request)
+        return _require_valid_epoch(group.member(member_id, instance_id), request)
     owner_id = None if instance_id is None else group.static_members.get(instance_id)
     if instance_id is None or owner_id is None or owner_id == member_id:
         return group.members.get(member_id, StreamsMember())
@@ -212,55 +216,52 @@ def _enter(update: StreamsUpdate, request: HeartbeatRequest) -> StreamsMember:
     return update.group.members[member_id]
 
 
-def _checked(member: StreamsMember, request: HeartbeatRequest) -> StreamsMember:
-    """Raises FencedMemberEpoch unless the epoch is the member's, or the one before because the last
-    reply was lost.
+def _require_valid_epoch(member: StreamsMember, request: HeartbeatRequest) -> StreamsMember:
+    """Return the member if the request has a valid epoch, or else raise FencedMemberEpoch.
+
+    The previous epoch is also valid, because the last reply may have been lost. The member must
+    then report no task outside its assignment.
     """
     epoch = request.member_epoch
     current = member.current
-    owned = request.owned
-    is_retry = (
-        epoch == current.previous_epoch
-        and epoch < current.epoch
-        and (
-            owned is None
-            or (
-                owned.active <= current.active.keys()
-                and owned.standby <= current.standby
-                and owned.warmup <= current.warmup
-            )
-        )
-    )
-    if epoch == current.epoch or is_retry:
+    if epoch == current.epoch:
+        return member
+    is_previous_epoch = epoch == current.previous_epoch and epoch < current.epoch
+    if is_previous_epoch and (request.owned is None or _is_subset(request.owned, current)):
         return member
     raise fenced(StreamsGroup.TYPE, epoch, current.epoch)
 
 
-def _with_news(known: r.MemberMetadata, request: HeartbeatRequest) -> r.MemberMetadata:
-    """Return what is known of the member, with what it has just said.
+def _is_subset(owned: TaskSets, current: r.CurrentAssignment) -> bool:
+    return (
+        owned.active <= current.active.keys()
+        and owned.standby <= current.standby
+        and owned.warmup <= current.warmup
+    )
+
+
+def _updated_metadata(known: r.MemberMetadata, request: HeartbeatRequest) -> r.MemberMetadata:
+    """Return the member's metadata, updated with the fields that the request has.
 
     A member that joins without an endpoint has none.
     """
-    is_joining = request.member_epoch == JOIN_EPOCH
+    timeout_ms = request.rebalance_timeout_ms
+    keeps_endpoint = request.endpoint is None and request.member_epoch != JOIN_EPOCH
     return replace(
         known,
         instance_id=known.instance_id if request.instance_id is None else request.instance_id,
         rack_id=known.rack_id if request.rack_id is None else request.rack_id,
         client_id=request.client_id,
         client_host=request.client_host,
-        rebalance_timeout_ms=known.rebalance_timeout_ms
-        if request.rebalance_timeout_ms == -1
-        else request.rebalance_timeout_ms,
+        rebalance_timeout_ms=known.rebalance_timeout_ms if timeout_ms == -1 else timeout_ms,
         topology_epoch=known.topology_epoch if request.topology is None else request.topology.epoch,
         process_id=known.process_id if request.process_id is None else request.process_id,
-        endpoint=known.endpoint
-        if request.endpoint is None and not is_joining
-        else request.endpoint,
+        endpoint=known.endpoint if keeps_endpoint else request.endpoint,
         client_tags=known.client_tags if request.client_tags is None else request.client_tags,
     )
 
 
-def _matters(metadata: r.MemberMetadata) -> tuple[object, ...]:
+def _assignment_inputs(metadata: r.MemberMetadata) -> tuple[object, ...]:
     """Return the part of a member's metadata on which the assignment depends."""
     return metadata.topology_epoch, metadata.rack_id, metadata.process_id, metadata.client_tags
 
@@ -291,7 +292,7 @@ def _check_tasks(update: StreamsUpdate, metadata: r.MemberMetadata, owned: TaskS
 def _reply(
     update: StreamsUpdate, request: HeartbeatRequest, former: StreamsMember
 ) -> HeartbeatReply:
-    """Bring the member nearer to its target, and tell it all that has changed.
+    """Move the member towards its target, and return a reply with all that has changed.
 
     Raises FencedMemberEpoch.
     """
@@ -302,28 +303,32 @@ def _reply(
     metadata = update.group.members[member_id].metadata
     assigned = current.assigned
     has_changed = assigned != former.current.assigned
-    # After a lost response, a member says what it has. It may not have opened all tasks yet that it
-    # was told before, so it is told again.
-    is_told = request.member_epoch == JOIN_EPOCH or request.owned is not None or has_changed
-    if metadata.endpoint != former.metadata.endpoint or (
-        has_changed and metadata.endpoint is not None
-    ):
+    # After a lost response, a member reports the tasks that it owns. It may not have opened all of
+    # its assigned tasks yet, so the reply repeats the assignment.
+    sends_assignment = (
+        request.member_epoch == JOIN_EPOCH or request.owned is not None or has_changed
+    )
+
+    has_new_endpoint = metadata.endpoint != former.metadata.endpoint
+    if has_new_endpoint or (has_changed and metadata.endpoint is not None):
         memory.endpoint_epoch += 1
     has_endpoints = memory.endpoint_epoch != request.endpoint_epoch
-    return HeartbeatReply(
-        member_id,
-        current.epoch,
-        config.heartbeat_interval_ms,
-        config.task_offset_interval_ms,
-        config.acceptable_recovery_lag,
-        _statuses(update, metadata, version=request.version),
-        assigned if is_told else None,
-        memory.endpoint_epoch,
-        endpoints_of(update.group, update.context.image) if has_endpoints else None,
-        update.configured.missing,
+    can_describe = (
         request.version >= DESCRIPTIONS_FROM
         and metadata.topology_epoch >= update.configured.topology.epoch
-        and needs_description(update.group, update.context.now),
+    )
+    return HeartbeatReply(
+        member_id=member_id,
+        member_epoch=current.epoch,
+        heartbeat_interval_ms=config.heartbeat_interval_ms,
+        task_offset_interval_ms=config.task_offset_interval_ms,
+        acceptable_recovery_lag=config.acceptable_recovery_lag,
+        statuses=_statuses(update, metadata, version=request.version),
+        tasks=assigned if sends_assignment else None,
+        endpoint_epoch=memory.endpoint_epoch,
+        endpoints=endpoints_of(update.group, update.context.image) if has_endpoints else None,
+        missing_topics=update.configured.missing,
+        needs_description=can_describe and needs_description(update.group, update.context.now),
     )
 
 
@@ -338,11 +343,10 @@ def _statuses(update: StreamsUpdate, metadata: r.MemberMetadata, *, version: int
             f"topology epoch {epoch}."
         )
         found.append(Status(StatusCode.STALE_TOPOLOGY, text))
-    if (
-        update.group.epoch > update.group.target_epoch
-        and (delay := update.assignment_delay()) is not None
-    ):
-        found.append(delay)
+    if update.group.epoch > update.group.target_epoch:
+        delay = update.assignment_delay()
+        if delay is not None:
+            found.append(delay)
     if configured.problem is not None:
         found.append(configured.problem)
     if memory.shutdown_by is not None:

@@ -1,12 +1,15 @@
-"""How a member of a streams group gets from its current tasks to its target.
+"""Moves a member of a streams group from its current tasks to its target.
 
-First it gives up the tasks that are not in its target, at its old epoch. Then it gets the new epoch
-and the free tasks of its target. Then it waits for those that others still have. An active task is
-free when no member has it. A task in any role is free only when no other member of the same
-instance has it, because they share the directory with its state.
+1. The member revokes the tasks that are not in its target, and stays at its old epoch.
+2. It gets the new epoch, and the free tasks of its target.
+3. It waits for the remaining tasks until other members have revoked them.
 
-A change of role within one member needs no waiting: the state stays where it is. A standby that
-becomes active stays a standby until then.
+A task can become active only when it is active on no other member. A task in any role is free only
+when no other member of the same instance has it, because they share the state directory.
+
+A change of role within one member needs no waiting, because the state stays where it is. A standby
+that is to become active remains a standby until the task is free.
+
 Source: KIP-1071; Kafka's streams.CurrentAssignmentBuilder.
 """
 
@@ -48,19 +51,17 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
         """
         current = self.current
         if current.state is MemberState.STABLE:
-            return (
-                current
-                if current.epoch == self.target_epoch
-                else self._towards_target(current.epoch)
-            )
+            if current.epoch == self.target_epoch:
+                return current
+            return self._towards_target(current.epoch)
         if current.state is MemberState.UNREVOKED:
-            return (
-                current
-                if self._has_any(current.revoking, current.assigned)
-                else self._towards_target(min(current.epoch + 1, self.target_epoch))
-            )
+            if self._has_any(current.revoking, current.assigned):
+                return current
+            return self._towards_target(min(current.epoch + 1, self.target_epoch))
         if current.state is MemberState.UNRELEASED:
             return self._towards_target(current.epoch)
+        # A later release wrote a state that this one does not know. The member may continue only if
+        # it owns nothing.
         if self.owned is None or self.owned:
             raise FencedMemberEpoch(
                 "The streams group member is in a unknown state. "
@@ -69,11 +70,9 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
         return self._towards_target(self.target_epoch)
 
     def _has_any(self, lost: TaskSets, kept: TaskSets) -> bool:
-        """True if the member may still have any of the tasks that it must give up.
+        """True if the member may still have any of the `lost` tasks, which it must revoke.
 
-        What it keeps in another role does not count.
-
-        A member that was told to change the role of a task may not have done so yet.
+        A task that it keeps in another role counts only while it still reports the old role.
         """
         if self.owned is None:
             return bool(lost)
@@ -84,10 +83,10 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
         return bool(same_role or owned.all & (lost.all - kept.all))
 
     def _towards_target(self, epoch: int) -> CurrentAssignment:
-        """Go towards the target. The member stays at `epoch` while it has tasks to give up."""
+        """Return the next assignment. The member stays at `epoch` while it must revoke tasks."""
         current = self.current
         target = self.target
-        # It has their state, and does not process them.
+        # "Replicas" are the tasks whose state the member keeps without processing them.
         replicas = current.standby | current.warmup
         wanted_replicas = target.standby | target.warmup
         lost = TaskSets(
@@ -96,25 +95,24 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
             warmup=current.warmup - target.active - wanted_replicas,
         )
         must_wait = self._has_any(lost, target)
+
         free_active = {
             task
             for task in target.active - current.active.keys()
             if not self.is_active_elsewhere(task) and not self.is_on_instance(task)
         }
-        got = set() if must_wait else free_active
-        active = {
-            task: since for task, since in current.active.items() if task in target.active
-        } | dict.fromkeys(got, self.target_epoch)
-        # It may keep the state of a task that it had in any role, also while it waits for becoming
-        # active.
-        kept = (
-            replicas.union(current.active)
-            if must_wait
-            else replicas.union(current.active, self._free_replicas())
-        )
+        active = {task: since for task, since in current.active.items() if task in target.active}
+        # The member may keep the state of any task that it already has, in whichever role.
+        kept = replicas.union(current.active)
+        # It gets new tasks only after it has revoked the lost ones.
+        if not must_wait:
+            active |= dict.fromkeys(free_active, self.target_epoch)
+            kept = kept.union(self._free_replicas())
+        # A replica that is to become active keeps its role until the task is free.
         waiting = (replicas & target.active) - active.keys()
         standby = (target.standby & kept) | (waiting & current.standby)
         warmup = (target.warmup & kept) | (waiting & current.warmup)
+
         if must_wait:
             revoking_active = {task: current.active[task] for task in lost.active}
             return self._moved(
@@ -130,6 +128,7 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
                     revoking_warmup=lost.warmup,
                 ),
             )
+
         is_complete = (
             active.keys() == target.active and standby == target.standby and warmup == target.warmup
         )

@@ -1,5 +1,6 @@
-"""The records of streams groups (KIP-1071) in `__consumer_offsets`, with Kafka's keys and values
-byte for byte.
+"""The records of streams groups (KIP-1071) in `__consumer_offsets`.
+
+Keys and values are Kafka's, byte for byte.
 
 A coordinator keeps the values themselves as the state of the group. All values are version 0 and
 flexible.
@@ -58,7 +59,7 @@ def by_subtopology(tasks: Iterable[Task]) -> dict[str, list[int]]:
 
 def _load_tasks(ids: Iterable[TaskIds]) -> frozenset[Task]:
     return frozenset(
-        Task(each.subtopology_id, partition) for each in ids for partition in each.partitions
+        Task(tasks.subtopology_id, partition) for tasks in ids for partition in tasks.partitions
     )
 
 
@@ -71,18 +72,12 @@ def _dump_tasks(tasks: Set[Task]) -> list[TaskIds]:
 
 def _load_epochs(ids: Iterable[TaskIds]) -> Mapping[Task, int]:
     found = {}
-    for each in ids:
-        epochs = (
-            each.epochs
-            if each.epochs is not None and len(each.epochs) == len(each.partitions)
-            else (0,) * len(each.partitions)
-        )
-        found.update(
-            {
-                Task(each.subtopology_id, partition): epoch
-                for partition, epoch in zip(each.partitions, epochs, strict=True)
-            }
-        )
+    for tasks in ids:
+        epochs = tasks.epochs
+        if epochs is None or len(epochs) != len(tasks.partitions):
+            epochs = (0,) * len(tasks.partitions)
+        for partition, epoch in zip(tasks.partitions, epochs, strict=True):
+            found[Task(tasks.subtopology_id, partition)] = epoch
     return found
 
 
@@ -98,15 +93,15 @@ def _dump_epochs(tasks: Mapping[Task, int]) -> list[TaskIds]:
 
 
 Tasks: TypeAlias = Annotated[frozenset[Task], Stored(tuple[TaskIds, ...], _load_tasks, _dump_tasks)]
-# With the epoch of each.
+# Tasks, each with the epoch in which the member got it.
 ActiveTasks: TypeAlias = Annotated[
     Mapping[Task, int], Stored(tuple[TaskIds, ...], _load_epochs, _dump_epochs)
 ]
 
 
 class MemberState(enum.IntEnum):
-    STABLE = 1  # It has what its epoch's target gives it.
-    UNREVOKED = 2  # It must give tasks up before it may go on to the next epoch.
+    STABLE = 1  # The member has the whole target assignment of its epoch.
+    UNREVOKED = 2  # It must revoke tasks before it gets the next epoch.
     UNRELEASED = 3  # It is at the newest epoch and waits for tasks that others still have.
     UNKNOWN = 127  # Written by a later release.
 
@@ -139,10 +134,11 @@ class AssignmentConfig(NamedTuple):
 
 
 class StreamsGroupValue(Struct, frozen=True, kw_only=True):
-    """`validated_epoch` is that of the topology whose topics all exist, with the right numbers of
-    partitions; -1: they do not.
+    """The group epoch, and the inputs whose change bumps it.
 
-    The two `description` epochs belong to a plugin of Kafka's brokers, and are only kept.
+    `validated_epoch` is the epoch of the topology if all its topics exist with the right numbers of
+    partitions, and -1 otherwise. The two description epochs belong to a plugin of Kafka's brokers.
+    They are preserved, but not used.
     """
 
     epoch: Int32 = 0
@@ -165,7 +161,7 @@ class ClientTag(NamedTuple):
 
 
 class MemberMetadata(Struct, frozen=True, kw_only=True):
-    """What a member has said of itself.
+    """The properties that a member has reported.
 
     Members with one `process_id` are threads of one instance, and share its state directory.
     """
@@ -205,9 +201,7 @@ class TaskSets(Struct, frozen=True, kw_only=True):
 
 
 class CurrentAssignment(Struct, frozen=True, kw_only=True):
-    """What a member has, and what it must give up: that is its own until it says that it has done
-    so.
-    """
+    """The tasks that a member owns. It owns the `revoking` ones until it reports them revoked."""
 
     epoch: Int32 = 0
     previous_epoch: Int32 = NO_EPOCH

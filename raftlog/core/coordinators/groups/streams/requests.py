@@ -13,7 +13,10 @@ from raftlog.core.coordinators.groups.streams.topology import TopicInfo, Topolog
 
 
 class HeartbeatRequest(Struct, frozen=True, kw_only=True):
-    """StreamsGroupHeartbeat. None, and -1 as a timeout: not changed since the last one."""
+    """A StreamsGroupHeartbeat request.
+
+    A field that is None, or -1 for the timeout, has not changed since the last heartbeat.
+    """
 
     member_id: str
     member_epoch: int
@@ -35,9 +38,10 @@ class HeartbeatRequest(Struct, frozen=True, kw_only=True):
 
 
 class HeartbeatReply(NamedTuple):
-    """`tasks` None: not changed since the last one.
+    """The reply to a heartbeat.
 
-    So with `endpoints`: the partitions of each member that answers interactive queries.
+    `endpoints` has the partitions of each member that answers interactive queries. `tasks` and
+    `endpoints` are None if they have not changed.
     """
 
     member_id: str

@@ -1,5 +1,6 @@
-"""The topics of a topology as the cluster has them: how many tasks each subtopology has, and which
-internal topics are missing.
+"""Checks a topology against the cluster's topics.
+
+The result tells how many tasks each subtopology has, and which internal topics are missing.
 
 The number of partitions of a repartition topic follows from the subtopologies that write it, that
 of a changelog from the sources of its subtopology. Sources that are joined must have equally many.
@@ -19,11 +20,12 @@ from raftlog.core.coordinators.groups.streams.topology import Subtopology, Topic
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import StreamsInvalidTopology
 
-NAMES_MAX: Final = 3  # In the message of a status.
+# The most topic names in the message of a status.
+NAMES_MAX: Final = 3
 
 
 class StatusCode(enum.IntEnum):
-    """What a member is told beside its assignment."""
+    """The conditions that a heartbeat's reply reports in addition to the assignment."""
 
     STALE_TOPOLOGY = 0
     MISSING_SOURCE_TOPICS = 1
@@ -55,12 +57,15 @@ class ConfiguredTopology(Struct, frozen=True, kw_only=True):
     problem: Status | None = None
 
 
-class _Misfit(Exception):
+class _PartitionMismatch(Exception):
     """The topics of the cluster do not fit the topology."""
 
 
 def configure(topology: Topology, image: MetadataImage) -> ConfiguredTopology:
-    """Raises StreamsInvalidTopology if no topics could fit."""
+    """Return the topology with its task counts, or with the problem that prevents them.
+
+    Raises StreamsInvalidTopology if no set of topics could satisfy the topology.
+    """
     absent = sorted(
         {
             name
@@ -70,7 +75,7 @@ def configure(topology: Topology, image: MetadataImage) -> ConfiguredTopology:
         }
     )
     if absent:
-        return _unfit(
+        return _with_problem(
             topology,
             StatusCode.MISSING_SOURCE_TOPICS,
             f"Source topics {_summary(absent)} are missing.",
@@ -83,9 +88,11 @@ def configure(topology: Topology, image: MetadataImage) -> ConfiguredTopology:
             topic = image.topics.get(name)
             if topic is not None and len(topic.partitions) != info.partitions:
                 found = f"expected {info.partitions}, found {len(topic.partitions)}"
-                raise _Misfit(f"Existing topic {name} has different number of partitions: {found}")
-    except _Misfit as misfit:
-        return _unfit(topology, StatusCode.INCORRECTLY_PARTITIONED_TOPICS, str(misfit))
+                raise _PartitionMismatch(
+                    f"Existing topic {name} has different number of partitions: {found}"
+                )
+    except _PartitionMismatch as mismatch:
+        return _with_problem(topology, StatusCode.INCORRECTLY_PARTITIONED_TOPICS, str(mismatch))
     missing = tuple(internal[name] for name in sorted(internal) if name not in image.topics)
     problem = None
     if missing:
@@ -103,7 +110,7 @@ def configure(topology: Topology, image: MetadataImage) -> ConfiguredTopology:
     )
 
 
-def _unfit(topology: Topology, code: StatusCode, detail: str) -> ConfiguredTopology:
+def _with_problem(topology: Topology, code: StatusCode, detail: str) -> ConfiguredTopology:
     return ConfiguredTopology(
         topology=topology, task_counts={}, internal={}, problem=Status(code, detail)
     )
@@ -115,7 +122,7 @@ def _summary(names: list[str]) -> str:
 
 
 class _Counts:
-    """The numbers of partitions. Those of existing topics count, also of internal ones."""
+    """The partition counts of a topology's topics. An existing topic keeps its own count."""
 
     def __init__(self, topology: Topology, image: MetadataImage) -> None:
         self._topology = topology
@@ -139,32 +146,30 @@ class _Counts:
     def enforce_copartitioning(self) -> None:
         """Give repartition topics as many partitions as the topics with which they are joined.
 
-        Raises _Misfit.
+        Raises _PartitionMismatch.
         """
         repartition = {
             info.name for each in self._topology.subtopologies for info in each.repartition_sources
         }
-        for names in (
-            names
-            for each in self._topology.subtopologies
-            for names in each.copartitioned()
-            if names
-        ):
+        joined: list[frozenset[str]] = []
+        for each in self._topology.subtopologies:
+            joined += [names for names in each.copartitioned() if names]
+        for names in joined:
             internal = names & repartition
-            # Topics that the application does not create decide, then those whose number it has
-            # set.
+            # External topics decide the count. Without any, the internal topics decide whose count
+            # the application has set.
             deciding = (names - internal) or (names & self._fixed.keys())
             counts = {name: self.of(name) for name in sorted(deciding)}
             if len(set(counts.values())) > 1:
                 shown = ", ".join(f"{name}={count}" for name, count in counts.items())
-                raise _Misfit(
+                raise _PartitionMismatch(
                     f"Following topics do not have the same number of partitions: [{{{shown}}}]"
                 )
             wanted = next(iter(counts.values())) if counts else max(map(self.of, internal))
             for name in sorted(internal & self._fixed.keys()):
                 if self.of(name) != wanted:
                     text = f"Number of partitions [{self.of(name)}] of repartition topic [{name}]"
-                    raise _Misfit(
+                    raise _PartitionMismatch(
                         f"{text} doesn't match number of partitions [{wanted}] of the source topic."
                     )
             self._decided.update(dict.fromkeys(internal, wanted))
@@ -173,29 +178,22 @@ class _Counts:
         """Return all internal topics, with their numbers of partitions."""
         found = {}
         for each in self._topology.subtopologies:
-            found.update(
-                {
-                    info.name: info._replace(partitions=info.partitions or self._decided[info.name])
-                    for info in each.repartition_sources
-                }
-            )
-            found.update(
-                {
-                    info.name: info._replace(partitions=self.tasks_of(each))
-                    for info in each.changelogs
-                }
-            )
+            for info in each.repartition_sources:
+                count = info.partitions or self._decided[info.name]
+                found[info.name] = info._replace(partitions=count)
+            for info in each.changelogs:
+                found[info.name] = info._replace(partitions=self.tasks_of(each))
         return found
 
 
 def _derived(
     subtopologies: Iterable[Subtopology], fixed: Mapping[str, int], image: MetadataImage
 ) -> Mapping[str, int]:
-    """Return the numbers of partitions of the repartition topics that have none: as many as the
-    subtopology that writes them has tasks.
+    """Return the partition counts of the repartition topics.
 
-    A subtopology waits for all topics that it reads. If all that are left wait for each other, one
-    goes by the topics that are known.
+    A topic without a `fixed` count gets one partition for each task of the subtopology that writes
+    it. So a subtopology is handled after the counts of all topics that it reads are known. If the
+    remaining subtopologies form a cycle, one of them uses only the counts that are known.
     """
     decided = dict(fixed)
     readers: dict[str, list[Subtopology]] = {}
@@ -205,6 +203,7 @@ def _derived(
         unknown[each.subtopology_id] = len(names)
         for name in names:
             readers.setdefault(name, []).append(each)
+
     ready = deque(each for each in subtopologies if not unknown[each.subtopology_id])
     partly = deque(
         each
@@ -226,6 +225,7 @@ def _derived(
             for reader in readers.get(name, ()):
                 unknown[reader.subtopology_id] -= 1
                 (partly if unknown[reader.subtopology_id] else ready).append(reader)
+
     if any(name not in decided for each in subtopologies for name in each.repartition_sinks):
         reason = "There may be loops in the topology that cannot be resolved."
         raise StreamsInvalidTopology(

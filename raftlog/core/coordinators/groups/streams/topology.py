@@ -1,5 +1,4 @@
-"""The topology of an application: its subtopologies, and the topics that each reads, writes and
-keeps its state in.
+"""The topology of an application: its subtopologies and their topics.
 
 A subtopology has one task for each partition of its sources. The classes are also the layout in
 `__consumer_offsets`.
@@ -26,8 +25,8 @@ class TopicConfig(NamedTuple):
 class TopicInfo(NamedTuple):
     """An internal topic.
 
-    Without partitions (0), the coordinator derives their number from the sources. 0 replicas: the
-    default.
+    If `partitions` is 0, the coordinator derives the number from the sources. A
+    `replication_factor` of 0 means the default.
     """
 
     name: String
@@ -93,9 +92,10 @@ class Topology(Struct, frozen=True):
 
 
 def _content(subtopology: Subtopology) -> tuple[object, ...]:
+    """Return a value that compares equal for subtopologies that differ only in order."""
     topics = (
-        frozenset((topic[:3], frozenset(topic.configs)) for topic in each)
-        for each in (subtopology.changelogs, subtopology.repartition_sources)
+        frozenset(map(_topic_content, subtopology.changelogs)),
+        frozenset(map(_topic_content, subtopology.repartition_sources)),
     )
     names = (
         subtopology.source_topics,
@@ -104,6 +104,10 @@ def _content(subtopology: Subtopology) -> tuple[object, ...]:
         subtopology.copartitioned(),
     )
     return subtopology.subtopology_id, *topics, *map(frozenset, names)
+
+
+def _topic_content(topic: TopicInfo) -> tuple[object, ...]:
+    return topic.name, topic.partitions, topic.replication_factor, frozenset(topic.configs)
 
 
 def topology_of(fields: Any) -> Topology:

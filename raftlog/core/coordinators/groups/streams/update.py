@@ -1,10 +1,12 @@
 """The steps of a decision about a streams group.
 
-They gather records, and apply them to a copy of the group.
+1. A member is added, changed or removed.
+2. A change bumps the group epoch.
+3. A new group epoch leads to a new target assignment.
+4. The member is moved towards its target.
 
-Members come, change and go; a change raises the group's epoch; a new epoch needs a new target
-assignment; and a member is brought nearer to its target. Only the group's memory changes at once,
-since no record keeps it.
+Each step collects records and applies them to a copy of the group. Only the group's `memory`
+changes at once, because no record stores it.
 """
 
 from __future__ import annotations
@@ -55,14 +57,10 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
     # -- members
 
     def replace_static(self, former_id: str, member_id: str) -> None:
-        """A static member has started again: its new member id takes the tasks of the former one,
-        from epoch 0.
-        """
+        """Move the tasks of a restarted static member to its new member id, at epoch 0."""
         group_id = self.group.group_id
-        former, target = (
-            self.group.members[former_id],
-            self.group.targets.get(former_id, TaskSets()),
-        )
+        former = self.group.members[former_id]
+        target = self.group.targets.get(former_id, TaskSets())
         self._drop(former_id)
         self.write(r.MemberMetadataKey(group_id, member_id), former.metadata)
         self.write(r.TargetMemberKey(group_id, member_id), target)
@@ -75,7 +73,8 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
         """Remove members, and free the tasks that they had."""
         memory = self.group.memory
         for member_id in member_ids:
-            memory.endpoint_epoch += self.group.members[member_id].metadata.endpoint is not None
+            if self.group.members[member_id].metadata.endpoint is not None:
+                memory.endpoint_epoch += 1
             self._drop(member_id)
         self.write(
             r.StreamsGroupKey(self.group.group_id),
@@ -95,14 +94,13 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
 
     @property
     def configured(self) -> ConfiguredTopology:
-        """The group's topology with its topics as they were in the last `follow`."""
+        """The group's topology with its topics as they were in the last `bump_epoch_if_changed`."""
         configured = self.group.memory.configured
         assert configured is not None
         return configured
 
-    def follow(self, *, has_changed: bool) -> None:
-        """Raise the epoch if the members have changed, or the topics, or the configs that matter
-        for the assignment.
+    def bump_epoch_if_changed(self, *, has_changed: bool) -> None:
+        """Bump the group epoch if members, topics or assignment configs have changed.
 
         Raises StreamsInvalidTopology.
         """
@@ -119,7 +117,10 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
             memory.configured = configure(topology, self.context.image)
             memory.endpoints.clear()
             topics_hash = metadata_hash(topology.required_topics(), self.context.image)
+            # Compare with the committed hash, so that the next heartbeat checks again if this
+            # decision's records are not written.
             memory.metadata_checked = topics_hash == self._committed.value.metadata_hash
+
         followed = replace(
             value,
             metadata_hash=topics_hash,
@@ -151,9 +152,10 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
 
     # -- tasks
 
-    def follow_moves(self, member_id: str) -> None:
-        """Begin a new epoch with the same target if a member that has its target should have others
-        now: a task's state is restored.
+    def bump_epoch_for_warmups(self, member_id: str) -> None:
+        """Start a new epoch with the same target when a warm-up changes a member's tasks.
+
+        A reconciled member gets other tasks only with a new epoch.
         """
         group = self.group
         member = group.members[member_id]
@@ -168,7 +170,7 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
             )
 
     def reconcile(self, member_id: str, *, owned: TaskSets | None) -> r.CurrentAssignment:
-        """Bring a member nearer to its target. Raises FencedMemberEpoch."""
+        """Move a member towards its target. Raises FencedMemberEpoch."""
         group = self.group
         member = group.members[member_id]
         if member.is_reconciled(group.target_epoch):
@@ -193,23 +195,22 @@ class StreamsUpdate(MemberUpdate[StreamsGroup]):
         ).next()
         if current is not member.current:
             self.write(r.CurrentAssignmentKey(group.group_id, member_id), current)
-            self._time_revocation(member_id)
+            self._update_rebalance_deadline(member_id)
         return current
 
     # -- time
 
     def begin(self) -> None:
-        """Give all members a new session, and the whole time again to give up tasks: the group was
-        read from the log.
-        """
-        # Members must not take the endpoints of another coordinator for those of this one.
+        """Restart all session and rebalance timeouts, after the group was loaded from the log."""
+        # Derive the endpoint epoch from the leader epoch, so that members do not mistake the
+        # endpoints from a former coordinator for current ones.
         self.group.memory.endpoint_epoch = (self.context.leader_epoch & 0x7FFF) << 16
         for member_id in self.group.members:
             self.expect_heartbeat(member_id)
-            self._time_revocation(member_id)
+            self._update_rebalance_deadline(member_id)
 
     def expect_heartbeat(self, member_id: str) -> None:
-        """Begin a new session, as long as is configured now."""
+        """Start a new session, with the timeout that is currently configured."""
         self.group.memory.set(
             Deadline.SESSION, member_id, self.due_ms(self.config.session_timeout_ms)
         )
@@ -226,11 +227,11 @@ def _assignment_configs(config: StreamsGroupConfig) -> tuple[r.AssignmentConfig,
 
 
 def with_new_target(update: StreamsUpdate, finish: Finish, *, reply: Any = LATER) -> Outcome[Any]:
-    """Commit the update, assign all tasks, and let `finish` take the last steps, all in one turn.
+    """Commit the update, assign all tasks, and call `finish`, all in one turn.
 
-    Large groups have thousands of tasks. So they are divided in slices, and the result is written
-    in parts. Its epoch comes last: until then, the group's epoch is ahead, and another coordinator
-    would assign the tasks again.
+    A large group has thousands of tasks. So the assignment is computed in slices, and written in
+    parts. The target epoch is written last. If the coordinator fails before that, the group epoch
+    is still ahead, and the next coordinator assigns the tasks again.
     """
     group = update.group
     config = update.config
@@ -239,7 +240,8 @@ def with_new_target(update: StreamsUpdate, finish: Finish, *, reply: Any = LATER
 
     def store(shard: Groups, context: TurnContext) -> Outcome[Any]:
         stored = shard.require_type(group.group_id, StreamsGroup)
-        stored.memory = group.memory  # The records of a new group do not have its memory.
+        # A group that was created by this update has been replayed without its in-memory state.
+        stored.memory = group.memory
         return _store_targets(stored, found, finish, reply, context)
 
     return Outcome(
@@ -253,35 +255,38 @@ def _assign(
     config: StreamsGroupConfig,
     found: list[tuple[str, TaskSets]],
 ) -> Generator[None]:
-    """Find the members whose target changes. Only those with the group's topology get tasks."""
+    """Compute the assignment, and append each target that has changed to `found`.
+
+    Members with an outdated topology get no tasks.
+    """
     members: dict[str, AssignedMember] = {}
-    for place, (member_id, member) in enumerate(group.members.items()):
-        if place % TARGETS_PER_WRITE == 0:
+    for index, (member_id, member) in enumerate(group.members.items()):
+        if index % TARGETS_PER_WRITE == 0:
             yield
         target = group.targets.get(member_id, TaskSets())
         current = member.current
         if member.metadata.topology_epoch >= configured.topology.epoch:
             offsets = group.memory.task_offsets.get(member_id)
-            with_state = (target.standby | current.standby | current.warmup).union(
-                current.active
-            ) - target.active
+            replicas = target.standby | current.standby | current.warmup
+            with_state = replicas.union(current.active) - target.active
             process_id = member.metadata.process_id or member_id
             members[member_id] = AssignedMember(
                 process_id, target.active, with_state, {} if offsets is None else offsets.offsets
             )
+
     wanted = WantedTasks(
         configured.task_counts if configured.problem is None else {},
         configured.stateful,
         config.num_standby_replicas,
     )
     targets: Mapping[str, TaskSets] = yield from assign_sticky(members, wanted)
-    group.memory.moves = (
-        (yield from cold_moves(group, targets, configured, config))
-        if config.num_warmup_replicas
-        else {}
-    )
-    for place, member_id in enumerate(group.members):
-        if place % TARGETS_PER_WRITE == 0:
+    if config.num_warmup_replicas:
+        group.memory.moves = yield from cold_moves(group, targets, configured, config)
+    else:
+        group.memory.moves = {}
+
+    for index, member_id in enumerate(group.members):
+        if index % TARGETS_PER_WRITE == 0:
             yield
         target = targets.get(member_id, TaskSets())
         if group.targets.get(member_id) != target:
@@ -295,6 +300,7 @@ def _store_targets(
     reply: Any | Later,
     context: TurnContext,
 ) -> Outcome[Any]:
+    """Write the next part of the targets. The last part adds the target epoch and `finish`."""
     records = [
         CoordinatorRecord(r.TargetMemberKey(group.group_id, member_id), target)
         for member_id, target in targets[:TARGETS_PER_WRITE]
@@ -306,10 +312,13 @@ def _store_targets(
             records,
             then=lambda _, context: _store_targets(group, rest, finish, reply, context),
         )
+
     update = StreamsUpdate(group, context)
     for key, target in records:
         update.write(key, target)
-    has_tasks = update.configured.problem is None  # If not, the next assignment need not wait.
+    # Without tasks, store the timestamp 0, so that the next assignment does not wait for the
+    # assignment interval.
+    has_tasks = update.configured.problem is None
     update.write(
         r.TargetEpochKey(group.group_id),
         r.TargetEpochValue(group.epoch, context.now.wall_ms if has_tasks else 0),

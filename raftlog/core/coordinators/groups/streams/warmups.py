@@ -1,10 +1,12 @@
-"""Lets the state of a task be restored on another instance before the task moves there.
+"""Restores the state of a task on another instance before the task moves there.
 
-Without it, a task that moves stands still until its new member has read the changelog. Here the old
-member goes on with the task, and the new one restores its state as a warm-up task. They change
-places when the new one has caught up. Members say how much state they have since version 1 of the
-heartbeat; a task moves at once to a member that does not. So does each task after another broker
-has become the coordinator, because no record keeps what members have said.
+Without this, a task that moves would pause until its new member has read the changelog. Instead,
+the old member continues to run the task, while the new member restores the state as a warm-up task.
+The task moves when the new member has caught up.
+
+Members report how much state they have from version 1 of the heartbeat on. A task moves at once to
+a member that does not report it. All tasks also move at once after the coordinator has changed,
+because no record stores these reports.
 """
 
 from __future__ import annotations
@@ -27,31 +29,25 @@ def cold_moves(
     configured: ConfiguredTopology,
     config: StreamsGroupConfig,
 ) -> Generator[None, None, dict[Task, Move]]:
-    """Return the tasks that a member runs whose state must be restored elsewhere before they can
-    move.
+    """Return the moves of running tasks that must wait until their state is restored.
 
     Yields after each small step.
     """
     runners: dict[Task, str] = {}
-    for place, (member_id, member) in enumerate(group.members.items()):
-        if place % MEMBERS_PER_STEP == 0:
+    for index, (member_id, member) in enumerate(group.members.items()):
+        if index % MEMBERS_PER_STEP == 0:
             yield
         if member.metadata.topology_epoch >= configured.topology.epoch:
-            runners.update(
-                {
-                    task: member_id
-                    for task in member.current.active
-                    if task.subtopology_id in configured.stateful
-                }
-            )
+            for task in member.current.active:
+                if task.subtopology_id in configured.stateful:
+                    runners[task] = member_id
+
     moves = {}
-    for place, (member_id, target) in enumerate(targets.items()):
-        if place % MEMBERS_PER_STEP == 0:
+    for index, (member_id, target) in enumerate(targets.items()):
+        if index % MEMBERS_PER_STEP == 0:
             yield
-        offsets, process_id = (
-            group.memory.task_offsets.get(member_id),
-            group.members[member_id].metadata.process_id,
-        )
+        offsets = group.memory.task_offsets.get(member_id)
+        process_id = group.members[member_id].metadata.process_id
         if offsets is None:
             continue
         for task in sorted(target.active & runners.keys()):
@@ -62,7 +58,7 @@ def cold_moves(
 
 
 def end_warm_moves(group: StreamsGroup, member_id: str, config: StreamsGroupConfig) -> None:
-    """A member has said how much state it has: the tasks whose state is restored may move to it."""
+    """Release the waiting moves to a member whose reported state has caught up."""
     memory = group.memory
     if memory.moves:
         offsets = memory.task_offsets.get(member_id, TaskOffsets())
@@ -74,15 +70,14 @@ def end_warm_moves(group: StreamsGroup, member_id: str, config: StreamsGroupConf
 
 
 def target_of(group: StreamsGroup, member_id: str, config: StreamsGroupConfig) -> TaskSets:
-    """Return what a member should have now: its target, but for tasks whose state is not restored
-    yet.
-    """
+    """Return a member's target, adjusted for the tasks that wait for their warm-up."""
     target = group.targets.get(member_id, TaskSets())
     moves = group.memory.moves
     staying = frozenset(task for task, move in moves.items() if move.old == member_id)
     coming = frozenset(task for task, move in moves.items() if move.new == member_id)
     if not staying and not coming:
         return target
+    # Only the first `num.warmup.replicas` moves of the whole group warm up at the same time.
     warming = coming.intersection(islice(moves, config.num_warmup_replicas))
     return TaskSets(
         active=(target.active - coming) | staying, standby=target.standby - staying, warmup=warming
