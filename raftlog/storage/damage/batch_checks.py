@@ -1,6 +1,4 @@
-"""Checks batches that were read from a log: their CRCs, and the offsets and epochs that no CRC
-covers.
-"""
+"""Checks the batches of a read: their CRCs, and their offsets and epochs, which no CRC covers."""
 
 from __future__ import annotations
 
@@ -23,10 +21,10 @@ from raftlog.storage.damage.inspection import (
 def ascending_batches(
     batches: Buffer, start_offset: Offset
 ) -> Iterator[tuple[BatchHeader, memoryview]]:
-    """Yield the batches of a read from `start_offset`, each with a right CRC and a later offset.
+    """Yield the batches of a read from `start_offset`, and check their CRCs and their order.
 
-    This is for a walk through a damaged log, which may have placeholders and unknown epochs. A
-    damaged length or offset must not make it stand still or go back.
+    Use this to iterate over a damaged log, which may have placeholders and unknown epochs. The
+    checks ensure that a damaged length or offset can't make the caller loop or move backwards.
 
     Raises CorruptMessage, UnsupportedForMessageFormat.
     """
@@ -35,6 +33,7 @@ def ascending_batches(
     next_offset = start_offset
     while position < len(view):
         header = verify(view, position)
+        # The first batch may begin before `start_offset`, but it must reach that offset.
         first_new_offset = header.base_offset if position else header.last_offset
         if first_new_offset < next_offset:
             raise CorruptMessage(f"offset {header.base_offset} follows offset {next_offset - 1}")
@@ -63,7 +62,10 @@ class BatchCheck:
 
     @property
     def needs_next_batch(self) -> bool:
-        """True if only the next batch can confirm the offsets: the read is the rest of one batch."""
+        """True if the read has one batch, and that begins before the requested offset.
+
+        Only the next batch can then confirm its offsets.
+        """
         return self._begins_early and self.count == 1
 
     def in_slices(self) -> Generator[None]:

@@ -1,4 +1,4 @@
-"""Finds the leader epochs of a log in its batches, if their own file is damaged."""
+"""Rebuilds the leader epochs of a log from its batches, if their checkpoint is damaged."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from raftlog.storage.segments.segment_reader import SegmentReader
 async def epochs_in(files: Files, segment_paths: Sequence[str]) -> EpochCache:
     """Return the leader epochs of these segments, which are in order. Raises StorageError."""
     epochs = EpochCache()
-    # The first batch of an epoch counts only when the next batch does not contradict it.
+    # No CRC covers the epoch. So the first batch of an epoch counts only if the next batch does not
+    # contradict it.
     unconfirmed: BatchHeader | None = None
     for path in segment_paths:
         base_offset = int(PurePosixPath(path).stem)
@@ -30,19 +31,14 @@ async def epochs_in(files: Files, segment_paths: Sequence[str]) -> EpochCache:
         )
         with closing(SegmentReader.open(files, path)) as reader:
             async for piece in salvage(reader, expected, ends_early=True):
-                if (
-                    not isinstance(piece, Salvaged)
-                    or piece.header.leader_epoch < epochs.latest_epoch
-                ):
+                if not isinstance(piece, Salvaged):
                     continue
-                if (
-                    unconfirmed is not None
-                    and unconfirmed.leader_epoch <= piece.header.leader_epoch
-                ):
+                epoch = piece.header.leader_epoch
+                if epoch < epochs.latest_epoch:
+                    continue
+                if unconfirmed is not None and unconfirmed.leader_epoch <= epoch:
                     epochs.assign(unconfirmed.leader_epoch, unconfirmed.base_offset)
-                unconfirmed = (
-                    piece.header if piece.header.leader_epoch > epochs.latest_epoch else None
-                )
+                unconfirmed = piece.header if epoch > epochs.latest_epoch else None
     if unconfirmed is not None:
         epochs.assign(unconfirmed.leader_epoch, unconfirmed.base_offset)
     return epochs

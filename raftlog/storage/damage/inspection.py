@@ -1,4 +1,8 @@
-"""Decides whether a segment and its indexes are intact. This reads the segment once."""
+"""Decides whether a segment and its indexes are intact. It reads the segment once.
+
+An inspection changes no file. `_Walk` checks each batch's CRC, offsets and leader epoch, and then
+the end of the segment. `_IndexCheck` compares the indexes with the same batches.
+"""
 
 from __future__ import annotations
 
@@ -88,17 +92,17 @@ class Inspection:
     has_gaps: bool = False
     ends_early: bool = False  # There is a gap between the last batch and the next segment.
     is_unreadable: bool = False  # The problem is a read error.
-    is_old_format: bool = False  # The problem is no damage, and the segment must stay as it is.
-    is_layout_wrong: bool = False  # The problem is that some gap is false, or may be.
+    is_old_format: bool = False  # The format is v0 or v1. That is not damage: keep the segment.
+    is_layout_wrong: bool = False  # The problem is a gap that compaction may not explain.
     are_indexes_wrong: bool = False
     is_aborted_wrong: bool = False
-    are_epochs_wrong: bool = False  # The log's leader epochs, not those of the batches.
-    # Between two entries of the offset index, without the last batch.
+    are_epochs_wrong: bool = False  # The log's epoch cache is wrong, and the batches are right.
+    # The longest distance between two entries of the offset index, not counting its last batch.
     longest_unindexed_bytes: int = 0
 
     @property
     def reason(self) -> str:
-        """Why readers must not get the segment as it is, if that is so."""
+        """Why the segment must be closed to readers. Meaningful only if something was found."""
         return self.problem or (ABORTED_REASON if self.is_aborted_wrong else MISSING_REASON)
 
 
@@ -161,7 +165,7 @@ class _Walk:
         self._expected = expected
         self.next_offset = expected.base_offset
         self._last_position = 0  # Where the last checked batch begins.
-        self._first_gap_position: int | None = None  # Where the batch after it begins.
+        self._first_gap_position: int | None = None  # Where the batch after the first gap begins.
         self._epoch: LeaderEpoch | None = None  # The batches have it up to `_epoch_end`.
         self._epoch_end: Offset = 0
         # The last batch, if the log has another epoch for it.
@@ -190,7 +194,7 @@ class _Walk:
             at += size_bytes
             self.position += size_bytes
             self.slice_batch_count += 1
-        # What the reader has already comes first: to join it with more would copy it again.
+        # Ask for the rest of this chunk first: joining it with more bytes would copy it again.
         return len(chunk) - at if len(chunk) - at >= HEADER_BYTES else self._pace.slice_bytes
 
     def _check(self, header: BatchHeader, chunk: memoryview, at: int) -> None:
@@ -200,6 +204,7 @@ class _Walk:
             self._note_gap(base_offset)
         self.next_offset = end_offset
         self._last_position = self.position
+        # Look the epoch up only where it changes, in the batches or in the log's epoch cache.
         if header.leader_epoch != self._epoch or end_offset > self._epoch_end:
             self._check_epoch(header)
         if header.record_count == 0 and is_missing(header):
@@ -275,10 +280,11 @@ class _Walk:
             self._indexes.finish(size_bytes=self.position, end_offset=self.next_offset)
 
     def _is_last_offset_doubtful(self) -> bool:
-        """True if the only sign of compaction in a segment that ends early is its last offset.
+        """True if a segment that ends early has no gap except the one before its last batch.
 
-        No CRC covers that offset, and with the following batches lost, no batch contradicts it.
-        Compaction often leaves a single batch, so that is doubted only if the time index differs.
+        That batch's base offset may be damaged: no CRC covers it, and no later batch can contradict
+        it. But compaction often leaves a single batch, so a segment's only batch is suspected only
+        if the time index disagrees with it.
         """
         if self._expected.may_be_compacted or self._expected.layout is not None:
             return False
@@ -293,11 +299,9 @@ class _Walk:
         Only Apache Kafka leaves such gaps.
         """
         expected = self._expected
-        if expected.layout is not None:
-            return (expected.layout.size_bytes, expected.layout.end_offset) == (
-                self.position,
-                expected.end_offset,
-            )
+        layout = expected.layout
+        if layout is not None:
+            return layout.size_bytes == self.position and layout.end_offset == expected.end_offset
         if self._indexes is not None and self._indexes.has_entries_left:
             return False  # The indexes name batches that the file no longer has.
         # Without a layout, nothing proves the end. The gap is believed if Kafka can have made it.
@@ -312,9 +316,9 @@ def _wrong_epoch(header: BatchHeader) -> CorruptMessage:
 
 
 class _IndexCheck:
-    """Compares index entries with the batches.
+    """Compares index entries with the batches, in one pass over both.
 
-    Entries of Apache Kafka differ from ours, and are valid, too.
+    Apache Kafka writes other entries than raftlog does, and those are valid too.
     """
 
     def __init__(
@@ -331,14 +335,14 @@ class _IndexCheck:
         self._indexed_position = 0
         self._last_position = 0
         self._max_timestamp_ms = NO_TIMESTAMP
-        # Of the open transactions, within this segment.
+        # The first offset in this segment of each open transaction.
         self._first_offsets: dict[ProducerId, Offset] = {}
-        self._aborted_place = 0  # Of the first aborted transaction whose marker has not come.
+        self._aborted_place = 0  # The first `.txnindex` entry whose marker was not seen yet.
         self._marker_offset = self._next_marker_offset()
 
     @property
     def has_entries_left(self) -> bool:
-        """True if the indexes name batches that have not come."""
+        """True if the indexes have entries for batches that were not seen yet."""
         return self._entry_position != NEVER or self._time_offset != NEVER
 
     def check(self, header: BatchHeader, position: int, chunk: memoryview, at: int) -> None:
@@ -377,9 +381,10 @@ class _IndexCheck:
         return aborted[self._aborted_place].last_offset if has_next else NEVER
 
     def _check_aborted_entry(self, header: BatchHeader, batch: memoryview) -> None:
-        """Require an abort marker where the next entry has one. A false entry hides records.
+        """Check that the next `.txnindex` entry points to an abort marker.
 
-        A gap or a batch without records proves nothing, because the marker may have been there.
+        A false entry would hide committed records. A gap or a batch without records proves nothing,
+        because the marker may have been there.
         """
         if self._marker_offset < self._expected.base_offset:
             self._result.is_aborted_wrong = True
@@ -390,6 +395,7 @@ class _IndexCheck:
         self._marker_offset = self._next_marker_offset()
 
     def _check_transaction(self, header: BatchHeader, batch: memoryview) -> None:
+        """Track the open transactions, and check that each abort has its `.txnindex` entry."""
         if not header.is_control:
             self._first_offsets.setdefault(header.producer_id, header.base_offset)
             return
@@ -417,7 +423,6 @@ class _IndexCheck:
         if self._indexes.are_complete:
             self._note_unindexed()
             has_junk = self._indexes.offsets.is_file_longer or self._indexes.times.is_file_longer
-            lacks_newest = (
-                size_bytes > 0 and self._indexes.times.last_entry[0] != self._max_timestamp_ms
-            )
+            indexed_ms, _ = self._indexes.times.last_entry
+            lacks_newest = size_bytes > 0 and indexed_ms != self._max_timestamp_ms
             self._result.are_indexes_wrong |= has_junk or lacks_newest

@@ -1,12 +1,12 @@
-"""Replaces a damaged segment while its log is opened, so that the intact batches behind the damage
-stay.
+"""Repairs a damaged segment at startup, and keeps the intact batches after the damage.
 
-No other replica can be asked yet, so the damaged batches become placeholders, which the repair
-replaces later. The steps are in the order that a crash needs:
+No other replica can be asked yet, so the damaged batches become placeholders, which the broker's
+repair replaces later. The order of the steps makes a crash at any point safe:
 
-1. The segment's offsets are closed, on disk. Readers can't pass a placeholder after a restart.
-2. The new segment is written and synced as `.cleaned`. A start removes such files.
-3. It is renamed to `.swap`. From here on, a start completes the replacement.
+1. The segment's offsets are closed to readers, and that is saved. So even after a restart, no
+   reader skips a placeholder.
+2. The new segment is written and synced as `.cleaned`. Startup removes such files.
+3. It is renamed to `.swap`. From here on, startup completes the replacement.
 4. The damaged file is renamed to `.damaged`, and the new one takes its name.
 """
 
@@ -50,14 +50,11 @@ class SegmentRepairer:
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
             async for piece in salvage(reader, expected, ends_early=True):
                 if isinstance(piece, range):
-                    return (
-                        reader.read_error
-                        or f"offsets {piece.start} to {piece.stop - 1} are damaged"
-                    )
+                    problem = f"offsets {piece.start} to {piece.stop - 1} are damaged"
+                    return reader.read_error or problem
                 if piece.is_corrected:
-                    return (
-                        f"the header of the batch at offset {piece.header.base_offset} is damaged"
-                    )
+                    offset = piece.header.base_offset
+                    return f"the header of the batch at offset {offset} is damaged"
                 kept_bytes += len(piece.content)
         if kept_bytes < expected.size_bytes:
             return reader.read_error or f"the bytes from {kept_bytes} on are no intact batches"
@@ -88,10 +85,10 @@ class SegmentRepairer:
         return False
 
     async def has_false_offset(self, segment: Segment, expected: ExpectedSegment) -> bool:
-        """True if the batch behind the segment's end is intact, and only its offset or that of the
-        last one is wrong.
+        """True if recovery stopped at an intact batch only because a base offset is damaged.
 
-        No torn write looks like that. A cut there would leave the log with a false end.
+        The damaged offset is in that batch or in the one before it. A torn write never looks like
+        this, and a truncation here would leave the log with a wrong end offset.
         """
         last = segment.last_header()
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
@@ -113,14 +110,16 @@ class SegmentRepairer:
         *,
         torn_offset: Offset = OFFSET_MAX,
     ) -> Segment:
-        """Return the segment that has replaced this one. The damaged file is kept.
+        """Replace a damaged segment, and return the new one. The damaged file is kept.
 
-        The new segment ends before damage at or after `torn_offset`, which a crash explains.
+        Damage at or after `torn_offset` counts as a torn write: the new segment ends before it.
         """
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
             if await has_old_format(reader):
                 raise StorageError(f"{segment.path()} can't be opened: {OLD_FORMAT_REASON}")
         logger.error("%s is damaged: %s", segment.path(), problem)
+
+        # Close the offsets to readers, durably, before any placeholder exists.
         end_offset = expected.end_offset if expected.is_end_known else OFFSET_MAX
         self.damage.add(
             DamagedRange(
@@ -150,6 +149,7 @@ class SegmentRepairer:
             repaired.remove()
             raise
 
+        # The `.swap` name must be on disk before the damaged segment loses its name.
         repaired.enter(SWAP)
         await self.directory.sync_later()
         segment.close()
@@ -177,25 +177,25 @@ class SegmentRepairer:
                     return
 
     def keep(self, name: str) -> None:
-        """Take a file out of the log, and keep it for a while."""
+        """Rename a file to `NAME.TIME_MS.damaged`, which takes it out of the log."""
         kept_name = self.damage.name_to_keep(name, now_ms=self.clock.wall_ms())
         self.directory.files.rename(self.directory.file(name), self.directory.file(kept_name))
 
     async def keep_tail(self, segment: Segment, expected: ExpectedSegment) -> None:
-        """Keep a copy of the bytes behind the segment's end, if they have intact batches and there
-        is room.
+        """Save the bytes after the segment's end in a `.damaged` file.
 
-        A power loss leaves such bytes. So does damage just before a crash, and then they may be the
-        only copy.
+        This is done only if they contain intact batches, and the disk has room. A power loss leaves
+        such bytes. So does damage just before a crash, and then no other replica may have them.
         """
-        with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
+        files = self.directory.files
+        with closing(SegmentReader.open(files, segment.path())) as reader:
             pieces = salvage(reader, expected, ends_early=True, position=segment.size_bytes)
             if await anext(pieces, None) is None:
                 return
-            if not await has_room(
-                self.directory.files, self.directory.path, reader.size_bytes - segment.size_bytes
-            ):
+            tail_bytes = reader.size_bytes - segment.size_bytes
+            if not await has_room(files, self.directory.path, tail_bytes):
                 return
+
             kept_name = self.damage.name_to_keep(
                 file_name(segment.base_offset, LOG_SUFFIX), now_ms=self.clock.wall_ms()
             )
@@ -204,11 +204,8 @@ class SegmentRepairer:
                 segment.path(),
                 kept_name,
             )
-            with closing(
-                self.directory.files.open(self.directory.file(kept_name), create=True)
-            ) as copy:
+            with closing(files.open(self.directory.file(kept_name), create=True)) as copy:
                 for position in range(segment.size_bytes, reader.size_bytes, WINDOW_BYTES):
-                    copy.write_at(
-                        position - segment.size_bytes, (await reader.read(position, WINDOW_BYTES),)
-                    )
+                    window = await reader.read(position, WINDOW_BYTES)
+                    copy.write_at(position - segment.size_bytes, (window,))
                 await copy.sync_later()

@@ -1,9 +1,11 @@
 """The offsets of one log that are closed to readers, because their records are damaged.
 
-`raftlog-damage.json` keeps them across a restart. The file exists only until the log is whole. It
-is written before a damaged segment is replaced, so it names each placeholder that readers must not
-pass. It may name more: the repair inspects each segment that it names, and opens what is intact.
-A crash may lose a suspicion that was not saved yet. The next check then meets that damage again.
+`raftlog-damage.json` keeps them across a restart, and is removed when the log is whole again.
+
+The file is written before a damaged segment is replaced. So it always covers every placeholder
+that readers must not skip. It may cover more: the repair inspects each segment that it names, and
+opens what is intact. A crash may lose a suspected range that was not saved yet. The next check
+then finds that damage again.
 """
 
 from __future__ import annotations
@@ -29,15 +31,15 @@ logger = logging.getLogger(__name__)
 
 
 class DamagedRange(msgspec.Struct, frozen=True, kw_only=True):
-    """Offsets that readers do not get."""
+    """Offsets that are closed to readers. The field names are stored in the damage file."""
 
     start_offset: Offset
     end_offset: Offset
     reason: str
-    # The batches look intact, but may differ from those of the other replicas. No inspection can
-    # tell, so only a copy of the whole log, or the operator, opens the range.
+    # The range is untrusted: its batches look intact, but may differ from the other replicas. No
+    # inspection can tell, so only replicating the whole log, or the operator, opens the range.
     is_doubtful: bool = False
-    is_outdated: bool = False  # The doubt is that the log comes from an old copy of a disk.
+    is_outdated: bool = False  # The range is untrusted because the disk is a stale clone.
     # An inspection has found the damage. Otherwise a read has only suspected it.
     is_confirmed: bool = False
 
@@ -67,7 +69,7 @@ NO_DAMAGE: Final = StoredDamage()
 
 
 class LogDamage:
-    """What is wrong with one log. It is true if there is something to repair."""
+    """The known damage of one log. The object is truthy if there is something to repair."""
 
     __slots__ = (
         "has_no_copy",
@@ -91,10 +93,10 @@ class LogDamage:
         self.is_start_unexplained = False  # After a crash: see `has_unexplained_start`.
         # The only replica lacked these oldest offsets at the start.
         self.lost_start: range | None = None
-        # The start has rebuilt these. They are reported later.
+        # The files that were rebuilt at startup. They are reported later.
         self.rebuilt: tuple[RebuiltFile, ...] = ()
         self.stored = NO_DAMAGE  # What the file has.
-        # The start has found these files without segments.
+        # The index files that startup has found without a `.log` file.
         self.stray_indexes: tuple[str, ...] = ()
 
     def __bool__(self) -> bool:
@@ -152,22 +154,15 @@ class LogDamage:
 
     def confirm(self, offsets: range, reason: str) -> None:
         """Close all these offsets, for a reason that an inspection has found."""
-        self.replace(
-            offsets,
-            [
-                DamagedRange(
-                    start_offset=offsets.start,
-                    end_offset=offsets.stop,
-                    reason=reason,
-                    is_confirmed=True,
-                )
-            ],
+        confirmed = DamagedRange(
+            start_offset=offsets.start, end_offset=offsets.stop, reason=reason, is_confirmed=True
         )
+        self.replace(offsets, [confirmed])
 
     def doubt(self, offsets: range, reason: str, *, is_outdated: bool = False) -> None:
-        """Close these offsets until the log is copied whole.
+        """Mark these offsets as untrusted: they stay closed until the whole log is replicated.
 
-        What was derived from them is read again then.
+        The producer state and the aborted transactions are then rebuilt from them.
         """
         self.add(
             DamagedRange(
@@ -182,9 +177,10 @@ class LogDamage:
         self.replay_from(offsets.start)
 
     def doubt_gaps_above(self, offset: Offset) -> None:
-        """Doubt the suspected gaps above `offset`, which compaction or a power loss has made.
+        """Mark the suspected gaps above `offset` as untrusted.
 
-        An inspection would take each gap of a compacted log for compaction.
+        Either compaction or a power loss has made them. An inspection can't tell which, and would
+        accept every gap of a compacted log.
         """
         for found in self.ranges:
             if found.end_offset > offset and not found.is_confirmed:
@@ -213,11 +209,11 @@ class LogDamage:
         self._set(found.within(offsets) for found in self.ranges)
 
     def end_doubt(self) -> None:
-        """Open all doubtful ranges, after a copy of the whole log or at the operator's request."""
+        """Open all untrusted ranges, after the log was replicated again or the operator asked."""
         self._set(found for found in self.ranges if not found.is_doubtful)
 
     def end_outdated(self) -> None:
-        """Open the ranges that are doubtful only because the disk is an old copy."""
+        """Open the ranges that are untrusted only because the disk is a stale clone."""
         self._set(found for found in self.ranges if not found.is_outdated)
 
     def replay_from(self, offset: Offset) -> None:
@@ -267,6 +263,9 @@ class LogDamage:
 
 
 def kept_since_ms(kept_name: str) -> int:
-    """Return the wall time in the name of a damaged file, or OFFSET_MAX so that it never expires."""
-    time_ms = kept_name.removesuffix(DAMAGED_SUFFIX).rpartition(".")[2]
+    """Return the wall time in the name of a `.damaged` file.
+
+    If the name has none, return OFFSET_MAX, so that the file never expires.
+    """
+    _, _, time_ms = kept_name.removesuffix(DAMAGED_SUFFIX).rpartition(".")
     return int(time_ms) if time_ms.isdecimal() else OFFSET_MAX

@@ -30,7 +30,7 @@ class SegmentWriter:
     def __init__(
         self, segment: Segment, files: Files, epochs: EpochCache, *, timestamp_ms: int
     ) -> None:
-        """Placeholders get `timestamp_ms`, so that retention does not delete their offsets early."""
+        """Placeholders get `timestamp_ms`, so that retention does not delete them too early."""
         self.segment = segment
         self.end_offset: Offset = segment.base_offset
         self.missing: list[range] = []  # The offsets of the placeholders that wait for a repair.
@@ -51,7 +51,7 @@ class SegmentWriter:
         self.end_offset = header.end_offset
 
     def append_placeholder(self, kind: Placeholder, offsets: range) -> None:
-        """The offsets that no segment with this base can have are left out."""
+        """Append placeholder batches for `offsets`, as far as the segment's index can reach."""
         offsets = range(
             offsets.start, min(offsets.stop, self.segment.base_offset + RELATIVE_OFFSET_MAX)
         )
@@ -63,9 +63,10 @@ class SegmentWriter:
             self.missing.append(offsets)
 
     async def finish(self, aborted: AbortedIndex, *, keeps_layout: bool) -> None:
-        """Bring the segment to disk, and read it again. It takes its own entries from `aborted`.
+        """Sync the segment, read it back to verify it, and then write and sync its indexes.
 
-        Raises StorageError if it is damaged already: this disk can't be repaired.
+        The segment takes the entries of `aborted` whose markers are within its offsets. Raises
+        StorageError if the new segment is damaged already: no repair can work on such a disk.
         """
         segment = self.segment
         for place in range(len(aborted)):
@@ -76,7 +77,7 @@ class SegmentWriter:
             base_offset=segment.base_offset,
             end_offset=self.end_offset,
             size_bytes=segment.size_bytes,
-            # After a crash, the log does not know those of its newest batches yet.
+            # Skip the check of epochs: after a crash, the log does not know the newest ones yet.
             epochs=EpochCache(),
         )
         await segment.sync_later()

@@ -1,8 +1,11 @@
 """Finds the intact batches of a damaged segment, and the offsets that are missing between them.
 
 The CRC of a batch does not cover its base offset, length, leader epoch and magic byte. These can be
-derived from the neighbours and from the log's leader epochs, so such a batch is corrected. It is
-not lost.
+derived from the neighbouring batches and from the log's leader epochs, so a batch with such damage
+is corrected. A batch whose offset stays uncertain is dropped, and its offsets count as missing.
+
+`_candidates` finds the batches that match their CRC. `salvage` then decides the offset of each
+candidate by comparing it with the previous and the following one.
 """
 
 from __future__ import annotations
@@ -60,17 +63,17 @@ async def salvage(
     position: int = 0,
     is_dense: bool = False,
 ) -> AsyncIterator[Salvaged | range]:
-    """Yield the intact batches and the missing offsets of a segment from byte `position` on, in
-    order.
+    """Yield the intact batches and the missing offsets from byte `position` on, in order.
 
-    A gap counts as missing only if damaged bytes lie in it. Other gaps come from compaction.
+    A gap counts as missing only if it contains damaged bytes. Other gaps come from compaction.
     With `ends_early`, the offsets after the last intact batch are not yielded.
-    With `is_dense`, the segment had no gaps, so a batch beside damage must be anchored.
+    With `is_dense`, the segment is known to have had no gaps. A batch next to damage is then kept
+    only if its neighbours confirm its offset.
     """
     next_offset = expected.base_offset
     is_after_damage = False
     previous: _Candidate | None = None
-    rival: _Candidate | None = None  # It was left out because it overlaps the next batch.
+    rival: _Candidate | None = None  # The last candidate, if it was dropped for an overlap.
     async for candidate, following in _with_following(_candidates(reader, expected, position)):
         is_after_damage |= candidate.follows_damage
         if candidate.follows_damage and _has_zeroed_offset(candidate, following, expected):
@@ -87,8 +90,9 @@ async def salvage(
             if not is_anchored:
                 is_after_damage = True
                 continue
+
         if batch is not None and rival is not None:
-            # Either of the two may have the wrong offset. Only the batch after them can vouch.
+            # Either of the two may have the wrong offset. Only the batch after them can decide.
             is_vouched_for = batch.header.end_offset == _start_of(following, expected)
             batch = batch if is_vouched_for else None
             rival = None
@@ -99,6 +103,7 @@ async def salvage(
         if batch is None:
             is_after_damage = True
             continue
+
         if is_after_damage and next_offset < batch.header.base_offset:
             yield range(next_offset, batch.header.base_offset)
         yield _with_known_epoch(batch, (previous, following), expected)
@@ -121,6 +126,7 @@ def _is_inside(header: BatchHeader, next_offset: Offset, expected: ExpectedSegme
 
 
 def _start_of(following: _Candidate | None, expected: ExpectedSegment) -> Offset:
+    """Return the base offset of the following batch, or the segment's end if there is none."""
     return expected.end_offset if following is None else following.batch.header.base_offset
 
 
@@ -161,7 +167,7 @@ def _is_anchored(
     header = candidate.batch.header
     is_before_damage = not candidate.ends_file if following is None else following.follows_damage
     if not candidate.follows_damage and not is_before_damage:
-        return True  # A start can't always know that Apache Kafka has compacted the segment.
+        return True  # No damage is near. A gap may come from a compaction by Apache Kafka.
     if following is not None and not _is_inside(following.batch.header, next_offset, expected):
         is_before_damage = True  # An impossible offset contradicts nothing.
     joins_previous = header.base_offset == next_offset
@@ -205,7 +211,10 @@ def _at_true_offset(
 def _with_known_epoch(
     batch: Salvaged, neighbours: Iterable[_Candidate | None], expected: ExpectedSegment
 ) -> Salvaged:
-    """Give a batch the epoch that the log has for it, unless a neighbour contradicts the log, too."""
+    """Correct a batch's leader epoch to the one that the log has for its offsets.
+
+    If a neighbour contradicts the log too, the log may be wrong, and the batch stays unchanged.
+    """
     header = batch.header
     if has_known_epoch(header, expected.epochs):
         return batch
@@ -214,9 +223,8 @@ def _with_known_epoch(
         for each in neighbours
     ):
         return batch
-    return _corrected(
-        batch, header._replace(leader_epoch=expected.epochs.epoch_at(header.last_offset))
-    )
+    known_epoch = expected.epochs.epoch_at(header.last_offset)
+    return _corrected(batch, header._replace(leader_epoch=known_epoch))
 
 
 def _corrected(batch: Salvaged, header: BatchHeader) -> Salvaged:
@@ -269,9 +277,8 @@ async def batch_at(reader: SegmentReader, position: int, end: int) -> Salvaged |
     """Return the batch at `position` if it has its CRC, and ends at or before byte `end`."""
     try:
         header = parse_header(await reader.read(position, HEADER_BYTES))
-        if header.magic != MAGIC or not HEADER_BYTES <= header.size_bytes <= min(
-            end - position, BATCH_BYTES_MAX
-        ):
+        size_bytes_max = min(end - position, BATCH_BYTES_MAX)
+        if header.magic != MAGIC or not HEADER_BYTES <= header.size_bytes <= size_bytes_max:
             return None
         content = await reader.read(position, header.size_bytes)
         return Salvaged(verify(content), content)
@@ -298,10 +305,8 @@ async def _next_batch(
     """Return the position of the first intact batch after a damaged one, or `end`."""
     # The value of a record may look like a batch. So the damaged batch's own length is tried first.
     if end - damaged_position >= HEADER_BYTES:
-        claimed_end = (
-            damaged_position
-            + parse_header(await reader.read(damaged_position, HEADER_BYTES)).size_bytes
-        )
+        damaged = parse_header(await reader.read(damaged_position, HEADER_BYTES))
+        claimed_end = damaged_position + damaged.size_bytes
         if await _is_length_true(reader, expected, range(damaged_position, claimed_end), end):
             return claimed_end
 
@@ -309,10 +314,10 @@ async def _next_batch(
     for start in range(damaged_position + 1, end, SEARCH_BYTES):
         chunk = bytes(await reader.read(start, SEARCH_BYTES + HEADER_BYTES))
         for match in pattern.finditer(chunk):
-            if _may_belong(parse_header(chunk, match.start()), expected) and await batch_at(
-                reader, start + match.start(), end
-            ):
-                return start + match.start()
+            header = parse_header(chunk, match.start())
+            position = start + match.start()
+            if _may_belong(header, expected) and await batch_at(reader, position, end):
+                return position
         await asyncio.sleep(0)
     return end
 
@@ -331,9 +336,7 @@ async def _is_length_true(
 
 
 def _header_pattern(base_offset: Offset) -> re.Pattern[bytes]:
-    """Return a pattern for the start of a header: the high bytes of a base offset, and the magic
-    byte.
-    """
+    """Return a pattern that finds headers by the high bytes of their offset and the magic byte."""
     high_parts = {
         offset >> 32 for offset in (base_offset, min(base_offset + RELATIVE_OFFSET_MAX, NEVER))
     }
@@ -343,7 +346,10 @@ def _header_pattern(base_offset: Offset) -> re.Pattern[bytes]:
 
 
 def _may_belong(header: BatchHeader, expected: ExpectedSegment) -> bool:
-    """True if the segment can have this batch. One inside a record's value rarely passes that."""
+    """True if the batch's offsets and epoch are possible in this segment.
+
+    This rejects most batches that are only the value of a record.
+    """
     end_offset_max = expected.end_offset if expected.is_end_known else NEVER
     is_inside = expected.base_offset <= header.base_offset and header.end_offset <= end_offset_max
     return is_inside and has_known_epoch(header, expected.epochs)

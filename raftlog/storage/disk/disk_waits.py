@@ -11,7 +11,7 @@ Result = TypeVar("Result")
 
 
 class DiskWaits:
-    """The operations that are under way off the event loop. Several threads may use it."""
+    """The disk operations that are running in threads. Several threads may use this object."""
 
     def __init__(self) -> None:
         self._waits: dict[DiskWait, None] = {}
@@ -20,7 +20,10 @@ class DiskWaits:
         return list(self._waits.copy())
 
     async def during(self, work: Awaitable[Result], path: str, *, is_sync: bool = False) -> Result:
-        """Return the result of `work`, and list it meanwhile. `is_sync`: it flushes to the disk."""
+        """Await `work`, and list it as waiting for the disk until it ends.
+
+        Set `is_sync` if the operation flushes data to the disk.
+        """
         wait = DiskWait(path)
         self._waits[wait] = None
         try:

@@ -1,4 +1,8 @@
-"""Ranges of the operating system's files that wait to be sent. See zero_copy.py for the rules."""
+"""Ranges of a file that wait to be sent with zero-copy.
+
+An unsent range holds a pin. If the log closes the file, the pin keeps the descriptor open until
+the last range is sent or dropped. `storage/reads/zero_copy.py` has the rules for truncation.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +17,13 @@ from raftlog.environment import Buffer, File, FileRange
 from raftlog.errors import StorageError
 from raftlog.system import descriptors, page_cache
 
-CACHED_FOR_S: Final = 0.001  # Pages that were in the cache so recently are taken to be still there.
-# In this process. Each may come to keep a descriptor. Beyond it, the records of further files are
-# copied.
+# Pages that were in the page cache this recently are assumed to be there still.
+CACHED_FOR_S: Final = 0.001
+# The limit for the whole process, because each pin may keep a descriptor open. Above the limit,
+# the records of further files are copied.
 PINS_MAX: Final = 1024
 
-# By `id`. A loan that keeps its file open has the status of that file.
+# All pins, by `id`. The value is the file's status once the pin has taken over the descriptor.
 _pins: Final[dict[int, os.stat_result | None]] = {}
 
 
@@ -39,7 +44,7 @@ def has_room_for_pin() -> bool:
 
 
 def is_kept(fd: int) -> bool:
-    """Return True if a loan keeps this file open, because a range of it is not sent yet.
+    """Return True if a pin keeps this file open, because a range of it is not sent yet.
 
     Raises OSError.
     """
@@ -50,7 +55,7 @@ def is_kept(fd: int) -> bool:
 
 
 class FilePin:
-    """The unsent ranges of one open file share this. It ends with the last of them."""
+    """Keeps a file open for its unsent ranges. The pin ends with its last reference."""
 
     __slots__ = ("__weakref__", "file", "path")
 
@@ -60,7 +65,7 @@ class FilePin:
         _pins[id(self)] = None
 
     def keep(self, file: ZeroCopyFile) -> None:
-        """Take the descriptor of a file that is being closed, and close it at the end of the loan."""
+        """Take over a file that the log is closing, and close it when the pin ends."""
         try:
             _pins[id(self)] = os.fstat(file.fileno())
             self.file = file
@@ -70,8 +75,8 @@ class FilePin:
 
     def __del__(self) -> None:
         if _pins.pop(id(self), None) is not None and self.file is not None:
-            # The last close of a removed file frees its blocks, which takes long. An executor has
-            # locks, which a finalizer must not take.
+            # The last close of a removed file frees its blocks, which is slow, so a thread does it.
+            # It is a bare thread, because an executor has locks that a finalizer must not take.
             with contextlib.suppress(OSError, RuntimeError):
                 if not os.fstat(self.file.fileno()).st_nlink:
                     _thread.start_new_thread(self.file.close, ())
@@ -99,9 +104,8 @@ class OsFileRange(FileRange):
     def send(self, socket_fd: int, size_bytes_max: int) -> int | None:
         file = self._file()
         size_bytes = min(size_bytes_max, self._size_bytes)
-        if time.monotonic() > self._cached_s + CACHED_FOR_S and not file.is_cached(
-            self._position, size_bytes
-        ):
+        is_check_due = time.monotonic() > self._cached_s + CACHED_FOR_S
+        if is_check_due and not file.is_cached(self._position, size_bytes):
             return None
         sent_bytes = page_cache.send(file.fileno(), socket_fd, self._position, size_bytes)
         if not sent_bytes:
@@ -114,7 +118,8 @@ class OsFileRange(FileRange):
 
     async def read(self) -> Buffer:
         copy = await self._file().read_at_cold(self._position, self._size_bytes)
-        self._file()  # A file that was given up meanwhile may have been written again.
+        # Check the pin again. If it lost the file during the read, the bytes may be newer ones.
+        self._file()
         if len(copy) != self._size_bytes:
             raise self._lost()
         return copy

@@ -1,4 +1,4 @@
-"""Brings a whole file system to disk with one call.
+"""Syncs a whole file system with one call.
 
 For thousands of files, this is much faster than an fsync of each.
 """
@@ -21,12 +21,10 @@ LOGS_SYNCED_EACH_MAX: Final = 100
 
 
 def worth_syncing(file_system: FileSystem | None, *, logs: int) -> FileSystem | None:
-    """Return the file system if it is better synced as a whole than the files of so many logs."""
-    return (
-        file_system
-        if file_system is not None and logs > LOGS_SYNCED_EACH_MAX and file_system.can_sync
-        else None
-    )
+    """Return the file system if one sync of it is better than a sync of each log, else None."""
+    if file_system is not None and logs > LOGS_SYNCED_EACH_MAX and file_system.can_sync:
+        return file_system
+    return None
 
 
 class OsFileSystem:
@@ -35,8 +33,8 @@ class OsFileSystem:
     def __init__(self, path: str, fd: int) -> None:
         self._path = path
         self._has_failed = False
-        # Linux reports each failed write since it was opened, also if another program has synced
-        # meanwhile.
+        # The descriptor stays open. A sync through it reports each write that has failed since it
+        # was opened, even if another program has synced in between.
         self._fd = fd
 
     @property
@@ -59,7 +57,7 @@ class OsFileSystem:
 
     async def sync_later(self) -> None:
         try:
-            # This may be closed, and its descriptor reused, before the thread is done.
+            # The thread gets its own descriptor: ours may be closed and reused before it ends.
             copy = OsFileSystem(self._path, SPARE.call(os.dup, self._fd))
         except OSError as error:
             self._has_failed = True

@@ -1,8 +1,12 @@
-"""The operating system's files: the production `environment.Files`. Only this module opens files.
+"""The operating system's files: the production implementation of `environment.Files`.
 
-A read tries the page cache first (on Linux; elsewhere it may block); if the disk is needed, a
-thread of aiofiles reads. Writes go to the page cache. Only the owner can read the files, because
-the metadata log has the credentials of users.
+A log opens its files only through this interface, so that tests can inject any fault.
+
+- A read tries the page cache first, and uses a thread if the disk is needed. Only Linux can read
+  without waiting; on other systems the first attempt may block.
+- A write goes to the page cache. It is durable only after a sync. After one failed sync of an open
+  file, every later sync of it fails too.
+- Only the owner can read the files, because the metadata log contains the credentials of users.
 """
 
 from __future__ import annotations
@@ -54,9 +58,9 @@ from raftlog.system.files import (
 )
 from raftlog.system.locks import try_lock
 
-_BUFFERS_MAX: Final = 1024  # Per write. The system refuses more (IOV_MAX).
+_BUFFERS_MAX: Final = 1024  # The system refuses more buffers in one write (IOV_MAX).
 
-# The errors of a file system without RWF_NOWAIT, or if the page is not in the cache.
+# A cached read fails with these if the page is not cached, or the file system lacks RWF_NOWAIT.
 _WOULD_WAIT: Final = frozenset({errno.EAGAIN, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 
 _Result = TypeVar("_Result")
@@ -74,18 +78,17 @@ def _open_patiently(path: str, flags: int) -> int:
 
 
 def _failure(verb: str, path: str, error: OSError) -> StorageError:
-    advice = (
-        "; the disk is not at fault: raise the limit of open files" if is_shortage(error) else ""
-    )
+    advice = ""
+    if is_shortage(error):
+        advice = "; the disk is not at fault: raise the limit of open files"
     return StorageError(f"can't {verb} {path}: {error.strerror or error}{advice}")
 
 
 class _Syncs:
-    """The syncs of one open file.
+    """Runs the syncs of one open file, one at a time, and remembers the first failure.
 
-    Linux reports a failed write to only one of them, which may have been cancelled or may end last.
-
-    So they run one after the other, and after a failure all fail.
+    Linux reports a failed write to only one fsync. The caller of that fsync may have been
+    cancelled, or another fsync may return first. So after one failure, every later sync fails too.
     """
 
     __slots__ = ("_lock", "error")
@@ -177,7 +180,7 @@ class OsFile:
                 return None
             raise _failure("read", self._path, error) from error
         if size == size_bytes:
-            return buffer  # To return bytes would copy it once more.
+            return buffer  # Converting it to bytes would make another copy.
         if offset + size < self.size():
             return None  # The rest is not in the page cache.
         del buffer[size:]
@@ -187,11 +190,12 @@ class OsFile:
         return self._fd
 
     def _duplicate(self) -> OsFile | None:
-        """Return a copy for a thread: this file may be closed, and its descriptor reused, before
-        the thread is done.
+        """Return this file with a new descriptor, for use in a thread.
 
-        Return None if descriptors are short. The caller then blocks, which keeps further work from
-        piling up.
+        The original may be closed, and its descriptor reused, before the thread ends.
+
+        Return None if the process is short of descriptors. The caller then does the work on the
+        event loop, which keeps further work from piling up.
         """
         try:
             return OsFile(self._path, duplicate(self._fd)) if SPARE.refill() else None
@@ -222,7 +226,7 @@ class OsFile:
     def _reads_without_waiting(self) -> bool:
         """Return False if the file system refuses RWF_NOWAIT.
 
-        It may then wait even for cached pages.
+        Such a file system may block even when the pages are cached.
         """
         if pread_cached is None:
             return False
@@ -261,8 +265,8 @@ class OsFile:
             return False
 
         def look(fd: int) -> bool:
-            # This comes first: a range that ends later leaves its pages in a socket, where `evict`
-            # finds them.
+            # Look for pins first. A range that is sent after this check leaves its pages in a
+            # socket, where `evict` finds them.
             was_kept = is_kept(fd)
             self._syncs.run(fd)
             return was_kept or not page_cache.evict(fd, offset)
@@ -286,6 +290,7 @@ class OsFile:
 
         if copy is None:
             return run()
+        # The thread closes the duplicate, so it must run even if the caller is cancelled.
         running = asyncio.get_running_loop().run_in_executor(None, run)
         return await OS_WAITS.during(asyncio.shield(running), self._path)
 
@@ -330,6 +335,7 @@ class OsFile:
             if pin is None:
                 os.close(fd)
             else:
+                # Ranges of this file are still unsent. The pin closes the descriptor later.
                 pin.keep(OsFile(self._path, fd))
 
 
@@ -372,7 +378,7 @@ class OsFiles:
             except FileExistsError:
                 pass
             except FileNotFoundError:
-                # Rare. To check the parents first would cost every new partition a call.
+                # A parent is missing. That is rare, so it is not checked in advance.
                 os.makedirs(native_path(path), exist_ok=True)
         except OSError as error:
             raise _failure("create directory", path, error) from error
@@ -454,6 +460,7 @@ class OsFiles:
             with open(temporary, "wb", opener=_open_patiently) as file:
                 file.write(content)
                 file.flush()
+                # Sync before the rename, so that a crash leaves the old content or the new one.
                 sync_file(file.fileno())
             patiently(os.replace, native_path(temporary), native_path(path))
         except OSError as error:

@@ -1,4 +1,4 @@
-"""Whether a disk has room for a copy."""
+"""Checks that a disk has room for a copy of a file."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Final
 
 from raftlog.environment import Files
 
-# Left free by a copy: a full disk would take the other partitions offline.
+# A copy must leave this much free, because a full disk would take the other partitions offline.
 SPARE_BYTES: Final = 16 * 1024 * 1024
 
 

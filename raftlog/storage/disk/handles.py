@@ -1,8 +1,7 @@
-"""Open files: thousands of segments share a few hundred descriptors, and a log's parts share its
-directory.
+"""Limits the number of open files, so that thousands of segments share a few hundred descriptors.
 
-OpenFiles uses the second-chance algorithm, not least-recently-used: a use costs one attribute
-assignment on the data path.
+`OpenFiles` evicts with the second-chance algorithm instead of least-recently-used, because then a
+use costs only one attribute assignment on the data path.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ def open_files_max() -> int:
 
 
 class Holder(Protocol):
-    """Keeps a file open until it is told to release it."""
+    """An object that keeps one file open until it is told to release it, such as a segment."""
 
     used: bool  # Set at each use.
 
@@ -34,9 +33,7 @@ class Holder(Protocol):
 
 
 class OpenFiles:
-    """Opens files for holders and closes those that were not used for the longest time beyond
-    `files_max`.
-    """
+    """Opens files for holders. At `files_max`, it first closes one that was not used lately."""
 
     def __init__(self, files: Files, *, files_max: int | None = None) -> None:
         if files_max is None:
@@ -50,7 +47,7 @@ class OpenFiles:
         return len(self._holders)
 
     def open(self, path: str, holder: Holder, *, create: bool = False) -> File:
-        """Raises StorageError."""
+        """Open a file for `holder`, and close others if necessary. Raises StorageError."""
         # While descriptors are short, fewer files stay open.
         while len(self._holders) >= self._files_max or (self._holders and not SPARE.refill()):
             oldest = self._holders.popleft()
@@ -59,28 +56,28 @@ class OpenFiles:
                 self._holders.append(oldest)
             else:
                 oldest.release()
-        # This comes last: the process may have no other descriptor left.
+        # Open only after closing: the process may have had no descriptor left.
         file = self.files.open(path, create=create)
         self._holders.append(holder)
         return file
 
     def forget(self, holder: Holder) -> None:
-        """The holder has closed its file itself."""
+        """Stop tracking a holder that closes its file itself."""
         self._holders.remove(holder)
 
     def close_in(self, directory: str) -> None:
         """Close the files in a directory, also those that a late read has opened again."""
-        for holder in [
-            holder for holder in self._holders if holder.path().startswith(f"{directory}/")
-        ]:
+        prefix = f"{directory}/"
+        inside = [holder for holder in self._holders if holder.path().startswith(prefix)]
+        for holder in inside:
             self.forget(holder)
             holder.release()
 
 
 class PartitionDirectory:
-    """The directory of one log.
+    """The directory of one log, shared by all parts of that log.
 
-    It may be renamed while the log is open: then `path` is set anew.
+    The directory may be renamed while the log is open. Then `path` is updated.
     """
 
     __slots__ = ("files", "handles", "path")
@@ -108,7 +105,7 @@ class PartitionDirectory:
         self.files.remove(self.file(name))
 
     def sync(self) -> None:
-        """Put the names of its files on disk, blocking."""
+        """Sync the directory, so that the names of its files are durable. Blocks."""
         self.files.sync_directory(self.path)
 
     async def sync_later(self) -> None:

@@ -1,8 +1,8 @@
-"""Waits for files that are held: Windows can't rename or remove a file that is open, nor a
-directory with such a file in it.
+"""Waits for files that another program has open, which the code calls "held".
 
-A virus scanner opens a file for a moment after it was written. The waits here leave the event loop
-free. On other systems nothing is ever held, so nothing here pauses.
+Windows can't rename or remove an open file, nor a directory that contains one. For example, a
+virus scanner opens a file for a moment after it was written. The waits here do not block the event
+loop. On other systems no file is ever held, so nothing here waits.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ logger = logging.getLogger("raftlog.storage.held")  # Operators set its level by
 
 
 async def retry(attempt: Callable[[], bool]) -> bool:
-    """Call `attempt` until it returns True. Return False if it has not within HELD_S_MAX."""
+    """Call `attempt`, with backoff, until it returns True. Return False after HELD_S_MAX."""
     waited_s = 0.0
     while not attempt():
         if waited_s >= HELD_S_MAX:
@@ -35,9 +35,9 @@ async def retry(attempt: Callable[[], bool]) -> bool:
 
 
 async def insist(attempt: Callable[[], bool], path: str) -> None:
-    """As `retry`, for background work that can't be given up.
+    """Call `attempt` until it returns True, for background work that can't be abandoned.
 
-    After HELD_S_MAX it warns, and then tries once a second.
+    After HELD_S_MAX, log a warning, and then try once a second without a limit.
     """
     if not await retry(attempt):
         logger.warning(

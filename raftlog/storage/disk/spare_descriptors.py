@@ -1,8 +1,7 @@
-"""File descriptors that a node holds back, so that it can open a file when the process has no
-others.
+"""A reserve of file descriptors, so that a node can open a file when the process has run out.
 
-The limit on connections normally prevents that. But a burst of connections is accepted before the
-first one is refused, and threads need descriptors, too.
+The limit on connections normally prevents a shortage. But a burst of connections is accepted
+before the first one is refused, and threads need descriptors too.
 """
 
 from __future__ import annotations
@@ -16,7 +15,8 @@ from typing import Final, TypeVar
 
 SPARE_COUNT: Final = 16
 RETRY_PAUSE_S: Final = 0.01
-RETRIES_MAX: Final = 100  # Without a spare one. Threads may be about to close theirs.
+# The retries when the reserve is empty. Other threads may be about to close their descriptors.
+RETRIES_MAX: Final = 100
 
 Result = TypeVar("Result")
 
@@ -27,14 +27,17 @@ def is_shortage(error: OSError) -> bool:
 
 
 class SpareDescriptors:
-    """Descriptors of the null device. There are none until `hold`. Several threads may use it."""
+    """Open descriptors of the null device, which are closed to make room for a real file.
+
+    The reserve is empty until `hold` is called. Several threads may use this object.
+    """
 
     def __init__(self) -> None:
         self._wanted_count = 0
         self._held: list[int] = []
 
     def hold(self, count: int = SPARE_COUNT) -> None:
-        """Keep this many from now on."""
+        """Set the size of the reserve, and fill it."""
         self._wanted_count = count
         while len(self._held) > count:
             self._give_up_one()

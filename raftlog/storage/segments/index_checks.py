@@ -1,9 +1,7 @@
 """Compares index entries with the batches of their segment.
 
-An index is only a cache, and its file has no checksum.
-
-To check a whole index would read the whole segment. So an entry that comes from a file is checked
-when it is used.
+An index is only a cache, and its file has no checksum. Checking a whole index would read the whole
+segment, so an entry that was loaded from a file is checked when it is used.
 """
 
 from __future__ import annotations
@@ -19,8 +17,9 @@ from raftlog.storage.segments.stepwise_reads import Steps
 
 
 def _header(data: Buffer, *, start_offset: Offset, room_bytes: int) -> BatchHeader | None:
-    """Return the header in `data`, or None unless it looks like that of a batch from `start_offset`
-    on with at most `room_bytes`.
+    """Return the header in `data` if it is plausible, else None.
+
+    The batch must begin at or after `start_offset`, and have at most `room_bytes`.
     """
     if len(data) < HEADER_BYTES:
         return None
@@ -34,9 +33,9 @@ def _header(data: Buffer, *, start_offset: Offset, room_bytes: int) -> BatchHead
 
 
 def names_batch(index: OffsetIndex, position: int, data: Buffer, size_bytes: int) -> bool:
-    """Return True if `data` begins with the very batch that the entry at `position` names.
+    """Return True if `data` begins with exactly the batch that the entry at `position` names.
 
-    The segment has `size_bytes`.
+    `size_bytes` is the size of the segment.
     """
     start_offset, last_offset = index.offsets_at(position)
     header = _header(data, start_offset=start_offset, room_bytes=size_bytes - position)
@@ -44,23 +43,20 @@ def names_batch(index: OffsetIndex, position: int, data: Buffer, size_bytes: int
 
 
 def fits(index: OffsetIndex, position: int, size_bytes: int) -> Steps[bool]:
-    """Return True if a batch begins at an entry's `position`, after the offset of the entry before
-    and not after its own.
+    """Return True if the index entry at `position` matches the batches. Works in steps.
 
-    Works in steps.
+    A batch must begin there. Its base offset must be above the offset of the previous entry, and
+    not above the offset of this entry.
 
     Kafka's followers write one entry for several batches, with the position of the first and the
-    offset of the last. If the batch does not have the entry's offset, a second one must follow it.
+    offset of the last. So if the batch ends before the entry's offset, a second batch must follow.
     """
     start_offset, last_offset = index.offsets_at(position)
     for _ in range(2):
         if position + HEADER_BYTES > size_bytes:
             return False
-        header = _header(
-            (yield position, HEADER_BYTES),
-            start_offset=start_offset,
-            room_bytes=size_bytes - position,
-        )
+        data = yield position, HEADER_BYTES
+        header = _header(data, start_offset=start_offset, room_bytes=size_bytes - position)
         if header is None or header.base_offset > last_offset:
             return False
         # Kafka's cleaner names the last record that it has kept, which may be inside the batch.
@@ -74,15 +70,16 @@ def fits(index: OffsetIndex, position: int, size_bytes: int) -> Steps[bool]:
 def newest_in(
     scan: Scan, is_wanted: Callable[[], bool], on_header: Callable[[BatchHeader], None]
 ) -> Steps[tuple[int, Offset]]:
-    """Return the largest timestamp in ms that `scan` finds, and the last offset of the first batch
-    that has it.
+    """Return the largest timestamp in ms that `scan` finds, and its offset. Works in steps.
 
-    Works in steps.
+    The offset is the last one of the first batch with that timestamp. The scan stops early when
+    `is_wanted` returns False.
     """
     timestamp_ms = NO_TIMESTAMP
     offset = 0
     while is_wanted() and (wanted := scan.wanted()) is not None:
-        for _, header, _ in scan.feed((yield wanted)):
+        data = yield wanted
+        for _, header, _ in scan.feed(data):
             on_header(header)
             if header.max_timestamp_ms > timestamp_ms:
                 timestamp_ms = header.max_timestamp_ms

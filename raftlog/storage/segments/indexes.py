@@ -1,8 +1,10 @@
-"""The indexes of a segment: arrays in memory, Kafka's `.index`, `.timeindex` and `.txnindex` files
-on disk.
+"""The indexes of a segment: Kafka's `.index`, `.timeindex` and `.txnindex`, as arrays in memory.
 
 Entries are written to the files at a roll, flush or close. After a crash, indexes above the
 recovery point are rebuilt.
+
+In this module, a *position* is a byte position in the `.log` file, and a *place* is the number of
+an entry in an index.
 """
 
 from __future__ import annotations
@@ -47,8 +49,8 @@ class OffsetIndex:
 
     def __init__(self, base_offset: Offset) -> None:
         self.base_offset = base_offset
-        self.written_count = 0  # So many entries are in the file.
-        self.is_file_longer = False  # The file may have wrong entries behind them.
+        self.written_count = 0  # The number of entries that are in the file.
+        self.is_file_longer = False  # If True, the file may have invalid entries after those.
         # The entries up to this position come from the file. See index_checks.py.
         self.unchecked_position = 0
         self._offsets = array("I")
@@ -63,7 +65,7 @@ class OffsetIndex:
         return self._positions[-1] if self._positions else 0
 
     def append(self, last_offset: Offset, position: int) -> None:
-        """Add that the batch at `position` ends with `last_offset`."""
+        """Add an entry: the batch at `position` ends with `last_offset`."""
         self._offsets.append(last_offset - self.base_offset)
         self._positions.append(position)
 
@@ -73,9 +75,7 @@ class OffsetIndex:
             yield self.base_offset + self._offsets[place], self._positions[place]
 
     def position_for(self, offset: Offset) -> int:
-        """Return the position from which to search for `offset`: that of the last entry at or
-        before it, or 0.
-        """
+        """Return the position of the last entry at or before `offset`, or 0. Search from there."""
         after = bisect_right(self._offsets, offset - self.base_offset)
         return self._positions[after - 1] if after else 0
 
@@ -94,17 +94,18 @@ class OffsetIndex:
         return self._positions[after - 1] if after else 0
 
     def offsets_at(self, position: int) -> tuple[Offset, Offset]:
-        """Return the offset after that of the entry before the one at `position`, and the offset of
-        this entry.
+        """Return the first and last offset that the batch of the entry at `position` may have.
+
+        The first is one above the offset of the previous entry. The last is this entry's offset.
         """
         place = bisect_left(self._positions, position)
-        return self.base_offset + (
-            self._offsets[place - 1] + 1 if place else 0
-        ), self.base_offset + self._offsets[place]
+        relative_start = self._offsets[place - 1] + 1 if place else 0
+        return self.base_offset + relative_start, self.base_offset + self._offsets[place]
 
     def span_behind(self, offset: Offset, size_bytes: int) -> tuple[int, int] | None:
-        """Return the positions of two entries behind `offset` that are at least `size_bytes` apart,
-        or None.
+        """Return the positions of two entries after `offset`, at least `size_bytes` apart.
+
+        Return None if the index has no such entries.
         """
         after = bisect_right(self._offsets, offset - self.base_offset)
         if after < len(self._offsets) and self._positions[after] <= self.unchecked_position:
@@ -114,11 +115,9 @@ class OffsetIndex:
         if after == len(self._offsets):
             return None
         place = bisect_left(self._positions, self._positions[after] + size_bytes)
-        return (
-            None
-            if place == len(self._offsets)
-            else (self._positions[after], self._positions[place])
-        )
+        if place == len(self._offsets):
+            return None
+        return self._positions[after], self._positions[place]
 
     def truncate(self, size_bytes: int) -> None:
         """Remove the entries of batches at `size_bytes` and beyond."""
@@ -146,16 +145,19 @@ class OffsetIndex:
 
     @classmethod
     def parse(cls, base_offset: Offset, content: Buffer) -> OffsetIndex:
-        """Read the content of an index file.
+        """Parse the content of an index file.
 
-        It ends where entries stop growing: Kafka preallocates zeros.
+        The index ends where the entries stop growing, because Kafka preallocates the file with
+        zeros.
         """
         index = cls(base_offset)
         pairs = array("I")
         pairs.frombytes(bytes(content[: len(content) // OFFSET_ENTRY_BYTES * OFFSET_ENTRY_BYTES]))
         if sys.byteorder == "little":
             pairs.byteswap()
-        index._offsets, index._positions = pairs[0::2], pairs[1::2]
+        index._offsets = pairs[0::2]
+        index._positions = pairs[1::2]
+
         last_offset = -1
         last_position = 0
         for count, (offset, position) in enumerate(
@@ -210,15 +212,14 @@ class TimeIndex:
             yield self._timestamps[place], self.base_offset + self._offsets[place]
 
     def entry_before(self, timestamp_ms: int) -> tuple[int, Offset]:
-        """Return the entry from which to search for the first record at or after `timestamp_ms`, or
-        (NO_TIMESTAMP, base offset).
+        """Return the last entry with a timestamp below `timestamp_ms`. Search from its offset.
+
+        Return (NO_TIMESTAMP, base offset) if there is no such entry.
         """
         before = bisect_left(self._timestamps, timestamp_ms)
-        return (
-            (self._timestamps[before - 1], self._offsets[before - 1] + self.base_offset)
-            if before
-            else (NO_TIMESTAMP, self.base_offset)
-        )
+        if not before:
+            return NO_TIMESTAMP, self.base_offset
+        return self._timestamps[before - 1], self._offsets[before - 1] + self.base_offset
 
     def truncate(self, end_offset: Offset) -> None:
         """Remove the entries at `end_offset` and beyond."""
@@ -280,7 +281,7 @@ class AbortedIndex:
 
     @property
     def last_offset(self) -> Offset:
-        """Where the last marker is. There must be an entry."""
+        """The offset of the last abort marker. The index must not be empty."""
         return self[len(self) - 1].last_offset
 
     def append(self, transaction: AbortedTransaction) -> None:
@@ -303,14 +304,15 @@ class AbortedIndex:
     def collect(
         self, start_offset: Offset, end_offset: Offset, found: list[AbortedTransaction]
     ) -> bool:
-        """Add the transactions between two offsets to `found`.
+        """Add the transactions that overlap a range of offsets to `found`.
 
-        Return True if there can't be any in later segments.
+        Return True if later segments can't have any more of them.
         """
         for place in range(self._first_ending_at(start_offset), len(self)):
             transaction = self[place]
             if transaction.first_offset < end_offset:
                 found.append(transaction)
+            # Every transaction that began below `end_offset` had ended by this marker.
             if transaction.last_stable_offset >= end_offset:
                 return True
         return False
@@ -348,7 +350,8 @@ class AbortedIndex:
             transaction = AbortedTransaction(*fields)
             if (
                 version != _ABORTED_VERSION
-                or not last_offset < transaction.last_offset >= transaction.first_offset
+                or transaction.last_offset <= last_offset
+                or transaction.last_offset < transaction.first_offset
             ):
                 raise ValueError(f"entry {len(index)} is damaged")
             last_offset = transaction.last_offset

@@ -1,7 +1,8 @@
-"""Tells from the names of a segment's files how far a crash has let their renames come.
+"""Finds out from the file names how far the renames of a segment got before a crash.
 
-`SegmentFiles.enter` renames them one by one, the offset index first and the log last. So the
-offset index shows whether the renames have begun, and the log shows whether they are complete.
+`SegmentFiles.enter` renames the files one by one, the offset index first and the `.log` file last.
+So the offset index shows whether the renames have begun, and the `.log` file shows whether they
+are complete.
 """
 
 from __future__ import annotations
@@ -19,17 +20,21 @@ from raftlog.storage.segments.segment_files import (
 
 
 def has_swap_begun(directory: PartitionDirectory, base_offset: Offset) -> bool:
-    """True if the indexes without a stage belong to the `.swap` log. Raises StorageError."""
+    """True if the index files without a stage suffix belong to the `.swap` segment.
+
+    Raises StorageError.
+    """
     files = directory.files
     if files.exists(directory.file(file_name(base_offset, INDEX_SUFFIX + SWAP))):
         return False
-    # The former log goes before the first rename. But a power loss may leave the new one two names.
+    # The old `.log` file is gone before the first rename. But after a power loss, the new file may
+    # exist under both names, and then the sizes are equal.
     path = directory.file(file_name(base_offset, LOG_SUFFIX))
     return not files.exists(path) or files.size(path) == files.size(path + SWAP)
 
 
 def undo_partial_deletions(directory: PartitionDirectory) -> None:
-    """Give the indexes back to the segments whose logs were not renamed. Raises StorageError."""
+    """Rename `.deleted` indexes back if their `.log` file was not renamed. Raises StorageError."""
     names = set(directory.names())
     ending = INDEX_SUFFIX + DELETED
     stems = sorted(name.removesuffix(ending) for name in names if name.endswith(ending))

@@ -1,4 +1,17 @@
-"""The segments of one log: one object finds, reads, rolls, truncates, deletes and replaces them."""
+"""The segments of one log: finds, reads, rolls, truncates, deletes and replaces them.
+
+The segments are sorted by base offset, and only the last one is appended to. A truncation removes
+segments from the newest backwards, and retention from the oldest forwards, so that an interrupted
+removal leaves no gap in the middle of the log.
+
+Compaction replaces segments in Kafka's steps, so that a crash leaves the old ones or the new one:
+
+1. `begin_cleaned` creates the new segment with the suffix `.cleaned`. Startup removes such files.
+2. The caller fills, seals and syncs it.
+3. `prepare_swap` renames it to `.swap` and syncs the directory. From here on, startup completes the
+   replacement. So a truncation or deletion must call `discard_swap` first.
+4. `swap` renames the old segments to `.deleted`, and then removes the suffix of the new one.
+"""
 
 from __future__ import annotations
 
@@ -35,9 +48,8 @@ class EndsEarly(Exception):
 class LogSegments:
     """The segments of one log, oldest first.
 
-    There is always one; records are appended to the last, `active`.
-
-    Every method that changes files raises StorageError.
+    There is always at least one. Records are appended to the last one, `active`. Every method that
+    changes files raises StorageError.
     """
 
     def __init__(
@@ -55,7 +67,7 @@ class LogSegments:
         self.changes = 0
         self.is_abandoned = False  # The log was deleted, has moved, or its disk has failed.
         self.are_names_synced = True  # The directory on disk has the names of all files.
-        # Gets a segment whose files are to go after so many ms.
+        # Called with a deleted segment, and the delay in ms after which its files must be removed.
         self.on_deleted: Callable[[Segment, int], None] | None = None
         self._directory = directory
         self._clock = clock
@@ -63,7 +75,7 @@ class LogSegments:
         self._bases = [segment.base_offset for segment in segments]
         # Rolled segments whose indexes are in memory, the latest last.
         self._read_lately: list[Segment] = []
-        # It is about to replace others; its files end with `.swap`.
+        # The compacted segment that is about to replace others. Its files end with `.swap`.
         self._swapping: Segment | None = None
         # Cache: segments with abort markers. None until needed.
         self._aborting: list[Segment] | None = None
@@ -120,29 +132,23 @@ class LogSegments:
         end_offset: Offset | None,
         minimum_one_batch: bool,
     ) -> Buffer | None:
-        """Return whole batches of one segment from the batch that holds `start_offset`, or None
-        where the disk is needed.
+        """Return whole batches of one segment, beginning with the one that holds `start_offset`.
 
-        No batch reaches beyond `end_offset`; None is the log's end.
+        This reads only from the page cache. It returns None if the caller must use `read_cold`.
+        No batch reaches beyond `end_offset`, where None means the end of the log.
         """
         bases = self._bases
-        place = (
-            len(bases) - 1
-            if start_offset >= bases[-1]
-            else max(bisect_right(bases, start_offset) - 1, 0)
-        )
+        if start_offset >= bases[-1]:
+            place = len(bases) - 1
+        else:
+            place = max(bisect_right(bases, start_offset) - 1, 0)
         while place < len(bases):
             segment = self._segments[place]
             if not segment.is_index_loaded:
                 return None
+            segment_end = self._end_within(place, end_offset)
             data = run_cached(
-                segment,
-                segment.read(
-                    start_offset,
-                    size_bytes_max,
-                    self._end_within(place, end_offset),
-                    minimum_one_batch,
-                ),
+                segment, segment.read(start_offset, size_bytes_max, segment_end, minimum_one_batch)
             )
             if data is not BEHIND:
                 return data
@@ -158,9 +164,9 @@ class LogSegments:
         end_offset: Offset | None,
         minimum_one_batch: bool,
     ) -> Buffer:
-        """As `read`, off the event loop where the disk is needed.
+        """Do what `read` does, off the event loop where the disk is needed.
 
-        Of no use if `changes` grew meanwhile. Raises EndsEarly.
+        The caller must discard the result if `changes` grew meanwhile. Raises EndsEarly.
         """
         place = max(bisect_right(self._bases, start_offset) - 1, 0)
         while place < len(self._segments):
@@ -177,17 +183,17 @@ class LogSegments:
                 break
             if segment is not self.active and not segment.ends_early:
                 raise EndsEarly(segment)
+            # Look the segment up again: the list may have changed during the awaits.
             place = self._segments.index(segment) + 1
         return b""
 
     def _end_within(self, place: int, end_offset: Offset | None) -> Offset | None:
-        """Return `end_offset` if the segment at `place` reaches beyond it."""
-        return (
-            None
-            if end_offset is None
-            or (place + 1 < len(self._bases) and end_offset >= self._bases[place + 1])
-            else end_offset
-        )
+        """Return `end_offset` if the segment at `place` may reach beyond it, else None."""
+        if end_offset is None:
+            return None
+        if place + 1 < len(self._bases) and end_offset >= self._bases[place + 1]:
+            return None
+        return end_offset
 
     async def load_indexes(self, segment: Segment) -> None:
         if not segment.is_index_loaded:
@@ -196,9 +202,7 @@ class LogSegments:
             self._keep_indexes(segment)
 
     def _keep_indexes(self, segment: Segment) -> None:
-        """Keep the indexes of a rolled segment in memory, and drop those that were not used for the
-        longest time.
-        """
+        """Keep the indexes of a rolled segment in memory, and evict the least recently used."""
         self._forget_read(segment)
         self._read_lately.append(segment)
         if len(self._read_lately) > INDEXES_KEPT:
@@ -211,27 +215,27 @@ class LogSegments:
     # --- aborted transactions ---------------------------------------------------------------------
 
     def add_aborted(self, transaction: AbortedTransaction) -> None:
-        """A marker in the active segment has aborted this transaction."""
+        """Add a transaction that a marker in the active segment has aborted."""
         self.active.aborted.append(transaction)
         self._aborting = None
 
     def aborted_between(self, start_offset: Offset, end_offset: Offset) -> list[AbortedTransaction]:
-        """Return the aborted transactions that have a batch or their marker between two offsets
-        below the last stable offset.
+        """Return the aborted transactions that have a batch or their marker between two offsets.
+
+        The range must be below the last stable offset.
         """
         segments = self.with_aborted()
         found = list[AbortedTransaction]()
-        for place in range(
-            bisect_left(segments, start_offset, key=lambda segment: segment.aborted.last_offset),
-            len(segments),
-        ):
+        first = bisect_left(segments, start_offset, key=lambda segment: segment.aborted.last_offset)
+        for place in range(first, len(segments)):
             if segments[place].aborted.collect(start_offset, end_offset, found):
                 break
         return found
 
     def aborted_in(self, start_offset: Offset, size_bytes: int) -> list[AbortedTransaction]:
-        """Return the aborted transactions in batches that `read` has returned from `start_offset`
-        on, and perhaps some after them.
+        """Return the aborted transactions in `size_bytes` that were read from `start_offset`.
+
+        The result may also include later transactions.
         """
         place = max(bisect_right(self._bases, start_offset) - 1, 0)
         segment = self._segments[place]
@@ -253,7 +257,7 @@ class LogSegments:
     def configure(self, config: TopicConfig) -> None:
         self.config = config
         self.active.index_interval_bytes = config.index_interval_bytes
-        # No segment is rolled for its age before.
+        # Up to this age, no segment is rolled by time, whatever its jitter is.
         self._young_ms_max = config.segment_ms_max - config.segment_jitter_ms
 
     def must_roll(
@@ -273,13 +277,15 @@ class LogSegments:
             last_offset, size_bytes=size_bytes, index_bytes_max=config.segment_index_bytes
         ):
             return True
+
+        # As in Kafka, age is measured by record timestamps, and by the clock if there are none.
         first_ms = segment.first_timestamp_ms
         if first_ms is None or first_ms < 0:
             first_ms = segment.roll_timestamp_ms()
         age_ms = now_ms - segment.created_ms if first_ms is None else max_timestamp_ms - first_ms
-        return age_ms > self._young_ms_max and age_ms > config.segment_ms_max - self._jitter_ms(
-            segment
-        )
+        if age_ms <= self._young_ms_max:
+            return False  # The usual case, which need not compute the jitter.
+        return age_ms > config.segment_ms_max - self._jitter_ms(segment)
 
     def _jitter_ms(self, segment: Segment) -> int:
         """Return how much earlier than segment.ms this segment is rolled.
@@ -308,7 +314,8 @@ class LogSegments:
         old = self.active
         new = self.new_segment(base_offset)
         old.seal()
-        # In a compacted log, a lost end would otherwise look like a gap of Apache Kafka's cleaner.
+        # A compacted log records the size and the end of the segment. Otherwise lost batches at its
+        # end would look like a gap that Apache Kafka's cleaner has left.
         old.layout = (
             Layout(size_bytes=old.size_bytes, end_offset=base_offset)
             if self.config.compacts
@@ -328,7 +335,7 @@ class LogSegments:
     # --- truncating and deleting ------------------------------------------------------------------
 
     def are_free_above(self, offset: Offset) -> bool:
-        """Return whether the files that a cut at `offset` removes can be removed without waiting."""
+        """True if no other program has a file open that a truncation to `offset` would remove."""
         return self._is_swap_free() and all(
             segment.is_free() for segment in self._segments[bisect_right(self._bases, offset) :]
         )
@@ -337,7 +344,7 @@ class LogSegments:
         return self._swapping is None or self._swapping.is_free()
 
     def truncate_to(self, offset: Offset) -> Offset:
-        """Cut all batches that reach `offset` or beyond and return where the log ends then."""
+        """Remove all batches that reach `offset` or beyond, and return the new log end offset."""
         self.discard_swap()
         while self.active.base_offset > offset:
             self._take_out(len(self._segments) - 1).remove()
@@ -360,8 +367,9 @@ class LogSegments:
     async def check_expired(
         self, now_ms: int, check: Callable[[Segment], Awaitable[None]] = Segment.check_newest
     ) -> None:
-        """`check` the age of the segments that retention would delete at this wall time, so that it
-        does not hold the event loop for that.
+        """Call `check` for each segment that retention would delete at the wall time `now_ms`.
+
+        This verifies their timestamps in advance, so that retention need not block the event loop.
         """
         if not self.config.deletes or self.config.retention_ms < 0:
             return
@@ -371,23 +379,24 @@ class LogSegments:
                 return
             if not segment.is_removed and segment.newest_ms() < time_ms:
                 await check(segment)
+            # Ask again: the check may have corrected the timestamp.
             if not segment.is_removed and segment.newest_ms() >= time_ms:
                 return
 
     def is_empty_active(self, segment: Segment) -> bool:
-        """Retention ends at such a segment.
+        """True for an empty active segment, at which retention stops.
 
-        It passes the empty ones that Kafka's cleaner leaves.
+        Retention does not stop at the empty rolled segments that Kafka's cleaner leaves.
         """
         return segment is self.active and segment.size_bytes == 0
 
     def delete_oldest(self, count: int) -> None:
-        """Delete `count` segments.
+        """Delete up to `count` of the oldest segments.
 
-        Their files go after `file.delete.delay.ms` if `on_deleted` is set, else at once.
+        If `on_deleted` is set, their files are removed after `file.delete.delay.ms`, else at once.
 
-        A held segment stays for now, and so do those after it: the next start would take a gap for
-        the end of the log.
+        The deletion stops at a segment that another program has open. Skipping it would leave a
+        gap, which the next startup would take for the end of the log.
         """
         if not self._is_swap_free():
             return
@@ -429,20 +438,22 @@ class LogSegments:
         return segment
 
     async def prepare_swap(self, cleaned: Segment, replaced: Sequence[Segment]) -> bool:
-        """Put on disk that `cleaned` is complete.
+        """Mark `cleaned` as complete on disk. After a crash, startup then completes the swap.
 
-        Return False, and remove it, if the log was changed meanwhile or `replaced` stay held.
-
-        If it crashes from now on, the next start completes the replacement.
+        Return False, and remove `cleaned`, if the log has changed meanwhile, or if another program
+        keeps one of the files open.
         """
         changes = self.changes
         await cleaned.wait_until_free()
         if changes != self.changes:
             cleaned.remove()
             return False
+
         cleaned.enter(SWAP)
         self._swapping = cleaned
         await self._directory.sync_later()
+
+        # Wait until `swap` can rename all files. A change of the log ends the wait early.
         is_free = await locked_files.retry(
             lambda: (
                 changes != self.changes
@@ -457,9 +468,7 @@ class LogSegments:
         return True
 
     def swap(self, cleaned: Segment, replaced: Sequence[Segment]) -> None:
-        """Put a prepared segment in the place of adjacent rolled ones, whose files get the suffix
-        `.deleted`.
-        """
+        """Replace adjacent rolled segments by a prepared one. Their files become `.deleted`."""
         for segment in replaced:
             segment.enter(DELETED)
         cleaned.enter("")
@@ -482,13 +491,14 @@ class LogSegments:
         self._changed()
 
     def aborted_changed(self) -> None:
-        """Segments have got other aborted transactions."""
+        """Drop the cache of `with_aborted`, after the aborted transactions of a segment changed."""
         self._aborting = None
 
     def discard_swap(self) -> None:
-        """Give up a prepared replacement before the log is cut: no start may complete it.
+        """Remove a prepared replacement durably, before the log is truncated or loses segments.
 
-        Blocks if there is one.
+        Otherwise a startup would complete the swap, and bring removed records back. This blocks if
+        there is such a replacement.
         """
         if self._swapping is not None:
             self._swapping.remove()
@@ -502,7 +512,7 @@ class LogSegments:
             segment.close()
 
     def abandon(self) -> None:
-        """Close the files; a flush that is running leaves the rest alone."""
+        """Close the files, and make a running flush skip the remaining segments."""
         self.changes += 1
         self.is_abandoned = self.are_names_synced = True
         for segment in self._segments:

@@ -1,7 +1,7 @@
-"""Tells the message formats v0 and v1 from damage.
+"""Distinguishes the message formats v0 and v1 from damage.
 
-Apache Kafka wrote them before 0.11, or when a topic asked for them, and keeps them in compacted
-logs. raftlog can't read them. But they are intact, so no repair may replace them.
+Apache Kafka wrote them before 0.11, or when a topic was configured for them, and keeps them in
+compacted logs. raftlog can't read them. But they are intact, so no repair may replace them.
 """
 
 from __future__ import annotations
@@ -47,6 +47,6 @@ def _old_message_bytes(start: Buffer, file_bytes: int) -> int | None:
 
 
 def _is_intact(message: Buffer) -> bool:
-    """The CRC rules out a damaged magic byte."""
+    """True if an old message matches its CRC, and so is not a v2 batch with a damaged magic."""
     _, _, crc, _ = _START.unpack_from(message)
     return zlib.crc32(message[_CRC_END:]) == int(crc)

@@ -1,4 +1,4 @@
-"""Reading the batches of a log file one after the other, with or without a check of their CRCs."""
+"""Reads the batches of a `.log` file in order, with or without a check of their CRCs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from raftlog.environment import Buffer, File
 from raftlog.errors import CorruptMessage, UnsupportedForMessageFormat
 from raftlog.protocol.batches import HEADER_BYTES, MAGIC, BatchHeader, parse_header, size_at, verify
 
-# Looked through in one turn of the event loop: 500 of the smallest batches, or 3 ms.
+# Scanned in one turn of the event loop: 500 of the smallest batches, or 3 ms.
 CHUNK_BYTES: Final = 64 * 1024
 # Larger reads are made off the event loop even if the page cache has the bytes.
 CACHED_BYTES_MAX: Final = 1 << 20
@@ -20,9 +20,10 @@ Found: TypeAlias = tuple[int, BatchHeader, memoryview]
 
 
 class Scan:
-    """Says which bytes to read next and finds the batches in them. It does no I/O itself.
+    """Finds the batches in a range of a file, without doing any I/O itself.
 
-    It ends at `end` or before the first bad batch; then `problem` says what is wrong.
+    The caller reads the bytes that `wanted` names, and passes them to `feed`. The scan ends at
+    `end`, or before the first bad batch. In that case `problem` says what is wrong.
     """
 
     def __init__(self, start: int, end: int, *, crc: bool) -> None:
@@ -59,6 +60,7 @@ class Scan:
                         f"a record batch of {size_bytes} bytes is cut after {left_bytes}"
                     )
                 if size_bytes > len(view) - at:
+                    # The batch is incomplete in this chunk. The next read gets all of it.
                     self._size_bytes = max(CHUNK_BYTES, size_bytes)
                     break
                 header = self._header(view, at)
@@ -91,11 +93,10 @@ def batches_between(file: File, start: int, end: int) -> Iterator[Found]:
 
 
 async def chunks(file: Callable[[], File], scan: Scan) -> AsyncIterator[list[Found]]:
-    """Yield the batches that `scan` finds, a chunk at a time.
+    """Yield the batches that `scan` finds, a chunk at a time. The event loop runs in between.
 
-    The event loop runs between two chunks.
-
-    `file` is called for each chunk: meanwhile other segments may have taken the descriptor.
+    `file` is called for each chunk, because the file may have been closed meanwhile to free its
+    descriptor.
     """
     while (wanted := scan.wanted()) is not None:
         yield scan.feed(await read_warm(file(), *wanted))

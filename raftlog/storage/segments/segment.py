@@ -1,4 +1,11 @@
-"""One segment of a log: a `.log` file of record batches and its indexes, named by its base offset."""
+"""One segment of a log: a `.log` file of record batches and its indexes.
+
+The `.log` file is the source of truth, and the indexes are derived from it. An append has two
+steps: `write` puts the bytes after `size_bytes`, and `added` then makes each batch visible. So a
+failed write is never read. `sync_all` syncs the `.log` file before it writes and syncs the indexes.
+
+A method that "works in steps" is a generator that does no I/O itself: see stepwise_reads.py.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +46,8 @@ from raftlog.storage.segments.segment_files import (
 from raftlog.storage.segments.stepwise_reads import Steps, run_blocking, run_cold
 from raftlog.storage.side_files import checked_json, checkpoints
 
-# Their exact positions are known. Followers and most consumers read them.
+# A segment remembers the exact positions of this many of its newest batches, because followers and
+# most consumers read those.
 RECENT_BATCHES_MAX: Final = 256
 HINTS_MAX: Final = 64  # Positions where consumers will probably continue.
 
@@ -58,27 +66,26 @@ class Segment(CheckedSegment):
     # --- appending --------------------------------------------------------------------------------
 
     def fits(self, last_offset: Offset, *, size_bytes: int, index_bytes_max: int) -> bool:
-        """Return whether the indexes have room for `size_bytes` more, which end with `last_offset`."""
+        """True if the indexes have room for `size_bytes` of batches that end with `last_offset`."""
         if last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
             return False
         if self._bytes_since_entry + size_bytes <= self.index_interval_bytes:
-            # No entry is due, as for nearly all small batches. To count the entries would cost
-            # 1 µs.
+            # No index entry is due, as for nearly all small batches. Returning here saves 1 µs.
             return True
         return (
             (len(self.index) + 1) * OFFSET_ENTRY_BYTES <= index_bytes_max
-            # The last one is written at the roll.
+            # The roll adds one more entry to the time index.
             and (len(self.time_index) + 2) * TIME_ENTRY_BYTES <= index_bytes_max
         )
 
     def write(self, buffers: Sequence[Buffer]) -> None:
-        """Write bytes behind the end. They count once `added` was called for each batch."""
+        """Write bytes at the end. Readers see each batch only after `added` was called for it."""
         self.used = True
         file = self._file or self.file
         file.write_at(self.size_bytes, buffers)
 
     def added(self, *, last_offset: Offset, max_timestamp_ms: int, size_bytes: int) -> None:
-        """A batch of `size_bytes` was written at the end."""
+        """Add a batch that `write` has written to the segment's size and indexes."""
         position = self.size_bytes
         if position == 0:
             self.first_timestamp_ms = max_timestamp_ms
@@ -100,7 +107,7 @@ class Segment(CheckedSegment):
     # --- durability -------------------------------------------------------------------------------
 
     def seal(self) -> None:
-        """Complete the time index and free reserved room: nothing more will be appended."""
+        """Complete the time index and free preallocated space, after the last append."""
         self.time_index.append(self.max_timestamp_ms, self.max_timestamp_offset)
         self.unconfirmed_end_offset = None
         if self._may_be_reserved and not self.is_missing():
@@ -125,7 +132,7 @@ class Segment(CheckedSegment):
             file = self._directory.files.open(path, create=True)
             try:
                 start = index.written_count * entry_bytes
-                # ext4 writes a file to disk when it is closed after a truncation to 0.
+                # Avoid a needless truncation: after one to size 0, ext4 flushes the file on close.
                 if file.size() != start:
                     file.truncate(start)
                 content = index.unwritten()
@@ -140,9 +147,9 @@ class Segment(CheckedSegment):
         self.write_checksums()
 
     def write_checksums(self) -> None:
-        """Write the checksums if their file has others, without syncing it."""
+        """Write the checksum file if it is out of date, without syncing it."""
         if self.aborted.written_count < len(self.aborted):
-            return  # They follow when the index is written.
+            return  # The file must describe the `.txnindex` on disk. `write_indexes` writes both.
         checksums = self.checksums()
         if checksums == self._written_checksums:
             return
@@ -154,15 +161,11 @@ class Segment(CheckedSegment):
 
     @property
     def has_damaged_checksums(self) -> bool:
-        """True if their file is known to be damaged, and has not been replaced yet."""
+        """True if the checksum file is known to be damaged, and has not been replaced yet."""
         return self._written_checksums is None
 
     def is_stored_as_known(self, suffix: str) -> bool:
-        """True unless the `.txnindex` or the file of the checksums differs from what was written to
-        it.
-
-        May block.
-        """
+        """True if the `.txnindex` or the checksum file has what was written to it. May block."""
         try:
             content = self._read_small(suffix)
         except StorageError:
@@ -170,9 +173,10 @@ class Segment(CheckedSegment):
         if suffix == ABORTED_INDEX_SUFFIX:
             return content == self.aborted.written()
         written = self._written_checksums
-        return written is None or content == (
-            b"" if written is NO_CHECKSUMS else checked_json.encode(written)
-        )
+        if written is None:
+            return True  # The damage is known already.
+        expected = b"" if written is NO_CHECKSUMS else checked_json.encode(written)
+        return content == expected
 
     def checksums(self) -> SegmentChecksums:
         return SegmentChecksums(
@@ -196,9 +200,9 @@ class Segment(CheckedSegment):
         self.last_range = None
 
     def adopt_aborted(self, aborted: AbortedIndex) -> None:
-        """Take these aborted transactions.
+        """Replace the index of aborted transactions.
 
-        The next `write_indexes` replaces their file, and that of the checksums.
+        The next `write_indexes` replaces the `.txnindex` and the checksum file.
         """
         aborted.written_count = 0
         aborted.is_file_longer = self._directory.files.exists(self.path(ABORTED_INDEX_SUFFIX))
@@ -223,6 +227,8 @@ class Segment(CheckedSegment):
         if self.is_removed:
             return
         await self.file.sync_later()
+        # The segment may be removed during each await. Writing its indexes would then create
+        # files that belong to no segment.
         if self.is_removed:
             return
         self.write_indexes()
@@ -236,7 +242,7 @@ class Segment(CheckedSegment):
     async def _sync_derived(self, suffix: str) -> None:
         files = self._directory.files
         if not files.exists(self.path(suffix)):
-            return  # Somebody has removed it. The scrub or the next start builds it again.
+            return  # It was removed from outside. The scrub or the next startup rebuilds it.
         with closing(files.open(self.path(suffix))) as file:
             await file.sync_later()
 
@@ -270,7 +276,7 @@ class Segment(CheckedSegment):
         self.max_timestamp_ms, self.max_timestamp_offset = self.time_index.last_entry
         self._is_newest_known = True
         self._is_newest_checked = False
-        # `check_newest` reads these batches again, and reports a bad block.
+        # A read error can be ignored here: `check_newest` reads these batches again and reports it.
         with suppress(StorageError):
             position = (
                 run_blocking(self, self.start_for(self.max_timestamp_offset))
@@ -290,20 +296,18 @@ class Segment(CheckedSegment):
     # --- opening ----------------------------------------------------------------------------------
 
     def stat(self) -> None:
-        """Take the size of an existing file.
+        """Read the size of an existing `.log` file.
 
-        It stays closed, and its indexes stay on disk, until they are needed.
+        The file stays closed, and the indexes stay on disk, until they are needed.
         """
         self.size_bytes = self._directory.files.size(self.path())
         self._index = self._time_index = None
         self._is_newest_known = self._is_newest_checked = False
 
     def load_aborted(self) -> None:
-        """Read the index of aborted transactions, if there is one.
+        """Read the `.txnindex`, if there is one. Raises ValueError if it is damaged.
 
-        Raises ValueError if it is damaged.
-
-        `load_checksums` comes first if they have a file.
+        If the segment has a checksum file, call `load_checksums` first.
         """
         aborted = AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX))
         written = self._written_checksums
@@ -318,8 +322,9 @@ class Segment(CheckedSegment):
         self.aborted = aborted
 
     def load_checksums(self) -> None:
-        """Read the file of the checksums. Raises ValueError if it is damaged."""
+        """Read the checksum file. Raises ValueError if it is damaged."""
         self._written_checksums = None
+        # If this raises, the value stays None, which marks the file as damaged.
         self._written_checksums = checked_json.decode(
             self._read_small(CHECKSUMS_SUFFIX), SegmentChecksums
         )
@@ -337,19 +342,14 @@ class Segment(CheckedSegment):
         behind: BatchHeader | None = None,
         forgotten_offset: Offset = 0,
     ) -> str | None:
-        """Check the batches, write them again, and rebuild the indexes.
+        """Check the batches after a crash, write them again, and rebuild the indexes.
 
-        The segment ends before the first bad batch.
+        The segment then ends before the first bad batch, but the file is not truncated. Return what
+        is wrong with that batch, or None. `on_batches` is called with the good batches, in order.
 
-        After `resume`, this begins `behind` the last batch of the mark. Otherwise the caller
-        removes the `.txnindex` file first. The leader epochs of the batches below
-        `forgotten_offset` are not believed.
-
-        After a failed fsync, Linux takes unwritten data for written: it can be read, but no later
-        fsync would bring it to disk.
-
-        `on_batches` gets the good ones in order. Return what is wrong with the bad one, or None.
-        The file keeps the bytes behind `size_bytes`.
+        After `resume`, pass the last batch of the flush mark as `behind`: the check starts after
+        it. Otherwise the caller must remove the `.txnindex` file first. The leader epochs of
+        batches below `forgotten_offset` are not checked.
         """
         if behind is None:
             layout = self.layout
@@ -359,14 +359,17 @@ class Segment(CheckedSegment):
         self._may_be_reserved = True  # The crashed process may have reserved room.
         self.index.is_file_longer = self.time_index.is_file_longer = True
         scan = Scan(self.size_bytes, self.file.size(), crc=True)
-        next_offset, epoch = (
-            (self.base_offset, -1) if behind is None else (behind.end_offset, behind.leader_epoch)
-        )
+        next_offset = self.base_offset if behind is None else behind.end_offset
+        epoch = NO_LEADER_EPOCH if behind is None else behind.leader_epoch
         if next_offset <= forgotten_offset:
             epoch = NO_LEADER_EPOCH
+
         async for found in self.chunks(scan):
             if found:
-                self.file.write_at(found[0][0], [batch for _, _, batch in found])
+                # After a failed fsync, Linux marks the unwritten pages as clean. They can be read,
+                # but no later fsync would put them on disk unless they are written again.
+                first_position, _, _ = found[0]
+                self.file.write_at(first_position, [batch for _, _, batch in found])
             for count, (_, header, _) in enumerate(found):
                 if (
                     header.base_offset < next_offset
@@ -376,7 +379,8 @@ class Segment(CheckedSegment):
                     return f"offset {header.base_offset} where {next_offset} or more is expected"
                 # A placeholder for deleted offsets has no epoch, because the log has forgotten it.
                 if header.end_offset > forgotten_offset and header.leader_epoch != NO_LEADER_EPOCH:
-                    if header.leader_epoch < epoch:  # It was truncated before the crash.
+                    # An older epoch shows a batch that was truncated before the crash.
+                    if header.leader_epoch < epoch:
                         on_batches(found[:count])
                         return (
                             f"leader epoch {header.leader_epoch} after {epoch} at offset "
@@ -395,18 +399,15 @@ class Segment(CheckedSegment):
         return scan.problem
 
     def last_header(self) -> BatchHeader | None:
-        """Return the header of the last batch, or None if there is none, or if its place is not
-        known.
-
-        May block.
-        """
+        """Return the header of the last batch, or None if its position is not known. May block."""
         if not self._recent_positions:
             return None
         return parse_header(self.file.read_at(self._recent_positions[-1], HEADER_BYTES))
 
     async def load_tail(self) -> tuple[Offset, str | None]:
-        """Return the end offset of a segment that was closed cleanly, and what is wrong with its
-        last batches or entries, or None.
+        """Load a segment that was closed cleanly, by reading only the end of its file.
+
+        Return its end offset, and what is wrong with its last batches or index entries, or None.
         """
         end = self.file.size()
         self.size_bytes = end
@@ -425,12 +426,11 @@ class Segment(CheckedSegment):
                 self._recent_ends.append(header.last_offset)
                 self._recent_positions.append(position)
                 end_offset = header.end_offset
-            del (
-                self._recent_ends[:-RECENT_BATCHES_MAX],
-                self._recent_positions[:-RECENT_BATCHES_MAX],
-            )
+            del self._recent_ends[:-RECENT_BATCHES_MAX]
+            del self._recent_positions[:-RECENT_BATCHES_MAX]
         self._bytes_since_entry = end - start
-        if self.max_timestamp_ms > self.time_index.last_entry[0]:
+        indexed_ms, _ = self.time_index.last_entry
+        if self.max_timestamp_ms > indexed_ms:
             problem = problem or "the time index lacks the largest timestamp"
         return end_offset, scan.problem or problem
 
@@ -440,22 +440,19 @@ class Segment(CheckedSegment):
         May block.
         """
         if self.first_timestamp_ms is None and self.size_bytes:
-            # The first batch is damaged. A read or the scrub reports that.
+            # If the first batch is damaged, a read or the scrub reports that.
             with suppress(StorageError, CorruptMessage):
-                self.first_timestamp_ms = parse_header(
-                    self.file.read_at(0, HEADER_BYTES)
-                ).max_timestamp_ms
+                first = parse_header(self.file.read_at(0, HEADER_BYTES))
+                self.first_timestamp_ms = first.max_timestamp_ms
         if self.first_timestamp_ms is None or self.first_timestamp_ms < 0:
             return None
         return self.first_timestamp_ms
 
     def locate_end(self, offset: Offset) -> tuple[int, Offset]:
-        """Return the size in bytes and the end offset without the batches that reach `offset` or
-        beyond.
+        """Return the size in bytes and the end offset after a truncation to `offset`. May block.
 
-        May block.
-
-        A power loss during a truncation can leave zeros behind the new end. They are cut as well.
+        A power loss during an earlier truncation can leave zeros after the last batch. The returned
+        size excludes them.
         """
         size_bytes = 0
         end_offset = self.base_offset
@@ -463,11 +460,12 @@ class Segment(CheckedSegment):
             self.file, run_blocking(self, self.start_for(offset - 1)), self.size_bytes
         ):
             if header.last_offset >= offset:
-                # The log ends with its last batch, not in a gap behind it: a follower would never
-                # fetch the offsets there.
-                return position, end_offset if size_bytes == position else min(
-                    header.base_offset, offset
-                )
+                if size_bytes == position:
+                    # The log ends with its last batch, and not in a gap after that batch.
+                    # Otherwise a follower would never fetch the offsets in the gap.
+                    return position, end_offset
+                # The search began at this batch, so the end of the previous one is not known.
+                return position, min(header.base_offset, offset)
             size_bytes = position + len(batch)
             end_offset = header.end_offset
         return size_bytes, end_offset
@@ -494,11 +492,11 @@ class Segment(CheckedSegment):
             return offset
         try:
             position = yield from self.find(offset)
-            if (
-                position < self.size_bytes
-                and parse_header((yield position, HEADER_BYTES)).max_timestamp_ms == entry_ms
-            ):
-                return offset
+            # Trust the index entry only if its batch has the entry's timestamp.
+            if position < self.size_bytes:
+                data = yield position, HEADER_BYTES
+                if parse_header(data).max_timestamp_ms == entry_ms:
+                    return offset
         except CorruptMessage:
             # The batches are damaged or were cut meanwhile. The search finds that out.
             return offset
@@ -517,10 +515,12 @@ class Segment(CheckedSegment):
                 return self.size_bytes
             if at > 0 or self._recent_positions[0] == 0:
                 return self._recent_positions[at]
+        # An earlier read may have stopped at this offset.
         hint = self._hints.get(offset)
         if hint is not None:
             return hint
         index = self.index
+        # Otherwise, scan forward from the nearest index entry.
         position = index.position_for(offset)
         if 0 < position <= index.unchecked_position:
             position = yield from self._checked(position)
@@ -545,10 +545,11 @@ class Segment(CheckedSegment):
         end_offset: Offset | None,
         minimum_one_batch: bool,
     ) -> Steps[Buffer]:
-        """Return whole batches from the one that holds `offset`, up to `end_offset` or the
-        segment's end.
+        """Return whole batches, beginning with the one that holds `offset`. Works in steps.
 
-        Works in steps.
+        The read stops at `end_offset`, at `size_bytes_max` or at the end of the segment. With
+        `minimum_one_batch`, the first batch is returned even if it is larger than `size_bytes_max`.
+        Return BEHIND if `offset` is after the last batch.
         """
         start = yield from self.find(offset)
         if start == self.size_bytes:
@@ -560,6 +561,7 @@ class Segment(CheckedSegment):
             if end_offset is not None:
                 self._leave_hint(end_offset, limit)
             return (yield start, limit - start)
+        # Not everything fits. Find the last whole batch, starting at the last known boundary.
         boundary = self._boundary_before(start + size_bytes_max)
         if start < boundary <= self.index.unchecked_position:
             boundary = yield from self._checked(boundary)
@@ -580,10 +582,9 @@ class Segment(CheckedSegment):
         return data[:kept]
 
     def find_before(self, end_offset: Offset, position_max: int) -> Steps[int]:
-        """Return where the batches end that are below `end_offset` and end at or before
-        `position_max`.
+        """Return the position after the last whole batch within both limits. Works in steps.
 
-        Works in steps.
+        That batch is below `end_offset`, and ends at or before the byte `position_max`.
         """
         position = min(self._boundary_before(position_max), self.index.position_for(end_offset))
         if 0 < position <= self.index.unchecked_position:
@@ -592,15 +593,12 @@ class Segment(CheckedSegment):
         at = 0
         while position < min(position_max, self.size_bytes):
             if len(data) - at < HEADER_BYTES:
-                data, at = (
-                    memoryview((yield position, min(SEARCH_BYTES, self.size_bytes - position))),
-                    0,
-                )
+                data = memoryview((yield position, min(SEARCH_BYTES, self.size_bytes - position)))
+                at = 0
             header = parse_header(data, at)
             size_bytes = size_at(data, at)
-            if header.last_offset >= end_offset or position + size_bytes > min(
-                position_max, self.size_bytes
-            ):
+            is_too_large = position + size_bytes > min(position_max, self.size_bytes)
+            if header.last_offset >= end_offset or is_too_large:
                 self._leave_hint(header.base_offset, position)
                 break
             position = position + size_bytes

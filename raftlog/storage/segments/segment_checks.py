@@ -52,10 +52,9 @@ class CheckedSegment(SegmentFiles):
         return (yield from self._checked(self.index.position_for(offset)))
 
     def _checked(self, position: int) -> Steps[int]:
-        """Return a position from the index if its entry fits, else that of an earlier one that
-        does, or 0.
+        """Return `position` if its index entry matches the batches. Works in steps.
 
-        Works in steps.
+        Otherwise return the position of an earlier entry that matches, or 0.
         """
         index = self.index
         back_bytes = 1
@@ -64,17 +63,19 @@ class CheckedSegment(SegmentFiles):
             cuts = self.cut_count
             if not position or (yield from index_checks.fits(index, position, self.size_bytes)):
                 break
+            # A mismatch is damage only if the segment was not truncated or removed meanwhile.
             if cuts == self.cut_count and not self.is_removed:
                 self._report_damage(INDEX_SUFFIX)
             position = index.boundary_before(position - back_bytes)
-            back_bytes = max(2 * back_bytes, SEARCH_BYTES)  # All entries may be wrong.
+            # Double the step: all entries may be wrong.
+            back_bytes = max(2 * back_bytes, SEARCH_BYTES)
         return position
 
     def end_problem(self, *, end_offset: Offset, next_offset: Offset) -> str | None:
-        """Return why batches may be lost between the last one and the next segment, or None.
+        """Return why batches may be lost between this segment and the next one, or None.
 
-        A file that was cut between two batches looks intact. Whatever reads producers from it must
-        notice the gap, because a lost batch may have ended a transaction.
+        A file that was cut between two batches looks intact. Code that rebuilds producer state from
+        it must notice the gap, because a lost batch may have ended a transaction.
         """
         if end_offset >= next_offset or self.ends_early:
             return None
@@ -84,18 +85,19 @@ class CheckedSegment(SegmentFiles):
         return f"offsets {end_offset} to {next_offset - 1} are missing"
 
     def offset_behind(self, offset: Offset, size_bytes: int) -> Offset | None:
-        """Return an offset behind the `size_bytes` of batches that begin with `offset`, or None if
-        that is not known.
+        """Return an offset after the `size_bytes` of batches that begin with `offset`.
 
-        This may block for a few headers next to these batches.
+        Return None if the index can't tell. This may block to read a few nearby headers.
         """
         index = self.index
         span = index.span_behind(offset, size_bytes)
         if span is None:
             return None
+        first_position, last_position = span
+        # Entries that were loaded from the file are checked before they are trusted.
         if (
             index.unchecked_position
-            and index.boundary_before(span[0] - 1) <= index.unchecked_position
+            and index.boundary_before(first_position - 1) <= index.unchecked_position
         ):
             try:
                 for position in span:
@@ -103,21 +105,22 @@ class CheckedSegment(SegmentFiles):
                         return None
             except StorageError:
                 return None  # The next read of these batches reports it.
-        return index.offsets_at(span[1])[1]
+        _, entry_offset = index.offsets_at(last_position)
+        return entry_offset
 
     def is_older_than(self, time_ms: int) -> bool:
         """Return True if all records are from before `time_ms`.
 
-        May block, and for long unless `check_newest` came first.
+        This may block for a long time, unless `check_newest` was called first.
         """
         if self.newest_ms() < time_ms and not self._is_newest_checked:
             run_blocking(self, self._check_newest())
         return self.newest_ms() < time_ms
 
     async def check_newest(self) -> None:
-        """Make sure that `newest` is true, whatever the time index says.
+        """Verify `newest` against the batches, because the time index may be damaged.
 
-        This reads batches once; the event loop runs in between.
+        The batches are read only once, and the event loop runs between the reads.
         """
         while not self._is_newest_checked and not self.is_removed:
             was_loaded = self.is_index_loaded
@@ -140,7 +143,7 @@ class CheckedSegment(SegmentFiles):
 
         If it is wrong, find it in all batches. A truncation ends this early.
         """
-        claimed = self.newest()
+        claimed_ms, claimed_offset = self.newest()
         cuts = self.cut_count
         size_bytes = self.size_bytes
         end_offset = self.base_offset
@@ -153,36 +156,37 @@ class CheckedSegment(SegmentFiles):
         def is_wanted() -> bool:
             return cuts == self.cut_count and not self.is_removed and not self._is_newest_checked
 
-        start = yield from self.start_for(claimed[1])
+        start = yield from self.start_for(claimed_offset)
         scan = Scan(start, size_bytes, crc=True)
-        found = yield from index_checks.newest_in(scan, is_wanted, note)
-        if found[0] != claimed[0] and start:
+        found_ms, found_offset = yield from index_checks.newest_in(scan, is_wanted, note)
+        if found_ms != claimed_ms and start:
+            # The time index is wrong, so the largest timestamp may be in any batch.
             scan = Scan(0, size_bytes, crc=True)
-            found = yield from index_checks.newest_in(scan, is_wanted, note)
+            found_ms, found_offset = yield from index_checks.newest_in(scan, is_wanted, note)
         elif start and is_wanted():
             yield from self._note_first_times(start)
         if not is_wanted():
             return
-        if found[0] != claimed[0] and scan.problem is None:
+
+        if found_ms != claimed_ms and scan.problem is None:
             self._report_damage(TIME_INDEX_SUFFIX)
         is_damaged = scan.problem is not None and not file_has_old_format(self.file)
         if is_damaged:
-            self.has_understated_times = True  # The batches behind the damage may be newer.
+            self.has_understated_times = True  # The batches after the damage may be newer.
+
+        # Any scan may raise the timestamp. Only a scan that saw the last batch may lower it.
         is_complete = scan.problem is None and size_bytes == self.size_bytes
-        if found[0] > self.max_timestamp_ms or (
-            is_complete and (found[0] != claimed[0] or found[1] < claimed[1])
-        ):
-            self.max_timestamp_ms, self.max_timestamp_offset = (
-                found[0],
-                max(found[1], self.base_offset),
-            )
+        is_claim_wrong = found_ms != claimed_ms or found_offset < claimed_offset
+        if found_ms > self.max_timestamp_ms or (is_complete and is_claim_wrong):
+            self.max_timestamp_ms = found_ms
+            self.max_timestamp_offset = max(found_offset, self.base_offset)
         self.unconfirmed_end_offset = end_offset if is_complete or is_damaged else None
         self._is_newest_checked = True
 
     def _note_first_times(self, size_bytes: int) -> Steps[None]:
-        """Look for understated timestamps in the first batches.
+        """Look in the first batches for headers that understate the timestamps of their records.
 
-        To look at all would read the whole log. Works in steps.
+        Looking at all batches would read the whole log. Works in steps.
         """
         data = yield 0, min(size_bytes, SEARCH_BYTES)
         with contextlib.suppress(CorruptMessage):  # A read of these batches reports it.
@@ -203,36 +207,39 @@ class CheckedSegment(SegmentFiles):
         """Read what `newest` and `roll_timestamp_ms` need, so that they do not block."""
         await self.check_newest()
         if self.first_timestamp_ms is None and self.size_bytes and not self.is_removed:
-            self.first_timestamp_ms = parse_header(
-                await read_warm(self.file, 0, HEADER_BYTES)
-            ).max_timestamp_ms
+            data = await read_warm(self.file, 0, HEADER_BYTES)
+            self.first_timestamp_ms = parse_header(data).max_timestamp_ms
 
     def flush_mark(self) -> FlushMark | None:
-        """Return the present state, or None if the last batch is not known. May block."""
+        """Return a mark of the current state, or None if the last batch is unknown. May block."""
         if not self._recent_ends:
             return None
         position = self._recent_positions[-1]
-        indexes = (self.index, self.time_index, self.aborted)
-        state = (
-            self.base_offset,
-            self._recent_ends[-1] + 1,
-            self.size_bytes,
-            position,
-            crc32(self.file.read_at(position, HEADER_BYTES)),
-        )
-        counts, checksums = (
-            [len(index) for index in indexes],
-            [index.checksum() for index in indexes],
-        )
-        return FlushMark._make(
-            (*state, *self.newest(), self._bytes_since_entry, *counts, *checksums)
+        index = self.index
+        time_index = self.time_index
+        last_header_crc = crc32(self.file.read_at(position, HEADER_BYTES))
+        max_timestamp_ms, max_timestamp_offset = self.newest()
+        return FlushMark(
+            base_offset=self.base_offset,
+            end_offset=self._recent_ends[-1] + 1,
+            size_bytes=self.size_bytes,
+            last_position=position,
+            last_header_crc=last_header_crc,
+            max_timestamp_ms=max_timestamp_ms,
+            max_timestamp_offset=max_timestamp_offset,
+            bytes_since_entry=self._bytes_since_entry,
+            offset_entries=len(index),
+            time_entries=len(time_index),
+            aborted_entries=len(self.aborted),
+            offset_checksum=index.checksum(),
+            time_checksum=time_index.checksum(),
+            aborted_checksum=self.aborted.checksum(),
         )
 
     def header_at(self, mark: FlushMark) -> BatchHeader | None:
-        """Return the header of the last batch of a mark, or None if this segment does not have that
-        batch there.
+        """Return the header of the mark's last batch. May block.
 
-        May block.
+        Return None if this segment does not have that batch at that position.
         """
         if (
             mark.base_offset != self.base_offset
@@ -243,17 +250,15 @@ class CheckedSegment(SegmentFiles):
         if crc32(content) != mark.last_header_crc:
             return None
         header = parse_header(content)
-        return (
-            header
-            if (mark.last_position + header.size_bytes, header.end_offset)
-            == (mark.size_bytes, mark.end_offset)
-            else None
-        )
+        end_position = mark.last_position + header.size_bytes
+        if end_position != mark.size_bytes or header.end_offset != mark.end_offset:
+            return None
+        return header
 
     def resume(self, mark: FlushMark) -> bool:
-        """End at a mark, with the indexes of that moment.
+        """Restore the segment's size and indexes to the moment of a flush mark. May block.
 
-        Return False, and change nothing, if the files do not have them. May block.
+        Return False, and change nothing, if the index files do not begin with the mark's entries.
         """
         index = OffsetIndex.parse(
             self.base_offset,
@@ -268,22 +273,18 @@ class CheckedSegment(SegmentFiles):
             aborted = AbortedIndex.parse(content[: mark.aborted_entries * ABORTED_ENTRY_BYTES])
         except ValueError:
             return False
-        if (index.checksum(), time_index.checksum(), aborted.checksum()) != (
-            mark.offset_checksum,
-            mark.time_checksum,
-            mark.aborted_checksum,
-        ):
+        found = (index.checksum(), time_index.checksum(), aborted.checksum())
+        if found != (mark.offset_checksum, mark.time_checksum, mark.aborted_checksum):
             return False
+
         aborted.is_file_longer = len(content) > len(aborted) * ABORTED_ENTRY_BYTES
         self._reset()
         self._index = index
         self._time_index = time_index
         self.aborted = aborted
         self.size_bytes = self.marked_bytes = mark.size_bytes
-        self.max_timestamp_ms, self.max_timestamp_offset = (
-            mark.max_timestamp_ms,
-            mark.max_timestamp_offset,
-        )
+        self.max_timestamp_ms = mark.max_timestamp_ms
+        self.max_timestamp_offset = mark.max_timestamp_offset
         self._is_newest_checked = False
         self._bytes_since_entry = mark.bytes_since_entry
         self._recent_ends.append(mark.end_offset - 1)

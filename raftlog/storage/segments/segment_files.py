@@ -24,7 +24,7 @@ INDEX_SUFFIX: Final = ".index"
 TIME_INDEX_SUFFIX: Final = ".timeindex"
 # Only there if the segment has markers of aborted transactions.
 ABORTED_INDEX_SUFFIX: Final = ".txnindex"
-CHECKSUMS_SUFFIX: Final = ".raftlog-checksums"  # Ours. See segment_checksums.py.
+CHECKSUMS_SUFFIX: Final = ".raftlog-checksums"  # Not in Kafka. See segment_checksums.py.
 DERIVED_SUFFIXES: Final = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX)
 SUFFIXES: Final = (*DERIVED_SUFFIXES, LOG_SUFFIX)
 
@@ -36,7 +36,7 @@ DELETED: Final = ".deleted"  # Deleted or replaced: remove it.
 
 
 class RecordTimes(NamedTuple):
-    """Some batches of a segment, and the largest timestamp of all records up to their end."""
+    """A range of batches, and the largest record timestamp in the segment up to its end."""
 
     start_offset: Offset
     end_offset: Offset
@@ -61,11 +61,10 @@ def file_name(base_offset: Offset, suffix: str) -> str:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class SegmentFiles:
-    """The batches from `base_offset` on.
+    """The files and the state of the segment that begins at `base_offset`.
 
-    The file ends at `size_bytes`; what is behind that does not count.
-
-    Every method that touches files raises StorageError.
+    The segment ends at `size_bytes`. Any bytes of the file after that are ignored. Every method
+    that touches files raises StorageError.
     """
 
     __slots__ = (
@@ -116,10 +115,9 @@ class SegmentFiles:
         index_interval_bytes: int,
         now_ms: int,
     ) -> None:
-        """An empty segment.
+        """Create an empty segment in memory. `now_ms` is wall time.
 
-        Next `create` its file, or `stat`, `recover` or `load_tail` an existing one. `now_ms` is
-        wall time.
+        Next, call `create` for a new file, or `stat`, `recover` or `load_tail` for an existing one.
         """
         self.base_offset = base_offset
         self.stage = ""  # CLEANED, SWAP or DELETED; empty for a segment in use.
@@ -130,12 +128,12 @@ class SegmentFiles:
         self.is_removed = False
         self.used = True
         self._directory = directory
-        self._may_be_reserved = False  # The disk keeps more room for the file than `size_bytes`.
+        self._may_be_reserved = False  # The file may have preallocated space after its end.
         self._file: File | None = None
-        self._unsynced: list[str] = []  # Suffixes of index files that were written.
+        self._unsynced: list[str] = []  # The suffixes of files that were written but not synced.
         # The batches were cut or checked again, and `write_indexes` has not followed yet.
         self.has_stale_index_files = False
-        # As in their file. None if that is damaged.
+        # The content of the checksum file. None if the file is damaged, or must be replaced.
         self._written_checksums: SegmentChecksums | None = NO_CHECKSUMS
         self.cut_count = 0  # How often the file was truncated.
         self._is_damage_reported = False
@@ -149,13 +147,13 @@ class SegmentFiles:
         self._is_newest_known = True  # If False, the two values above are in the time index.
         # If False, they rely on the time index, which may be damaged.
         self._is_newest_checked = True
-        self._lost_end_ms = 0  # Lost batches behind the last one were written until then.
+        self._lost_end_ms = 0  # The latest time at which lost later batches were written.
         # If True, records may be newer than these values and the time index say.
         self.has_understated_times = False
         # Where the batches ended when these values were checked. The log compares it with the next
         # segment, because a file that was cut between two batches looks intact.
         self.unconfirmed_end_offset: Offset | None = None
-        # What a search has found in such a segment. See timestamps.py.
+        # What searches by time have found, if `has_understated_times`. See `reads/timestamps.py`.
         self.record_times: list[RecordTimes] = []
         self._index: OffsetIndex | None = OffsetIndex(self.base_offset)
         self._time_index: TimeIndex | None = TimeIndex(self.base_offset)
@@ -169,7 +167,7 @@ class SegmentFiles:
         self._recent_ends = array("q")  # The last offset of each recent batch ...
         self._recent_positions = array("I")  # ... and where the batch begins.
         self._hints: dict[Offset, int] = {}
-        # It is forgotten when the file is cut or closed. See zero_copy.py.
+        # The last zero-copy read, until the file is truncated or closed. See `reads/zero_copy.py`.
         self.last_range: IndexedRange | None = None
 
     def path(self, suffix: str = LOG_SUFFIX) -> str:
@@ -208,10 +206,10 @@ class SegmentFiles:
             self._file = None
 
     def is_free(self) -> bool:
-        """Close the segment, and return whether its files can be renamed or removed without
-        waiting.
+        """Close the segment, and return True if no other program has one of its files open.
 
-        See locked_files.py.
+        Only then can they be renamed or removed without waiting. See
+        `storage/disk/locked_files.py`.
         """
         self.close()
         return not any(self._directory.files.is_held(self.path(suffix)) for suffix in SUFFIXES)
@@ -220,20 +218,21 @@ class SegmentFiles:
         await locked_files.insist(self.is_free, self.path())
 
     def enter(self, stage: str) -> None:
-        """Close the files and give them another stage's suffix, in the order of `SUFFIXES`.
+        """Close the files, and rename them to the suffix of `stage`, in the order of `SUFFIXES`.
 
-        A start after a crash relies on that order. See interrupted_renames.py.
+        Startup after a crash relies on that order. See interrupted_renames.py.
         """
         self.close()
         files = self._directory.files
         before = [self.path(suffix) for suffix in SUFFIXES]
         self.stage = stage
         for path, suffix in zip(before, SUFFIXES, strict=True):
+            # Missing files are skipped, except the `.log` file of a segment that stays in use.
             if (suffix == LOG_SUFFIX and stage != DELETED) or files.exists(path):
                 files.rename(path, self.path(suffix))
 
     def remove(self) -> None:
-        """Remove the files."""
+        """Remove the files. The `.log` file goes last, which stray_indexes.py relies on."""
         self.close()
         self.is_removed = True
         for suffix in SUFFIXES:
@@ -280,15 +279,14 @@ class SegmentFiles:
         """Read the indexes into memory, off the event loop if the disk is needed."""
         offsets = await self.read_index(INDEX_SUFFIX)
         times = await self.read_index(TIME_INDEX_SUFFIX)
+        # Keep an index that was loaded during the awaits: it may be newer than these bytes.
         if self._index is None:
             self._index = OffsetIndex.parse(self.base_offset, offsets or b"")
         if self._time_index is None:
             self._time_index = TimeIndex.parse(self.base_offset, times or b"")
 
     async def read_index(self, suffix: str) -> bytes | None:
-        """Return the content of an index file, or None if it is missing or has a block that can't
-        be read.
-        """
+        """Return the content of an index file, or None if it is missing or unreadable."""
         if not self._directory.files.exists(self.path(suffix)):
             return None
         file = self._directory.files.open(self.path(suffix))
@@ -311,10 +309,9 @@ class SegmentFiles:
         return self._file
 
     def newest(self) -> tuple[int, Offset]:
-        """Return the largest timestamp in ms, or NO_TIMESTAMP, and the last offset of the first
-        batch that has it.
+        """Return the largest timestamp in ms, or NO_TIMESTAMP, and its offset. May block.
 
-        May block.
+        The offset is the last one of the first batch with that timestamp.
         """
         if not self._is_newest_known:
             self.max_timestamp_ms, self.max_timestamp_offset = self.time_index.last_entry
@@ -327,32 +324,36 @@ class SegmentFiles:
             self.has_understated_times = True
 
     def newest_ms(self) -> int:
-        """Return the largest timestamp.
+        """Return the largest timestamp, for retention. May block.
 
-        If the headers do not tell it, the file's last write counts, too. May block.
+        If the batch headers have no timestamp or understate it, the file's modification time counts
+        too.
         """
-        timestamp_ms = self.newest()[0]
+        timestamp_ms, _ = self.newest()
         if timestamp_ms >= 0 and not self.has_understated_times:
             return timestamp_ms
         return max(timestamp_ms, self.modified_ms(), self._lost_end_ms)
 
     def note_lost_end(self, following: SegmentFiles) -> None:
-        """Whole segments may be lost behind this one. They were written before `following`."""
+        """Note that whole segments may be lost between this one and `following`.
+
+        Their records may be as new as the last write to `following`.
+        """
         self.has_understated_times = True
         self._lost_end_ms = following.modified_ms()
 
     def modified_ms(self) -> int:
-        """Return when the file was last written.
+        """Return when the `.log` file was last written.
 
-        One that somebody has removed counts as new, until the repair replaces it.
+        A file that was removed from outside counts as new, until the repair replaces it.
         """
         files = self._directory.files
         return files.modified_ms(self.path()) if files.exists(self.path()) else self.created_ms
 
     def set_modified_ms(self, modified_ms: int) -> None:
-        """Replace the time that a wrong machine clock gave the file.
+        """Correct a modification time that a wrong system clock gave the file.
 
-        Records without a timestamp expire by it.
+        Records without a timestamp expire by that time.
         """
         if self._directory.files.exists(self.path()):
             self._directory.files.set_modified_ms(self.path(), modified_ms)

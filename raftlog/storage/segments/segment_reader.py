@@ -10,7 +10,8 @@ from raftlog.errors import StorageError
 from raftlog.storage.segments.scanning import read_warm
 
 WINDOW_BYTES: Final = 1024 * 1024  # Read from the disk at once.
-READ_AGAIN_BYTES_MAX: Final = 64 * 1024  # Cheaper than to join them with the next window.
+# Reading this much of a window again is cheaper than joining it with the next window.
+READ_AGAIN_BYTES_MAX: Final = 64 * 1024
 BLOCK_BYTES: Final = 4096  # A disk loses at least this much.
 FAILED_BLOCKS_MAX: Final = 8  # In one window. A failing disk may need seconds for each.
 
@@ -19,10 +20,10 @@ class SegmentReader:
     """An open `.log` file. A missing file is empty, and an unreadable block reads as zeros."""
 
     def __init__(self, file: File | None, *, bypasses_cache: bool = False) -> None:
-        """With `bypasses_cache`, this checks the disk itself, and leaves the page cache as it is."""
+        """With `bypasses_cache`, read from the disk itself and leave the page cache unchanged."""
         self.is_missing = file is None
         self.size_bytes = 0 if file is None else file.size()
-        self.read_error: str | None = None  # The first one.
+        self.read_error: str | None = None  # The first error of any read.
         self._file = file
         self._bypasses_cache = bypasses_cache
         self._window_position = 0
@@ -39,7 +40,7 @@ class SegmentReader:
             self._file.close()
 
     async def read(self, position: int, size_bytes: int) -> memoryview:
-        """Return so many bytes, or fewer at the end of the file."""
+        """Return `size_bytes` from `position`, or fewer at the end of the file."""
         end = min(position + size_bytes, self.size_bytes)
         if position >= end:
             return memoryview(b"")
@@ -49,7 +50,7 @@ class SegmentReader:
         return self._window[position - self._window_position : end - self._window_position]
 
     async def _load(self, position: int, end: int) -> None:
-        """Move the window to `position`."""
+        """Move the window, which is the part of the file in memory, to `position`."""
         window_end = self._window_position + len(self._window)
         known = (
             self._window[position - self._window_position :]
@@ -74,9 +75,9 @@ class SegmentReader:
             return await self._read_blocks(position, size_bytes)
 
     async def _read_blocks(self, position: int, size_bytes: int) -> Buffer:
-        """Read block by block.
+        """Read a window block by block, after a read of the whole window has failed.
 
-        This saves the readable ones, and repeats a read that failed once.
+        This saves the readable blocks, and also serves as a retry after a transient error.
         """
         content = bytearray(size_bytes)
         failure_count = 0

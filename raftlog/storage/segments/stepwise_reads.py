@@ -1,5 +1,11 @@
-"""Reads in steps: a generator says which bytes of a file it needs next, and gets them from the page
-cache or from the disk.
+"""Runs reads that "work in steps", so that each read is written only once.
+
+Such a read is a generator. It yields the position and size of the bytes that it needs next, and is
+sent those bytes. Three drivers supply them:
+
+- `run_cached` uses only the page cache, and gives up if the disk is needed.
+- `run_cold` uses a thread when the disk is needed.
+- `run_blocking` blocks when the disk is needed.
 """
 
 from __future__ import annotations
@@ -34,7 +40,7 @@ class HasFile(Protocol):
 
 
 def run_cached(segment: HasFile, steps: Steps[Result]) -> Result | None:
-    """Return the result of a read from the page cache, or None if the disk or much time is needed."""
+    """Return the result of a read, or None if it needs the disk or too many steps."""
     file = segment.file
     try:
         position, size_bytes = next(steps)
@@ -71,13 +77,16 @@ async def run_cold(segment: HasFile, steps: Steps[Result]) -> Result:
     try:
         wanted = next(steps)
         while True:
-            data = await read_warm(segment.file, *wanted)
-            # A truncation by this node changes both.
-            if len(data) < wanted[1] and (file_bytes := segment.file.size()) < segment.size_bytes:
-                raise StorageError(
-                    f"{segment.path()} was cut from {segment.size_bytes} to {file_bytes} bytes, "
-                    "but not by this node"
-                )
+            position, size_bytes = wanted
+            data = await read_warm(segment.file, position, size_bytes)
+            if len(data) < size_bytes:
+                # A truncation by this node shrinks both the file and the segment.
+                file_bytes = segment.file.size()
+                if file_bytes < segment.size_bytes:
+                    raise StorageError(
+                        f"{segment.path()} was cut from {segment.size_bytes} to {file_bytes} "
+                        "bytes, but not by this node"
+                    )
             if next(counts) > COLD_STEPS_AT_ONCE:
                 await asyncio.sleep(0)
             wanted = steps.send(data)

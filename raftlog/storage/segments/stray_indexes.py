@@ -1,8 +1,8 @@
-"""The indexes and checksums of a segment whose `.log` file is gone.
+"""Index and checksum files whose `.log` file is gone.
 
-A start removes them before the log is used. Otherwise a later segment at that offset would take
-them for its own, and a stale `.txnindex` would hide committed records. They stay until the
-checkpoints are written, because some of them prove the loss.
+Startup removes them before the log is used. Otherwise a later segment with that base offset would
+use them, and a stale `.txnindex` would hide committed records. But it writes the checkpoints first,
+because until then these files may be the only proof that a segment was lost.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def stray_indexes_in(names: Collection[str]) -> tuple[str, ...]:
 
 
 def lost_bases_of(strays: Iterable[str]) -> list[Offset]:
-    """Return where the segments began that these files prove to be lost, in order.
+    """Return the sorted base offsets of the segments that these files prove to be lost.
 
     A node removes a `.log` file last, so an offset or time index without one proves a loss. The
     other files prove nothing: Apache Kafka and earlier releases may leave them behind.
@@ -42,7 +42,7 @@ def lost_bases_of(strays: Iterable[str]) -> list[Offset]:
 
 
 def remove_stray_indexes(directory: PartitionDirectory, names: Iterable[str]) -> None:
-    """Remove those that still have no segment. Raises StorageError."""
+    """Remove those of the files that still have no `.log` file. Raises StorageError."""
     for name in names:
         if not directory.files.exists(directory.file(file_name(_base_of(name), LOG_SUFFIX))):
             directory.remove(name)

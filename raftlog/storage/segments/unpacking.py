@@ -1,6 +1,6 @@
-"""Opens stored batches within limits.
+"""Decompresses stored batches within limits of memory and time.
 
-Most were appended unopened, and a few kilobytes of them may expand to gigabytes.
+Most batches were appended without being decompressed, and a few kilobytes may expand to gigabytes.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ ON_LOOP_BYTES_MAX: Final = 16 * 1024  # Decompressed. Its records are looked at 
 
 Result = TypeVar("Result")
 
-# One thread: however many clients ask, one large batch is in memory, and no fsync waits for a
-# thread.
+# A pool with one thread keeps only one large batch in memory, however many clients ask. It is
+# separate from the default pool, so that no fsync waits for a decompression.
 _unpacker: Final = ThreadPoolExecutor(1, thread_name_prefix="raftlog-unpacker")
 
 
@@ -32,9 +32,9 @@ def content_bytes_max(config: TopicConfig) -> int:
 
 
 def small_content(header: BatchHeader, batch: Buffer) -> bytes | None:
-    """Return the decompressed records of a batch that may be opened on the event loop.
+    """Return the decompressed records of a batch that is small enough for the event loop.
 
-    None if it is larger, or damaged.
+    Return None if the batch is larger, or damaged.
     """
     if header.size_bytes > ON_LOOP_BYTES_MAX:
         return None
@@ -47,9 +47,9 @@ def small_content(header: BatchHeader, batch: Buffer) -> bytes | None:
 async def unpack(
     header: BatchHeader, batch: Buffer, config: TopicConfig, look: Callable[[bytes], Result]
 ) -> Result:
-    """Return what `look` finds in the decompressed records of a batch.
+    """Return the result of calling `look` with the decompressed records of a batch.
 
-    Any thread may call it. Raises CorruptMessage, MessageTooLarge.
+    `look` may run in another thread. Raises CorruptMessage, MessageTooLarge.
     """
     content = small_content(header, batch)
     if content is not None:

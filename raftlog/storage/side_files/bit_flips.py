@@ -1,9 +1,10 @@
-"""Finds a single flipped bit with the CRC-32C of the bytes.
+"""Corrects a single flipped bit with the help of the CRC-32C of the bytes.
 
 A CRC is linear. The difference between the stored and the computed value depends only on how far
 the flipped bit is from the end, so running the CRC register backwards leads to that bit.
 
-Two flipped bits are never taken for one. Random damage to n bytes is, with a chance of 8n / 2^32.
+Two flipped bits are never mistaken for one. Random damage to n bytes is mistaken for one flipped
+bit with a probability of 8n / 2^32.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from typing import Final
 from raftlog.environment import Buffer
 from raftlog.protocol.checksum import crc32c
 
-CORRECTED_BYTES_MAX: Final = 512 * 1024  # Random damage then passes for one bit once in 1,000.
+# At this size, random damage is mistaken for one flipped bit once in 1,000 cases.
+CORRECTED_BYTES_MAX: Final = 512 * 1024
 BYTES_PER_SLICE: Final = 8192  # About 2 ms.
 
 _POLYNOMIAL: Final = 0x82F63B78
@@ -36,11 +38,16 @@ def differ_in_one_bit(first: int, second: int) -> bool:
 
 
 def with_bit_restored(content: Buffer, crc: int) -> Generator[None, None, bytes | None]:
-    """Return the bytes that have this CRC and differ from `content` in one bit, or None."""
+    """Return the bytes that have this CRC and differ from `content` in one bit, or None.
+
+    The generator yields after each slice of work, so that the caller can let the event loop run.
+    """
     if len(content) > CORRECTED_BYTES_MAX:
         return None
     registers = {byte: _register_after(byte) for byte in range(256)}
+    # The top byte of a register identifies the input byte, so each step can be reversed.
     bytes_by_top = {register >> 24: byte for byte, register in registers.items()}
+    # The difference that each of the eight bits causes, if it flips in the last byte.
     masks = {registers[1 << bit]: 1 << bit for bit in range(8)}
     difference = crc32c(content) ^ crc
     for position in reversed(range(len(content))):

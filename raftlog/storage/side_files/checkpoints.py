@@ -1,11 +1,11 @@
-"""The small text files of a data directory, in Kafka's formats.
+"""The small text files of a log directory, in Kafka's formats.
 
-Each `parse` raises ValueError; `read` names the path in a StorageError.
+Each `parse` function raises ValueError. `read` turns that into a StorageError that names the path.
 
-A checkpoint counts only for the topic id that it was written for: the topic may have been deleted
-and created again since. So each offset has a tag with a part of the id, and the leader epochs have
-the whole id. What Apache Kafka or an earlier release has written has no tags, and counts for any
-id.
+A checkpoint is valid only for the topic id that it was written for, because the topic may have
+been deleted and created again since. So each offset is followed by a *tag*: a part of the topic id,
+encoded as white space. The leader epochs carry the whole id. Files from Apache Kafka or an earlier
+release have no tags, and are valid for any id.
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
 LOG_STARTS: Final = "log-start-offset-checkpoint"
 CLEANED_OFFSETS: Final = "cleaner-offset-checkpoint"
-# Ours, in the same format: see segment_counts.py.
+# Only raftlog has this file. It has the same format: see `storage/directories/segment_counts.py`.
 SEGMENT_COUNTS: Final = "raftlog-segments-checkpoint"
-# Ours, too: a copy of each partition.metadata, as a number.
+# Only raftlog has this file. It repeats the topic id of each `partition.metadata`, as a number.
 TOPIC_IDS: Final = "raftlog-topic-ids-checkpoint"
 LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
 PARTITION_METADATA: Final = "partition.metadata"
@@ -88,17 +88,19 @@ def read(files: Files, path: str, parse: Callable[[str], Content]) -> Content:
 
 
 def replace_unsynced(files: Files, path: str, content: Buffer) -> None:
-    """Replace a small file that can be rebuilt.
+    """Replace a small file that can be rebuilt, without syncing it.
 
-    This is atomic if the process crashes, but not after a power loss or if a file is held.
+    This is atomic if the process crashes. It is not atomic after a power loss, or if another
+    program has the file open.
     """
+    # If another program has the file open, overwrite it in place.
     if not files.try_rename(write_temporary(files, path, content), path):
         # In a log's directory, the next start removes the temporary file.
         _write(files, path, content)
 
 
 def write_temporary(files: Files, path: str, content: Buffer) -> str:
-    """Write what is to replace `path` beside it, and return where."""
+    """Write the next content of `path` to a temporary file beside it, and return that path."""
     temporary = path + ".tmp"
     _write(files, temporary, content)
     return temporary
@@ -107,8 +109,8 @@ def write_temporary(files: Files, path: str, content: Buffer) -> str:
 def _write(files: Files, path: str, content: Buffer) -> None:
     file = files.open(path, create=True)
     try:
-        # Left over from a crash. ext4 writes a file to disk when it is closed after a truncation to
-        # 0.
+        # The file may have content, for example from before a crash. Truncate it only then, because
+        # ext4 flushes a file when it is closed after a truncation to 0.
         if file.size():
             file.truncate(0)
         file.write_at(0, (content,))
@@ -126,7 +128,7 @@ async def pause_if_many(log_count: int) -> None:
 
 
 def tag_of(topic_id: TopicId) -> str:
-    """Return what follows the offsets of this topic. It is empty for NO_UUID."""
+    """Return the tag that follows this topic's offsets in a checkpoint. It is empty for NO_UUID."""
     return _tag_of(topic_id.int)
 
 
@@ -136,14 +138,14 @@ def _tag_of(number: int) -> str:
 
 
 def is_other_topic(tag: str, topic_id: TopicId) -> bool:
-    """True if both are known, and differ."""
+    """True if the tag belongs to another topic id. False if the tag or the id is unknown."""
     return bool(tag) and tag_of(topic_id) not in (tag, "")
 
 
 def format_offsets(
     offsets: Mapping[TopicPartition, Offset], tags: Mapping[TopicPartition, str] = NO_TAGS
 ) -> bytes:
-    # 9,000 logs: 5 ms.
+    # The name is (topic, partition). It is read by index for speed: 9,000 logs take 5 ms.
     lines = [f"{name[0]} {name[1]} {offsets[name]}{tags.get(name, '')}" for name in sorted(offsets)]
     return with_checksum(format_lines(lines)).encode()
 
@@ -173,11 +175,9 @@ def read_epochs(files: Files, path: str, topic_id: TopicId) -> EpochCache:
 
     Raises StorageError.
     """
-    return (
-        read(files, path, lambda text: parse_epochs(text, topic_id))
-        if files.exists(path)
-        else EpochCache()
-    )
+    if not files.exists(path):
+        return EpochCache()
+    return read(files, path, lambda text: parse_epochs(text, topic_id))
 
 
 def parse_offsets(text: str) -> dict[TopicPartition, Offset]:
@@ -185,9 +185,10 @@ def parse_offsets(text: str) -> dict[TopicPartition, Offset]:
 
 
 def _offsets_in(text: str, *, entry_count: int) -> dict[TopicPartition, Offset]:
-    """Convert whole columns, and bypass the constructor of the names.
+    """Parse the entries of an offset checkpoint.
 
-    That takes a third of the time.
+    This converts whole columns and bypasses the constructor of TopicPartition, which takes a third
+    of the time.
     """
     fields = text.split()[2:]
     if len(fields) != 3 * entry_count:
@@ -208,12 +209,19 @@ class TaggedOffsets(NamedTuple):
         lines = entry_lines(text)
         offsets = _offsets_in(text, entry_count=len(lines))
         tags = tags_in(lines, bits=TAG_BITS)
-        is_unique = len(tags) == len(offsets)  # Only somebody's edit names a log twice.
+        is_unique = len(tags) == len(offsets)  # Only a manual edit lists a log twice.
         return cls(offsets, dict(zip(offsets, tags, strict=True)) if is_unique else {})
 
 
 class OffsetCheckpoints:
-    """The files of one log directory that hold an offset for each of its logs."""
+    """The files of one log directory that hold an offset for each of its logs.
+
+    The offset of a deleted log must never be applied to a new log with the same name. The tags show
+    such an offset at startup, and `forget` removes it before the name is used again.
+
+    Each file is replaced atomically and synced. `write` and `restore` run one at a time, but
+    `forget` blocks and may run while one of them waits. `_replace` then writes its file again.
+    """
 
     def __init__(
         self,
@@ -222,7 +230,7 @@ class OffsetCheckpoints:
         *,
         tags: Callable[[], Mapping[TopicPartition, str]] = dict,
     ) -> None:
-        """`tags` returns those of the logs that are open."""
+        """Read nothing yet. `tags` returns the tags of the logs that are open."""
         self._files = files
         self._directory = directory
         self._tags = tags
@@ -234,17 +242,15 @@ class OffsetCheckpoints:
         # The files whose last write has not completed, with the logs that it removes from them.
         self._unfinished: dict[str, set[TopicPartition]] = {}
         self._pending: dict[int, dict[TopicPartition, Offset]] = {}  # See `pending`.
-        # See `freeze`. Remove a log from here to end that.
+        # The offsets that `freeze` keeps, by log and file. Remove a log from here to unfreeze it.
         self.frozen: dict[TopicPartition, dict[str, Offset]] = {}
         self.rebuilt: list[RebuiltFile] = []  # The repair reports them, and empties the list.
         self._writing = asyncio.Lock()  # If one file is written twice, the later write must win.
 
     def read(self, name: str) -> Mapping[TopicPartition, Offset]:
-        """Return the content of a file.
+        """Return the offsets in a file, or none if it is missing or damaged. Raises StorageError.
 
-        It is empty if the file does not exist or is damaged. Raises StorageError.
-
-        A node can start without each of these files, and then writes them again from its logs.
+        A node can start without any of these files, and then writes them again from its logs.
         """
         path = f"{self._directory}/{name}"
         if not self._files.exists(path):
@@ -261,9 +267,9 @@ class OffsetCheckpoints:
     def reject_others(
         self, log: TopicPartition, topic_id: TopicId, *, is_damage: bool = True
     ) -> list[str]:
-        """Return the files that were read with an offset of another topic for this log.
+        """Return the files whose offset for this log was written for another topic id.
 
-        The next write replaces them.
+        The next write replaces these files. With `is_damage`, they are also reported as rebuilt.
         """
         names = [
             name
@@ -277,14 +283,11 @@ class OffsetCheckpoints:
         return names
 
     def retag(self) -> None:
-        """A log has got another topic id. The next write replaces each file."""
+        """Make the next write replace each file, because a log has a new topic id."""
         self._mistagged.update(self._written)
 
     async def restore(self) -> None:
-        """Write the files again that do not have what was last written to them.
-
-        Raises StorageError.
-        """
+        """Rewrite each file that differs from what was last written to it. Raises StorageError."""
         for name in list(self._written):
             async with self._writing:
                 path = f"{self._directory}/{name}"
@@ -301,6 +304,7 @@ class OffsetCheckpoints:
         offsets: Mapping[TopicPartition, Offset],
         tags: Mapping[TopicPartition, str],
     ) -> bool:
+        """True if the file is readable, and has these offsets and no tag of another topic."""
         if not self._files.exists(path):
             return not offsets
         try:
@@ -315,9 +319,9 @@ class OffsetCheckpoints:
         return stored.offsets == offsets and not is_mistagged
 
     def freeze(self, log: TopicPartition) -> None:
-        """Keep the offsets that the files have for a log, whatever is written later.
+        """Keep a log's current offsets in the files, whatever later writes contain.
 
-        A start then finds it as after a crash at this moment.
+        A restart then finds the log as it would after a crash at this moment.
         """
         self.frozen[log] = {
             name: offsets[log] for name, offsets in self._written.items() if log in offsets
@@ -336,13 +340,11 @@ class OffsetCheckpoints:
             del self._pending[id(offsets)]
 
     async def write(self, name: str, offsets: Mapping[TopicPartition, Offset]) -> None:
-        """Replace the content of a file if it is another. Raises StorageError."""
+        """Replace the content of a file, unless it is up to date. Raises StorageError."""
         async with self._writing:
             if self.frozen:
-                offsets = {
-                    **offsets,
-                    **{log: kept[name] for log, kept in self.frozen.items() if name in kept},
-                }
+                frozen = {log: kept[name] for log, kept in self.frozen.items() if name in kept}
+                offsets = {**offsets, **frozen}
             is_outdated = name in self._mistagged or name in self._unfinished
             if is_outdated or self._written.get(name) != offsets:
                 await self._replace(name, offsets)
@@ -355,7 +357,7 @@ class OffsetCheckpoints:
         written = self._written[name] = dict(offsets)
         tags = self._tags()
         self._mistagged.discard(name)
-        # For `forget`, this is the same as a thread that begins late.
+        # `forget` may run during this pause or during the write. The loop below handles both.
         await pause_if_many(len(written))
         await self._files.replace_later(path, format_offsets(written, tags))
         while written is not self._written[name]:
@@ -366,13 +368,12 @@ class OffsetCheckpoints:
         del self._unfinished[name]
 
     def forget(self, topic_partition: TopicPartition, *, known: Container[TopicPartition]) -> None:
-        """Remove a deleted log, and all others that are not `known` or frozen, from the files that
-        name it.
+        """Remove a deleted log from the files that name it. Blocks. Raises StorageError.
 
-        Blocks. Raises StorageError.
+        These files also lose every other log that is neither `known` nor frozen.
 
-        This is rare: the topic came back before the files were written again. They are synced,
-        since a torn one would keep the node from starting.
+        A write is rarely needed: only if the topic was created again before the files were updated.
+        The files are synced, so that a crash can't leave a torn one.
         """
         for offsets in self._pending.values():
             offsets.pop(topic_partition, None)
@@ -399,7 +400,7 @@ def parse_partition_metadata(text: str) -> TopicId:
 
 
 def broker_epoch_in(mark: bytes) -> BrokerEpoch:
-    """Return the broker epoch in the mark of a clean shutdown, -1 if it has none, as in Kafka 3."""
+    """Return the broker epoch in a clean shutdown file, or -1 if it has none, as in Kafka 3."""
     try:
         return int(json.loads(mark)["brokerEpoch"])
     except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
@@ -407,9 +408,7 @@ def broker_epoch_in(mark: bytes) -> BrokerEpoch:
 
 
 class MetaProperties(NamedTuple):
-    """The content of `meta.properties`, version 1: which node of which cluster the directory
-    belongs to.
-    """
+    """The content of `meta.properties`, version 1: the cluster and node that own a directory."""
 
     cluster_id: str
     node_id: NodeId

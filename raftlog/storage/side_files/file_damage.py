@@ -35,7 +35,7 @@ logger = logging.getLogger("raftlog.storage.file_damage")  # Operators set its l
 
 
 class DamagedFile(NamedTuple):
-    """A file that was found damaged or missing. `reason` has no bytes of the file."""
+    """A file that was found damaged or missing. `reason` never quotes the file's content."""
 
     path: str
     reason: str
@@ -46,7 +46,10 @@ class DamagedFile(NamedTuple):
 
 
 class Content(NamedTuple):
-    """What a file has. `problem` is MISSING, UNREADABLE or None. Unreadable blocks are zeros."""
+    """The bytes of a file, with zeros for unreadable blocks.
+
+    `problem` is MISSING, UNREADABLE or None.
+    """
 
     data: bytes
     problem: str | None = None
@@ -59,13 +62,18 @@ def repaired(path: str, reason: str) -> DamagedFile:
 
 
 def read_content(files: Files, path: str) -> Content:
-    """Read as much of a file as the disk gives. Raises StorageError if the file is not to blame."""
+    """Read every block of a file that the disk can read.
+
+    Raises StorageError for errors that say nothing about the file, such as a missing permission.
+    """
     if not files.exists(path):
         return Content(b"", MISSING)
     try:
         return Content(files.read(path))
     except StorageError as error:
         _raise_unless_damage(error)
+
+    # Read again block by block, to save the blocks that are still readable.
     try:
         return _read_blocks(files, path)
     except StorageError as error:
@@ -88,9 +96,9 @@ def _read_blocks(files: Files, path: str) -> Content:
 
 
 async def read_content_later(files: Files, path: str) -> Content:
-    """As `read_content`, off the event loop and past the page cache.
+    """Read a file from the disk itself, bypassing the page cache, off the event loop.
 
-    It ends at the first chunk that can't be read.
+    Unlike `read_content`, this stops at the first chunk that can't be read.
     """
     if not files.exists(path):
         return Content(b"", MISSING)

@@ -1,14 +1,19 @@
 """`raftlog-flush-mark`: how much of a log's active segment is on disk.
 
-After a crash, only the batches behind it are checked.
+After a crash, recovery checks only the batches after the mark.
 
-The recovery point says how far the records are on disk, but not whether the index files are still
-those of that moment. So without a mark, a start checks the whole segment, as Kafka does. That takes
-a minute for a gigabyte of small batches.
+The recovery point says how far the records are on disk, but not whether the index files still
+match them. So without a mark, recovery checks the whole segment, as Kafka does. That takes a
+minute for a gigabyte of small batches.
 
-A mark is only a cache. It is not synced, and nothing removes it when the log is cut. It counts only
-if it is not above the recovery point, and the log has the same batch at the same place, and the
-index files begin with the same entries. Kafka and earlier releases ignore the file.
+A mark is only a cache. It is not synced, and a truncation does not remove it. Recovery uses it
+only if all of these hold:
+
+- The mark is not above the recovery point.
+- The segment has the same batch at the same position.
+- The index files begin with the same entries.
+
+Kafka and earlier releases ignore the file.
 """
 
 from __future__ import annotations
@@ -26,7 +31,8 @@ from raftlog.storage.side_files import checkpoints
 
 FLUSH_MARK: Final = "raftlog-flush-mark"
 VERSION: Final = 0
-# A start after a clean stop marks an active segment of this size. A smaller one is checked quickly.
+# Startup after a clean shutdown marks an active segment of at least this size. Recovery of a
+# smaller one is fast anyway.
 AT_START_BYTES_MIN: Final = 256 * 1024
 # A running node flushes and marks an active segment that has grown by this much.
 GROWTH_BYTES_MIN: Final = 8 * 1024 * 1024
@@ -45,7 +51,7 @@ class FlushMark(NamedTuple):
     end_offset: Offset
     size_bytes: int
     last_position: int  # Where the last batch begins.
-    # The header has the batch's offset, its leader epoch and the CRC of its records.
+    # Identifies the last batch: its header has its offset, leader epoch and the CRC of its records.
     last_header_crc: int
     max_timestamp_ms: int
     max_timestamp_offset: Offset
@@ -74,7 +80,7 @@ def read(directory: PartitionDirectory) -> FlushMark | None:
     """Return None if the mark can't be used."""
     try:
         with closing(directory.files.open(directory.file(FLUSH_MARK))) as file:
-            # One byte more shows that the file is too long.
+            # Read one extra byte, so that a file that is too long fails the check.
             return parse(file.read_at(0, _CONTENT.size + _CRC.size + 1))
     except StorageError as error:
         logger.warning("the flush mark of %s is ignored: %s", directory, error)

@@ -1,8 +1,13 @@
-"""Checks and repairs the two files that say whose log directory this is.
+"""Checks and repairs the two files that say which node a log directory belongs to.
 
-Kafka's `meta.properties` has no checksum, and people edit it. So `raftlog-directory.json`, which
-has a checksum, holds a copy of it. A damaged inventory is set aside. Its directory then counts as
-an old copy, see inventory.py.
+Kafka's `meta.properties` has no checksum, and operators edit it. So the inventory,
+`raftlog-directory.json`, has a checksum and holds a copy of it.
+
+- A missing or garbled `meta.properties` is restored from that copy. One with a completely
+  different id is treated as a deliberate edit, and stays.
+- At startup, one flipped bit in the inventory is corrected. An inventory with more damage is set
+  aside, and its directory then counts as a stale clone: see inventory.py.
+- A damaged file is saved with the suffix `.damaged` before it is replaced or removed.
 """
 
 from __future__ import annotations
@@ -32,7 +37,7 @@ SIMILARITY_MIN: Final = 0.6  # Two random ids have far less in common.
 
 
 class IdentityRepair(NamedTuple):
-    """A damaged file, and what takes its place. Without `content`, nothing does."""
+    """A damaged file and its new content. If `content` is None, the file is removed."""
 
     damage: DamagedFile
     found: Content
@@ -40,15 +45,18 @@ class IdentityRepair(NamedTuple):
 
 
 def check_identity(files: Files, directory: str, *, node_id: NodeId | None) -> list[IdentityRepair]:
-    """Return the repairs that a start makes.
+    """Return the repairs that startup would make, without making them.
 
-    `node_id` is that of the settings. Raises StorageError.
+    `node_id` is the id in the node's settings. Raises StorageError.
     """
     meta = read_content(files, f"{directory}/{META_PROPERTIES}")
     path = f"{directory}/{INVENTORY}"
     found = read_content(files, path)
-    if found.problem == MISSING or found.problem == meta.problem == UNREADABLE:
-        return []  # The second is a failed disk, which goes offline.
+    if found.problem == MISSING:
+        return []
+    if found.problem == meta.problem == UNREADABLE:
+        return []  # The disk has failed, and the directory goes offline.
+
     try:
         if found.problem is not None:
             raise ValueError(found.problem)
@@ -103,6 +111,7 @@ async def scrub_identity(files: Files, directory: str, written: Inventory) -> li
 def _repairs_of_meta(
     directory: str, found: Content, known: Inventory, *, node_id: NodeId | None
 ) -> list[IdentityRepair]:
+    """Return the repair that `meta.properties` needs, if any, given its copy in the inventory."""
     if not known.meta_properties:
         return []  # An earlier release has written the inventory.
     copy = MetaProperties.parse(known.meta_properties)
@@ -116,9 +125,9 @@ def _repairs_of_meta(
 
 
 def _difference(content: bytes, copy: MetaProperties) -> str | None:
-    """Return how the file is damaged.
+    """Return how `meta.properties` is damaged.
 
-    None if it equals its copy, or was given a wholly different id.
+    Return None if it equals its copy, or if it was given a completely different id.
     """
     try:
         found = MetaProperties.parse(content.decode())
@@ -136,10 +145,10 @@ def _difference(content: bytes, copy: MetaProperties) -> str | None:
 
 
 def _is_garbled(found: str, copy: str) -> bool:
-    """True if an id is what is left of its copy, and not another id."""
+    """True if `found` looks like a damaged version of the id `copy`, and not like another id."""
     if found == copy:
         return False
-    # Its import takes time, and the two ids are nearly always the same.
+    # The import is slow and rarely needed, because the two ids are nearly always the same.
     from difflib import SequenceMatcher
 
     return (

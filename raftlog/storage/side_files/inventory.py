@@ -1,9 +1,12 @@
-"""What a node remembers about its log directories, so that it notices one that is missing, empty or
-an old copy.
+"""What a node remembers about its log directories, to notice one that is missing, empty or stale.
 
-Each directory has the file `raftlog-directory.json`. Kafka and earlier releases ignore it.
-`raftlog disk accept` writes the file `raftlog-accept`, which the node removes when it has acted on
-it.
+A node must not mistake an unmounted disk for an empty one, or a stale clone (such as a restored
+snapshot of the disk) for its current data. So each directory has an *inventory*, the file
+`raftlog-directory.json`. It lists all log directories of the node, and the node's last broker
+registration. Kafka and earlier releases ignore the file.
+
+An operator *accepts* a loss with `raftlog disk accept`, which writes the file `raftlog-accept`.
+The node removes that file after it has acted on it.
 """
 
 from __future__ import annotations
@@ -27,7 +30,8 @@ INVENTORY: Final = "raftlog-directory.json"
 ACCEPTANCE: Final = "raftlog-accept"
 VERSION: Final = 1
 STARTS_MAX: Final = 32
-ACCEPTED_MS_MAX: Final = 3_600_000  # If no inventory shows whether the node has started since.
+# How long an acceptance is valid if no inventory shows whether the node has started since.
+ACCEPTED_MS_MAX: Final = 3_600_000
 CLOCK_ERROR_MS: Final = 60_000  # The times of files on a network drive come from another clock.
 
 
@@ -39,23 +43,28 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     directories: dict[str, str] = {}  # The paths of all log directories of the node, by their ids.
     # The epoch of the last registration that was noted here.
     broker_epoch: BrokerEpoch = NO_BROKER_EPOCH
-    # The incarnation ids of the processes since then. Each may have registered.
+    # The incarnation ids of the processes that have started since then. Each may have registered.
     starts: tuple[str, ...] = ()
     # The node was prepared from nothing, and has not seen the metadata yet. It may create any log.
     is_new: bool = False
-    # The node has noticed it, and has not compared the logs with the metadata yet.
+    # The directory is a stale clone, and the node has not compared its logs with the metadata yet.
     is_old_copy: bool = False
-    durable: tuple[str, ...] = ()  # Logs that had each record on disk before they confirmed it.
+    durable: tuple[str, ...] = ()  # Logs that had each record on disk before acknowledging it.
     accepted: tuple[str, ...] = ()  # Lost logs of the node that may be created again, once.
-    # Logs of the node that may lack records which their replica had, and have not caught up since.
+    # The node's untrusted logs: they may lack records that they once had, and have not caught up.
     doubtful: tuple[str, ...] = ()
 
     def started(self, incarnation: str) -> Inventory:
-        return msgspec.structs.replace(
-            self, starts=(*self.starts[:1], *self.starts[1:][-STARTS_MAX:], incarnation)
-        )
+        """Return the inventory with one more process start.
+
+        Of the earlier starts, it keeps the first one and the latest STARTS_MAX.
+        """
+        first = self.starts[:1]
+        latest = self.starts[1:][-STARTS_MAX:]
+        return msgspec.structs.replace(self, starts=(*first, *latest, incarnation))
 
     def doubting(self, names: Iterable[str]) -> Inventory:
+        """Return the inventory with these logs marked as untrusted, and not as durable."""
         doubtful = {*self.doubtful, *names}
         return msgspec.structs.replace(
             self,
@@ -64,14 +73,16 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def is_ahead_of(self, broker_epoch: BrokerEpoch, incarnation: str) -> bool:
-        """True if the directory was used under a later registration than this one, or under one of
-        a copy of the cluster.
+        """True if the directory was used under a registration that this one does not explain.
+
+        That is a later registration, or one in a clone of the cluster.
         """
         return self.broker_epoch >= broker_epoch and incarnation not in self.starts
 
     def has_seen(self, *, broker_epoch: BrokerEpoch, incarnation: str) -> bool:
-        """False if this is a copy from before that registration of a release that writes
-        inventories.
+        """False if the directory is a stale clone from before this registration.
+
+        The answer is valid only if the registered release writes inventories.
         """
         return broker_epoch <= self.broker_epoch or incarnation in self.starts
 
@@ -91,7 +102,7 @@ def read(files: Files, directory: str) -> Inventory | None:
 
 
 def parse(content: bytes) -> Inventory:
-    """Raises ValueError. Its text has no bytes of the file."""
+    """Decode an inventory. Raises ValueError, whose text never quotes the file's content."""
     content = verified(content)
     try:
         return msgspec.json.decode(content, type=Inventory)
@@ -116,12 +127,9 @@ def was_used(files: Files, directory: str) -> bool:
 
 
 def accept(files: Files, directory: str, *, cluster_id: str = "") -> None:
-    """Let the node format this directory if it is empty, and create again all logs that it has
-    lost.
+    """Allow the node to format this directory if it is empty, and to recreate its lost logs.
 
-    Raises StorageError.
-
-    A node that has lost all its directories needs the `cluster_id`.
+    A node that has lost all its directories needs the `cluster_id`. Raises StorageError.
     """
     if not files.exists(directory):
         raise StorageError(f"{directory} does not exist: mount the disk, or create the directory")
@@ -133,9 +141,10 @@ def is_accepted(files: Files, directory: str) -> bool:
 
 
 def accepted_cluster_id(files: Files, directory: str, *, now_ms: int) -> str | None:
-    """Return the cluster id of a recent acceptance.
+    """Return the cluster id in a recent acceptance, or None.
 
-    An old one may have been hidden below a mount, while the node ran with its real disk.
+    An old acceptance is ignored. It may have been hidden under a mount point while the node ran
+    with its real disk.
     """
     path = f"{directory}/{ACCEPTANCE}"
     if not is_accepted(files, directory) or abs(now_ms - files.modified_ms(path)) > ACCEPTED_MS_MAX:
@@ -146,10 +155,12 @@ def accepted_cluster_id(files: Files, directory: str, *, now_ms: int) -> str | N
 def may_format(files: Files, directory: str, directories: Iterable[str], *, now_ms: int) -> bool:
     """True if an empty directory was accepted since the node's last start.
 
-    An acceptance on a bare mount point outlasts the mount.
+    An older acceptance does not count: one that was written on a bare mount point appears again
+    whenever the disk is not mounted.
 
-    If no inventory tells when that start was, the acceptance must be recent. One from the future
-    tells nothing: the clock was set back.
+    The modification times of the inventories tell when the last start was. If there is no
+    inventory, or its time is in the future because the clock was set back, the acceptance must be
+    recent instead.
     """
     if not is_accepted(files, directory):
         return False
@@ -157,11 +168,8 @@ def may_format(files: Files, directory: str, directories: Iterable[str], *, now_
     written_ms = []
     for other in directories:
         with contextlib.suppress(StorageError):
-            written_ms += (
-                [files.modified_ms(f"{other}/{INVENTORY}")]
-                if files.exists(f"{other}/{INVENTORY}")
-                else []
-            )
+            if files.exists(f"{other}/{INVENTORY}"):
+                written_ms.append(files.modified_ms(f"{other}/{INVENTORY}"))
     if written_ms and max(written_ms) <= now_ms + CLOCK_ERROR_MS:
         return max(written_ms) <= accepted_ms
     return abs(now_ms - accepted_ms) <= ACCEPTED_MS_MAX
@@ -172,12 +180,10 @@ def accept_command(directory: str, *options: str) -> str:
 
 
 def unexpected_blanks(files: Files, directories: list[str], *, now_ms: int) -> list[str]:
-    """Return the directories without meta.properties that may stand in the place of a known one.
+    """Return the directories without `meta.properties` that may replace a known directory.
 
-    Changes nothing.
-
-    A blank directory is simply a further disk only if the others are known to be complete.
-    Directories that can't be read are left out.
+    A blank directory counts as an added disk only if no known directory is missing. Directories
+    that can't be read are not returned. This changes no file.
     """
     blank = []
     present = set()
@@ -194,28 +200,33 @@ def unexpected_blanks(files: Files, directories: list[str], *, now_ms: int) -> l
                 else:
                     blank.append(directory)
                 continue
-            present.add(
-                checkpoints.read(files, path, checkpoints.MetaProperties.parse).directory_id.hex
-            )
+            meta = checkpoints.read(files, path, checkpoints.MetaProperties.parse)
+            present.add(meta.directory_id.hex)
             inventory = read(files, directory)
             known.update({} if inventory is None else inventory.directories)
             is_unsure |= inventory is None and was_used(files, directory)
         except StorageError:
             is_unsure = True
-    return blank if known.keys() - present or ((is_unsure or has_accepted) and not known) else []
+
+    is_known_missing = bool(known.keys() - present)
+    # Without any inventory, nothing lists the directories that the node had.
+    may_be_missing = not known and (is_unsure or has_accepted)
+    return blank if is_known_missing or may_be_missing else []
 
 
 def lacks_metadata_log(files: Files, settings: Settings) -> bool:
-    """True if a controller with partitions has lost its metadata log, and might begin a new cluster
-    in which they are unknown.
+    """True if a controller has partitions, but has lost its metadata log.
 
-    One of several controllers may lose only the log itself, in a directory that is still there: it
-    copies it from the others.
+    It might then bootstrap a new cluster that does not know these partitions.
+
+    This is False for one of several controllers whose directory still has other files. That
+    controller replicates the log from the others.
     """
     directory = settings.metadata_directory
     names = files.list(directory)
     is_alone = [voter.node_id for voter in settings.voters] == [settings.node_id]
-    if f"{METADATA_TOPIC}-0" in names or not (is_alone or set(names) <= {"lost+found", ACCEPTANCE}):
+    is_blank = set(names) <= {"lost+found", ACCEPTANCE}
+    if f"{METADATA_TOPIC}-0" in names or not (is_alone or is_blank):
         return False
     for path in settings.log_dirs:
         with contextlib.suppress(StorageError):
@@ -229,9 +240,7 @@ def lacks_metadata_log(files: Files, settings: Settings) -> bool:
 
 
 def misplaced_metadata_log(files: Files, settings: Settings) -> str | None:
-    """Return another log directory that has the metadata log, if the one that should have it has
-    none.
-    """
+    """Return the log directory that has the metadata log, if that is not the configured one."""
     if files.exists(f"{settings.metadata_directory}/{METADATA_TOPIC}-0"):
         return None
     for path in settings.log_dirs:
@@ -244,8 +253,8 @@ def misplaced_metadata_log(files: Files, settings: Settings) -> str | None:
 def check_metadata_log(files: Files, settings: Settings, *, now_ms: int) -> bool:
     """Raise WrongDirectory if a controller has lost its metadata log, unless that was accepted.
 
-    Return True if a separate `metadata.log.dir` has a valid acceptance. The inventories of this
-    start make it void, so it must be renewed.
+    Return True if a separate `metadata.log.dir` has a valid acceptance. The caller must then renew
+    it, because this start writes newer inventories, which invalidate it.
     """
     directory = settings.metadata_directory
     if (other := misplaced_metadata_log(files, settings)) is not None:

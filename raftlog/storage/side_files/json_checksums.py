@@ -31,11 +31,12 @@ def verified(content: bytes) -> bytes:
     """Return the content as it was written: unchanged, or with one flipped bit corrected.
 
     A file without a checksum only needs to be a JSON object.
-    Raises ValueError. Its text has no bytes of the file.
+    Raises ValueError, whose text never quotes the file's content.
     """
     body = content[:-_ENDING_BYTES]
     ending = content[-_ENDING_BYTES:]
     expected = _ending_for(body)
+    # The body is intact if the ending matches, or has only one flipped bit itself.
     if (int.from_bytes(ending) ^ int.from_bytes(expected)).bit_count() <= 1:
         return body + expected
     if not has_checksum(content):

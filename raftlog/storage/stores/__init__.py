@@ -1,11 +1,11 @@
-"""The real object stores of the archive. `environment.ObjectStore` is their contract.
+"""The object stores of the archive: implementations of `environment.ObjectStore`.
 
 opening.py      opens the store that `archive.url` names, for a node or a tool. Start here
-keys.py         the keys that every store accepts
-limits.py       how large each kind of object may be
-directory.py    a directory, such as a network drive
-drafts.py       how a file appears there as a whole
-threads.py      the threads for a drive that may hang
-s3.py           a bucket, by the package obstore
-s3_access.py    the server and the credentials of a bucket
+keys.py         validates keys, in the same way for every store
+limits.py       the largest size of each kind of object
+directory.py    a store in a directory, such as a network drive
+drafts.py       writes a file of a directory store atomically
+threads.py      the thread pool of a directory store, whose drive may hang
+s3.py           a store in an S3 bucket, using the package obstore
+s3_access.py    chooses the endpoint and the credentials of a bucket
 """

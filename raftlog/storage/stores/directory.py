@@ -49,6 +49,7 @@ _OTHER_FOLDERS: Final = frozenset(
 _OTHER_FILES: Final = ("._", ".DS_Store", ".nfs", ".smb", "Thumbs.db", "desktop.ini")
 _NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
 _BAD_BLOCK: Final = (errno.EIO, errno.EBADMSG)  # The second is a wrong checksum of the file system.
+# Matches the first 200 characters of a name that has more than 255.
 _LONG_NAME: Final = re.compile(r"(?<![^/])[^/]{200}(?=[^/]{56})")
 _SPLIT_NAME: Final = re.compile(r"(?<![^/])([^/]{200})\+/")
 
@@ -56,9 +57,9 @@ _Result = TypeVar("_Result")
 
 
 class DirectoryStore:
-    """The root must exist.
+    """An `environment.ObjectStore` in a directory, which must exist.
 
-    It is never created here, because it may be a drive that is not mounted.
+    The store never creates its root, because a missing root may be a drive that is not mounted.
     """
 
     def __init__(self, root: str) -> None:
@@ -69,16 +70,15 @@ class DirectoryStore:
         self._tidy_s = 0.0
 
     async def _run(self, key: str, action: Callable[[], _Result]) -> _Result:
+        """Run `action` in a thread, and translate its errors into StoreError."""
         try:
             return await self._threads.run(partial(self._in_root, action))
         except OSError as error:
             if error.errno in _NO_ROOM:
                 raise StoreFull(f"the archive {self._name} is full: {error.strerror}") from None
-            hint = (
-                "; only the user of the brokers has access to an archive's files"
-                if isinstance(error, PermissionError)
-                else ""
-            )
+            hint = ""
+            if isinstance(error, PermissionError):
+                hint = "; only the user of the brokers has access to an archive's files"
             raise StoreError(
                 f"{os.path.join(self._name, key)}: {error.strerror or error}{hint}"
             ) from None
@@ -90,7 +90,10 @@ class DirectoryStore:
             ) from None
 
     def _in_root(self, action: Callable[[], _Result]) -> _Result:
-        """Whatever `action` has found or missed, it counts only if the root is there afterwards."""
+        """Run `action`, and then raise StoreError if the root is gone.
+
+        Otherwise an unmounted drive would look like an archive without objects.
+        """
         try:
             return action()
         finally:
@@ -104,13 +107,15 @@ class DirectoryStore:
     async def _write(self, key: str, parts: AsyncIterable[Buffer], *, replaces: bool) -> bool:
         draft = Draft(self._root, _path_of(checked_key(key)))
         try:
-            if (now_s := asyncio.get_running_loop().time()) >= self._tidy_s:
+            now_s = asyncio.get_running_loop().time()
+            if now_s >= self._tidy_s:
                 self._tidy_s = now_s + TIDY_INTERVAL_S
                 await self._run(key, draft.remove_abandoned)
             async for part in parts:
                 await self._run(key, partial(draft.write, part))
             return await self._run(key, partial(draft.publish, replaces=replaces))
         except BaseException:
+            # Do not wait for the cleanup: the drive may hang.
             self._threads.begin(draft.discard)
             raise
 
@@ -124,16 +129,15 @@ class DirectoryStore:
         return await self._write(key, _one(content), replaces=False)
 
     async def _read(self, key: str, read: Callable[[BinaryIO, int], _Result]) -> _Result:
-        """Call `read` with the file and its size.
+        """Call `read` with the open file and its size.
 
-        Opening it makes a network drive ask its server instead of its cache.
+        Even `size` opens the file: that makes a network drive ask its server instead of its cache.
         """
 
         def open_and_read() -> _Result:
             try:
-                with patiently(
-                    lambda: open(self._root / _path_of(checked_key(key)), "rb", opener=open_file)
-                ) as file:
+                path = self._root / _path_of(checked_key(key))
+                with patiently(lambda: open(path, "rb", opener=open_file)) as file:
                     return read(file, os.fstat(file.fileno()).st_size)
             except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
                 raise ObjectMissing(
@@ -151,7 +155,8 @@ class DirectoryStore:
     async def get(self, key: str, *, start: int = 0, end: int | None = None) -> Buffer:
         def read(file: BinaryIO, size_bytes: int) -> bytes:
             file.seek(start)
-            return file.read(max(0, (size_bytes if end is None else min(end, size_bytes)) - start))
+            stop = size_bytes if end is None else min(end, size_bytes)
+            return file.read(max(0, stop - start))
 
         return await self._read(key, read)
 
@@ -164,9 +169,8 @@ class DirectoryStore:
         while folders:
             folder = folders.pop()
             own_prefix = _SPLIT_NAME.sub(r"\1", folder)
-            for number, (name, size_bytes) in enumerate(
-                await self._run(folder, partial(_entries, self._root / folder)), 1
-            ):
+            entries = await self._run(folder, partial(_entries, self._root / folder))
+            for number, (name, size_bytes) in enumerate(entries, 1):
                 if number % KEYS_PER_SLICE == 0:
                     await asyncio.sleep(0)
                 if size_bytes is None:
@@ -187,6 +191,7 @@ class DirectoryStore:
         for folder in dict.fromkeys(path.parent for path in paths):
             sync_folder(folder)
             with contextlib.suppress(OSError):
+                # `rmdir` fails at the first folder that is not empty, which ends the loop.
                 while folder != self._root:
                     folder.rmdir()
                     folder = folder.parent

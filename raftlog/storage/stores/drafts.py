@@ -1,7 +1,13 @@
-"""Makes a file appear in a directory store as a whole: it is written as a draft, synced, and then
-moved.
+"""Writes a file of a directory store atomically: readers see all of it, or none of it.
 
-Everything here blocks.
+1. The content is written to a *draft*, a file with a random name in the folder `.raftlog-drafts`.
+2. The draft is synced.
+3. It is renamed to its key. If an existing object must stay, it is hard-linked instead, which
+   fails if the key exists.
+4. Each folder on the path to the key is synced.
+
+A crash before step 3 leaves only a draft, which a later write removes after a day. Every function
+here blocks.
 """
 
 from __future__ import annotations
@@ -30,7 +36,7 @@ _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errn
 
 
 class Draft:
-    """A file on its way to `key`.
+    """A temporary file that becomes the object `key` when it is published.
 
     After a cancellation, `discard` may be called while another thread is still in another method.
     """
@@ -75,7 +81,10 @@ class Draft:
             for path in self._path.parent.iterdir():
                 with contextlib.suppress(OSError):
                     if now_s - path.lstat().st_mtime > ABANDONED_S:
-                        shutil.rmtree(path) if path.is_dir() else path.unlink()
+                        if path.is_dir():
+                            shutil.rmtree(path)
+                        else:
+                            path.unlink()
 
     def publish(self, *, replaces: bool) -> bool:
         """Give the file its name, durably.
@@ -87,7 +96,7 @@ class Draft:
             self._opened().close()
             target = self._root / self._key
             is_placed = self._place(target, self._replace if replaces else self._link)
-            # Also those that another writer has made, and may not have synced yet.
+            # Sync all parents: another writer may have created one and not synced it yet.
             for folder in Path(self._key).parents:
                 sync_folder(self._root / folder)
         self.discard()
@@ -110,6 +119,7 @@ class Draft:
                 inherit_owner(folder)
 
     def _place(self, target: Path, move: Callable[[Path], bool]) -> bool:
+        """Create the target's folder and call `move`. Retry if the folder disappears meanwhile."""
         for _ in range(TRIES_MAX):
             with contextlib.suppress(FileNotFoundError):
                 self._make_folder(target.parent)
@@ -132,17 +142,19 @@ class Draft:
         return True
 
     def _move_in_turn(self, target: Path) -> bool:
-        """Do what a link does, on a drive without hard links.
+        """Move the draft to `target` unless that exists, on a drive without hard links.
 
-        A folder can't be renamed to a folder that has a file. So only one draft at a time is in the
-        folder `turn`, and only that draft may become the target. Any writer moves it there, so that
-        a writer that crashes in its turn blocks nobody.
+        Return True if this draft has become the target.
+
+        The folder `turn` works as a lock for the key. Each writer puts its draft into its own
+        folder, and tries to rename that folder to `turn`. The rename fails while `turn` contains a
+        file, so only one draft at a time is in there, and only that draft may become the target.
+        Any writer may move it to the target, so a writer that crashes during its turn blocks no
+        other.
         """
         name = self._path.name
-        own, turn = (
-            self._path.with_suffix(".own"),
-            self._path.with_name(hashlib.sha256(self._key.encode()).hexdigest()),
-        )
+        own = self._path.with_suffix(".own")
+        turn = self._path.with_name(hashlib.sha256(self._key.encode()).hexdigest())
         self._make_folder(own)
         patiently(os.rename, self._path, own / name)
         try:
@@ -157,6 +169,7 @@ class Draft:
                         if not _exists(target):
                             patiently(os.rename, draft, target)
                 if _exists(target):
+                    # This draft has won if it is in neither folder any more.
                     return not _exists(own / name) and not _exists(turn / name)
             raise OSError(errno.EBUSY, "the drive has no hard links, and renaming failed, too")
         finally:

@@ -14,7 +14,7 @@ _NAME: Final = re.compile(r"(?!\.\.?$)[^\x00-\x1f\x7f\\:]+")
 
 
 def checked_key(key: str) -> str:
-    """Return the key. Raises StoreError."""
+    """Return the key if it is valid. Raises StoreError."""
     if not all(_NAME.fullmatch(name) for name in key.split("/")):
         raise StoreError(f"{key!r} is not a valid key for the archive")
     return key

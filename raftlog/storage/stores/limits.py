@@ -1,4 +1,4 @@
-"""Reads a whole object of the archive, unless it is too large to be what its key says."""
+"""Size limits for the objects of the archive, so that a damaged one can't exhaust memory."""
 
 from __future__ import annotations
 
@@ -8,16 +8,19 @@ from raftlog.environment import Buffer, ObjectStore
 from raftlog.errors import ObjectDamaged
 
 LINK_BYTES_MAX: Final = 2**20  # A link has about 200 bytes.
-MANIFEST_BYTES_MAX: Final = 2**20  # That of the largest segment has 30 kB.
-# A head with a million pieces, or a report on a million partitions.
+MANIFEST_BYTES_MAX: Final = 2**20  # The manifest of the largest segment has 30 kB.
+# Enough for a head with a million pieces, or a report on a million partitions.
 LIST_BYTES_MAX: Final = 64 * 2**20
-# A state, a note, a take or the catalog, with several million partitions or segments.
+# Enough for a state, a note, a take or the catalog, with several million partitions or segments.
 CLUSTER_BYTES_MAX: Final = 512 * 2**20
-FIRST_BYTES: Final = 2**20  # A smaller object costs one request.
+FIRST_BYTES: Final = 2**20  # The first request reads this much, so a smaller object needs no other.
 
 
 async def get_limited(store: ObjectStore, key: str, size_bytes_max: int) -> Buffer:
-    """Raises ObjectDamaged, and what `store.get` raises."""
+    """Return a whole object.
+
+    Raises ObjectDamaged if it is larger than the limit, and any error of `store.get`.
+    """
     content = await store.get(key, end=FIRST_BYTES)
     if len(content) < FIRST_BYTES:
         return content

@@ -33,10 +33,11 @@ def open_store(settings: ArchiveSettings) -> ObjectStore:
 def store_settings(
     url: str, overrides: Mapping[str, str] | None = None, *, environ: Mapping[str, str] = os.environ
 ) -> dict[str, str]:
-    """Return the settings of a store for a tool: the absolute `url`, and `archive.s3.*` from
-    RAFTLOG_ARCHIVE_S3_… and from `overrides`.
+    """Return the settings with which a tool opens the store at `url`.
 
-    Other settings in `overrides` are left out. The result can contain secrets. Raises ConfigError.
+    They are `archive.url`, made absolute, and `archive.s3.*`. The latter come from the variables
+    RAFTLOG_ARCHIVE_S3_… and from `overrides`, which take precedence. Other settings in `overrides`
+    are ignored. The result can contain secrets. Raises ConfigError.
     """
     names = [name for name in KEYS if name.startswith("archive.s3.")]
     given = {
@@ -51,6 +52,7 @@ def open_url(url: str, overrides: Mapping[str, str] | None = None) -> ObjectStor
 
     See `store_settings`.
     """
+    # The loader requires these settings. The store does not use them.
     any_node = {
         "node.id": "1",
         "process.roles": "broker",

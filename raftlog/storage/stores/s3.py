@@ -1,4 +1,10 @@
-"""An object store in a bucket of S3. obstore signs and sends the requests in threads of its own."""
+"""An object store in an S3 bucket. obstore signs and sends the requests in its own threads.
+
+S3-compatible servers differ. The store learns from the responses whether the bucket needs
+checksums, whether the server obeys If-None-Match, and whether it has DeleteObjects.
+
+The text of an obstore error is never passed on, because it can contain the credentials.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +16,7 @@ import re
 import threading
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Iterator, Sequence
 from datetime import timedelta
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import zip_longest
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -31,7 +37,7 @@ CONNECT_S_MAX: Final = 10
 SILENCE_S_MAX: Final = 30
 REQUEST_S_MAX: Final = 600  # In this time, the parts of six uploads pass a link of 1 Mbit/s.
 RETRIES_MAX: Final = 2  # The callers try again, too.
-ABORT_S_MAX: Final = 2  # So long does `close` wait for the server to drop unfinished uploads.
+ABORT_S_MAX: Final = 2  # How long `close` waits for the server to abort unfinished uploads.
 KEYS_PER_SLICE: Final = 500
 DELETES_AT_ONCE: Final = 10  # If the server takes one key per request.
 
@@ -86,12 +92,14 @@ class _Answered(StoreError):
 
 
 class _Clients(NamedTuple):
+    """Two clients for writes, with a short and a long read timeout."""
+
     usual: obstore.store.S3Store
     patient: obstore.store.S3Store  # For large writes: a server is silent while it receives.
 
 
 class S3Store:
-    """The bucket must exist. It is never created here."""
+    """An `environment.ObjectStore` in a bucket. The bucket must exist: it is never created here."""
 
     def __init__(self, bucket: Bucket, access: Access) -> None:
         """Raises ConfigError."""
@@ -109,18 +117,13 @@ class S3Store:
 
     @cached_property
     def _checksum_writers(self) -> _Clients:
-        """A bucket with Object Lock needs a checksum with each write.
+        """The clients for a bucket with Object Lock, which needs a checksum with each write.
 
-        Others get none: it costs time, and some servers refuse it.
+        Other buckets get no checksum, because it costs time and some servers refuse it.
         """
-        times_s = (SILENCE_S_MAX, REQUEST_S_MAX)
+        client = partial(_client, self._bucket, self._access, checksum_algorithm="SHA256")
         return _Clients(
-            *(
-                _client(
-                    self._bucket, self._access, silence_s_max=time_s, checksum_algorithm="SHA256"
-                )
-                for time_s in times_s
-            )
+            usual=client(silence_s_max=SILENCE_S_MAX), patient=client(silence_s_max=REQUEST_S_MAX)
         )
 
     async def _ask(self, key: str, request: Awaitable[_Result]) -> _Result:
@@ -130,9 +133,9 @@ class S3Store:
             raise self._error(key, str(error)) from None
 
     def _error(self, key: str, text: str) -> StoreError:
-        """Return the error in our own words.
+        """Translate the text of an obstore error into a StoreError with a message of our own.
 
-        The text of obstore includes the response, which can repeat the credentials.
+        That text includes the server's response, which can repeat the credentials.
         """
         where = f"{self._bucket}/{key} at {self._endpoint}"
         if invalid := re.match(
@@ -144,61 +147,63 @@ class S3Store:
                 f"{where} can't be listed, because the bucket has the key {invalid[1]!r}, "
                 "which is no valid path: move or delete it"
             )
-        status = re.search(r"status code: ([0-9]{3})", text)
-        code = re.search(r'(?:<Code>|code: ")([A-Za-z]{1,60}[0-9]?)[<"]', text)
-        if code and code[1] == "NoSuchBucket":
+
+        status = _first_group(r"status code: ([0-9]{3})", text)
+        code = _first_group(r'(?:<Code>|code: ")([A-Za-z]{1,60}[0-9]?)[<"]', text)
+        if code == "NoSuchBucket":
             return StoreError(f"the bucket {self._bucket.name} does not exist at {self._endpoint}")
-        if (
-            self._uses_role
-            and (url := re.search(r"Error performing [A-Z]+ (\S+)", text))
-            and f"/{self._bucket.name}" not in url[1]
-        ):
+        # A failed request that does not name the bucket was one for the role's credentials.
+        url = _first_group(r"Error performing [A-Z]+ (\S+)", text)
+        if self._uses_role and url and f"/{self._bucket.name}" not in url:
             return StoreError(
                 f"{where}: this machine got no credentials from its cloud; "
                 "see archive.s3.credentials"
             )
-        if status is None and code is None:
-            system = re.search(
-                r'Os \{\s+code: [0-9]+,\s+kind: \w+,\s+message: "([^"]{1,100})"', text
-            )
-            cause = next(
-                (words for mark, words in _CAUSES.items() if mark in text),
-                system[1] if system else "it gave no valid answer",
-            )
+        if not status and not code:
+            cause = _connection_failure_in(text)
             return StoreError(
                 f"{where}: the request to the server failed: {cause}{_proxy_hint(self._endpoint)}"
             )
-        number = int(status[1]) if status else 0
-        # A bare 404 may come from a proxy, or from another server.
-        if code and code[1] == "NoSuchKey":
+        return self._response_error(where, text, status=status, code=code)
+
+    def _response_error(self, where: str, text: str, *, status: str, code: str) -> StoreError:
+        """Return the error for a response with an HTTP status, an S3 error code, or both."""
+        # Only this code proves that the object is missing. A bare 404 may come from a proxy, or
+        # from another server.
+        if code == "NoSuchKey":
             return ObjectMissing(f"{where} is missing")
-        answer = " ".join(found[1] for found in (status, code) if found)
-        name = code[1] if code else ""
-        if (
+
+        number = int(status) if status else 0
+        answer = f"{status} {code}".strip()
+        is_full = (
             number == _INSUFFICIENT_STORAGE
-            or _NO_ROOM.search(name)
+            or _NO_ROOM.search(code)
             or _NO_ROOM_MESSAGE.search(text)
-        ):
-            return StoreFull(f"the archive {self._bucket} is full: the server answered {answer}")
-        hint = _HINTS.get(name) or _HINTS.get(number)
-        if name == "InvalidObjectState":
-            return ObjectUnreadable(f"{where}: the server answered {answer}; {hint}")
-        error = _Answered(
-            f"{where}: the server answered {answer}"
-            + (f"; {hint}" if hint else "")
-            + ("" if code else _proxy_hint(self._endpoint))
         )
+        if is_full:
+            return StoreFull(f"the archive {self._bucket} is full: the server answered {answer}")
+        hint = _HINTS.get(code) or _HINTS.get(number)
+        if code == "InvalidObjectState":
+            return ObjectUnreadable(f"{where}: the server answered {answer}; {hint}")
+
+        message = f"{where}: the server answered {answer}"
+        if hint:
+            message += f"; {hint}"
+        if not code:
+            message += _proxy_hint(self._endpoint)
+        error = _Answered(message)
         error.status = number
-        error.code = name
+        error.code = code
         return error
 
     async def put(self, key: str, content: Buffer) -> None:
         await self._put_whole(key, [content])
 
     async def _put_whole(self, key: str, parts: Sequence[Buffer], mode: Any = "overwrite") -> None:
-        """This also finds out whether the bucket needs checksums.
+        """Write an object with one request, and learn whether the bucket needs checksums.
 
-        A node writes such objects all the time, so `_put_multipart` need not.
+        A node writes small objects all the time, so `_put_multipart` can rely on what is learned
+        here.
         """
 
         async def put_by(writers: _Clients) -> None:
@@ -210,13 +215,12 @@ class S3Store:
                 ),
             )
 
+        tried = self._writers
         try:
-            await put_by(tried := self._writers)
+            await put_by(tried)
         except _Answered as error:
-            if (
-                error.code not in ("InvalidRequest", "MissingContentMD5")
-                or tried is self._checksum_writers
-            ):
+            may_need_checksum = error.code in ("InvalidRequest", "MissingContentMD5")
+            if not may_need_checksum or tried is self._checksum_writers:
                 raise
             await put_by(self._checksum_writers)
             self._writers = self._checksum_writers
@@ -233,11 +237,13 @@ class S3Store:
         await self._put_whole(key, first)
 
     async def _put_multipart(self, key: str, parts: AsyncIterator[Buffer]) -> None:
-        """obstore aborts an upload if its input fails, but not if it is cancelled.
+        """Write a large object with a multipart upload.
 
-        So it is never cancelled here: its input fails instead.
+        obstore aborts an upload on the server if its input fails, but not if it is cancelled. So
+        the upload runs as a separate future, and a cancellation of this method makes its input
+        fail.
         """
-        # It has at most one part, and then the end.
+        # The queue holds at most one part, followed by the end: None, or an error to abort.
         handed: asyncio.Queue[Buffer | StoreError | None] = asyncio.Queue()
         has_room = asyncio.Event()
 
@@ -251,7 +257,7 @@ class S3Store:
         def ended(upload: asyncio.Future[Any]) -> None:
             has_room.set()
             self._uploads.discard(upload)
-            # Nobody waits for an upload that is being aborted.
+            # No task awaits an aborted upload. Retrieve its error, so that asyncio does not log it.
             _ = upload.cancelled() or upload.exception()
 
         request = obstore.put_async(
@@ -275,13 +281,16 @@ class S3Store:
             await asyncio.wait([upload])
             await self._ask(key, upload)
         finally:
+            # This aborts an unfinished upload. A finished one never reads it.
             handed.put_nowait(StoreError("the upload was given up"))
 
     async def create(self, key: str, content: Buffer) -> bool:
+        # Until the server is known to obey If-None-Match, check for the object first.
         if not self._has_conditions and await self._exists(key):
             return False
         is_created = await self._create(key, content)
         if is_created and self._has_conditions is None:
+            # Test the server once: it must refuse to create the same object again.
             self._has_conditions = not await self._create(key, content)
             if not self._has_conditions:
                 logger.warning(
@@ -304,16 +313,15 @@ class S3Store:
         return True
 
     async def get(self, key: str, *, start: int = 0, end: int | None = None) -> Buffer:
+        # An HTTP range can't be empty. The request for the size still reports a missing object.
         if end is not None and end <= start:
             await self.size(key)
             return b""
-        options: Any = (
-            {"range": (start, end)}
-            if end is not None
-            else {"range": {"offset": start}}
-            if start
-            else None
-        )
+        options: Any = None
+        if end is not None:
+            options = {"range": (start, end)}
+        elif start:
+            options = {"range": {"offset": start}}
         try:
             response = await self._ask(
                 key, obstore.get_async(self._client, checked_key(key), options=options)
@@ -326,14 +334,13 @@ class S3Store:
 
     async def size(self, key: str) -> int:
         try:
-            return (await self._ask(key, obstore.head_async(self._client, checked_key(key))))[
-                "size"
-            ]
+            head = await self._ask(key, obstore.head_async(self._client, checked_key(key)))
         except _Answered:
-            # Unlike the response to HEAD, this one says what is wrong: a missing object, bucket or
-            # permission.
+            # The response to HEAD has no body. The response to GET says whether the object, the
+            # bucket or a permission is missing.
             await self.get(key, end=1)
-            return (await self._ask(key, obstore.head_async(self._client, key)))["size"]
+            head = await self._ask(key, obstore.head_async(self._client, key))
+        return head["size"]
 
     async def _exists(self, key: str) -> bool:
         try:
@@ -350,16 +357,16 @@ class S3Store:
             for entry, following in zip_longest(entries, entries[1:]):
                 key = entry["path"]
                 size_bytes = entry["size"]
-                if len(key) > len(prefix) and (
-                    size_bytes
-                    or not await self._is_folder(key, following["path"] if following else "")
-                ):
+                if len(key) <= len(prefix):
+                    continue  # The folder marker of the prefix itself.
+                next_key = following["path"] if following else ""
+                if size_bytes or not await self._is_folder(key, next_key):
                     yield StoredObject(key, size_bytes)
 
     async def _is_folder(self, key: str, next_key: str) -> bool:
-        """Web consoles make an empty object for a folder.
+        """True if an empty object is only a folder marker, as web consoles create them.
 
-        Its key ends with `/`, but obstore lists it without that.
+        The key of a marker ends with `/`, but obstore lists it without the slash.
         """
         return next_key.startswith(f"{key}/") or not await self._exists(key)
 
@@ -394,10 +401,27 @@ class S3Store:
             upload.cancel()
 
 
-def _proxy_hint(endpoint: str) -> str:
-    """Name the variable with which obstore may have used a proxy.
+def _first_group(pattern: str, text: str) -> str:
+    """Return the first group of the pattern's first match, or "" if there is no match."""
+    match = re.search(pattern, text)
+    return match[1] if match else ""
 
-    Its value may contain a password.
+
+def _connection_failure_in(text: str) -> str:
+    """Return why a request got no response, given the text of the obstore error."""
+    for mark, cause in _CAUSES.items():
+        if mark in text:
+            return cause
+    os_message = _first_group(
+        r'Os \{\s+code: [0-9]+,\s+kind: \w+,\s+message: "([^"]{1,100})"', text
+    )
+    return os_message or "it gave no valid answer"
+
+
+def _proxy_hint(endpoint: str) -> str:
+    """Return a hint that names the proxy variable which obstore may have used, or "".
+
+    The hint omits the variable's value, which may contain a password.
     """
     names = [
         name
@@ -405,13 +429,11 @@ def _proxy_hint(endpoint: str) -> str:
         for name in (f"{kind}_proxy", f"{kind.upper()}_PROXY")
         if os.environ.get(name)
     ]
+    if not names:
+        return ""
     return (
-        (
-            f"; the request went to the proxy in the variable {names[0]}, "
-            "unless no_proxy names the server"
-        )
-        if names
-        else ""
+        f"; the request went to the proxy in the variable {names[0]}, "
+        "unless no_proxy names the server"
     )
 
 
@@ -471,9 +493,10 @@ def _client(
 
 @contextlib.contextmanager
 def _without_variables_of_aws() -> Iterator[None]:
-    """obstore reads the variables AWS_… once, when it makes a client.
+    """Hide the environment variables AWS_… while a client is created.
 
-    It has no option against that, and some of them beat its arguments.
+    obstore reads them at that moment. No option turns that off, and some of the variables override
+    its arguments.
     """
     with _environment_lock:
         hidden = {

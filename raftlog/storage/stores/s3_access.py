@@ -1,6 +1,6 @@
-"""Chooses the server and the credentials of a bucket.
+"""Chooses the endpoint and the credentials of a bucket.
 
-A variable AWS_… counts only if `archive.s3.credentials` says so.
+The environment variables AWS_… are used only if `archive.s3.credentials` asks for them.
 """
 
 from __future__ import annotations
@@ -32,16 +32,18 @@ _OF_ROLES: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
+    """Where the server of a bucket is, and how to authenticate to it."""
+
     endpoint: str
     region: str
     has_bucket_in_host: bool = False  # Otherwise the path of each request names it.
-    authorities: bytes | None = field(repr=False)  # As PEM.
+    authorities: bytes | None = field(repr=False)  # The CA certificates, as PEM.
     # As options of obstore. They include keys unless `instance` was chosen.
     credentials: Mapping[str, str] = field(repr=False)
 
 
 def access_of(settings: ArchiveSettings, environ: Mapping[str, str]) -> Access:
-    """Raises ConfigError."""
+    """Return the endpoint and credentials that the settings select. Raises ConfigError."""
     keys = settings.archive_s3_access_key_id, settings.archive_s3_secret_access_key
     source = settings.archive_s3_credentials or ("keys" if any(keys) else None)
     if source is None:
@@ -62,20 +64,24 @@ def access_of(settings: ArchiveSettings, environ: Mapping[str, str]) -> Access:
         credentials = _checked("the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY", *found)
         region = region or environ.get("AWS_REGION") or environ.get("AWS_DEFAULT_REGION")
         for name in ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"):
-            if not endpoint and (endpoint := environ.get(name)):
-                check_endpoint(endpoint, name=name)
+            if not endpoint:
+                endpoint = environ.get(name)
+                if endpoint:
+                    check_endpoint(endpoint, name=name)
     elif source == "instance":
         credentials = {
             f"aws_{name}": text
             for name in _OF_ROLES
             if (text := environ.get(f"AWS_{name.upper()}"))
         }
-    else:  # These keys are never sent. They keep obstore from setting up a search for others.
+    else:
+        # Anonymous access. These keys are never sent: they keep obstore from searching for others.
         credentials = {
             "skip_signature": "true",
             "access_key_id": "unused",
             "secret_access_key": "unused",
         }
+
     region = region or "us-east-1"
     if not re.fullmatch("[A-Za-z0-9_-]+", region):
         raise ConfigError(
@@ -110,9 +116,10 @@ def _checked(
         raise ConfigError(f"the bucket needs both {names}")
     if not re.fullmatch("[ -~]+", key_id + secret + (token or "")):
         raise ConfigError(f"the credentials in {names} must be printable ASCII")
-    return {"access_key_id": key_id, "secret_access_key": secret} | (
-        {"session_token": token} if token else {}
-    )
+    credentials = {"access_key_id": key_id, "secret_access_key": secret}
+    if token:
+        credentials["session_token"] = token
+    return credentials
 
 
 def _read(path: str | None) -> bytes | None:

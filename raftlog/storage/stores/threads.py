@@ -1,6 +1,6 @@
-"""Threads for a drive that may hang.
+"""A thread pool for a drive that may hang.
 
-Unlike those of ThreadPoolExecutor, they do not keep the process from ending.
+Its threads are daemons. Unlike those of ThreadPoolExecutor, they do not keep the process alive.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ _Result = TypeVar("_Result")
 
 
 class Threads:
-    """Each store has its own, so that a drive that hangs does not stop the log directories.
+    """The thread pool of one store. Only one event loop may use it.
 
-    Only one event loop uses them.
+    Each store has its own pool, so that a hung drive does not block the log directories.
     """
 
     def __init__(self) -> None:
@@ -45,6 +45,7 @@ class Threads:
             raise OSError(errno.ETIMEDOUT, "the drive did not answer in time") from None
 
     def begin(self, action: Callable[[], _Result]) -> Future[_Result]:
+        """Queue `action` without waiting for it, and start a thread if none is idle."""
         future: Future[_Result] = Future()
         self._calls.put((future, action))
         if not self._idle.acquire(blocking=False) and self._count < THREADS_MAX:
@@ -53,10 +54,12 @@ class Threads:
         return future
 
     def close(self) -> None:
-        """Let each thread end after the calls so far, without waiting for that."""
+        """Tell each thread to end after the queued calls. This does not wait for them."""
         for _ in range(self._count):
             self._calls.put(None)
-        self._count, self._idle = 0, threading.Semaphore(0)
+        self._count = 0
+        # The ending threads keep the old semaphore, so they do not count as idle.
+        self._idle = threading.Semaphore(0)
 
     def _work(self) -> None:
         idle = self._idle
