@@ -1,7 +1,11 @@
-"""The controller: decides on the metadata log.
+"""The controller at run time: applies the metadata log, and commits the decisions about it.
 
-Start with `controller.py`, the state machine of the quorum. `decisions.py` turns decisions into
-entries of the log, and answers once they are committed. `fencing.py` fences brokers that are gone.
-`leadership.py` returns leadership to the preferred leaders. `recovery.py` elects the most complete
-log of a partition without a leader.
+The rules themselves are in `core/controller/`. This package adds time, ordering and the quorum.
+
+controller.py   the state machine of the quorum: start here
+decisions.py    turns decisions into log entries, and replies once they are committed
+fencing.py      tracks the heartbeats of brokers, and fences brokers that are gone
+leadership.py   returns leadership to the preferred leaders
+recovery.py     collects log reports, and starts the unclean recovery of leaderless partitions
+timers.py       timers that run only while this controller is active
 """

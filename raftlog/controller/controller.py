@@ -1,6 +1,10 @@
 """The state machine of the quorum.
 
 Every voter applies the committed records; the active controller also decides requests.
+
+Invariant: `Controller.image` contains only committed records, and changes by whole batches.
+Requests are decided on a separate working image (see decisions.py), which starts from the committed
+image whenever this controller becomes active.
 """
 
 from __future__ import annotations
@@ -32,7 +36,7 @@ from raftlog.quorum.states import CommittedBatch, Leadership
 Listener: TypeAlias = Callable[[MetadataImage, MetadataDelta], None]
 Reply: TypeAlias = Mapping[str, Any]
 
-_LAST: Final = object()
+_FINISHED: Final = object()
 
 logger = logging.getLogger(__name__)
 
@@ -46,9 +50,10 @@ class Log(Proposals, Voters, Protocol):
 
 
 class Controller:
-    """Pass it to the Quorum, then call `attach` with that Quorum.
+    """The controller of one node.
 
-    The methods below `close` are called by the quorum.
+    Pass it to the Quorum, then call `attach` with that Quorum. The quorum calls `apply`,
+    `load_snapshot`, `take_snapshot` and `leadership_changed`.
     """
 
     def __init__(
@@ -109,30 +114,35 @@ class Controller:
         return self.submit(lambda image: self._fencing.decide_register(image, request))
 
     def heartbeat(self, request: Any, connection: Connection | None) -> asyncio.Future[Reply]:
-        """Take the heartbeat of a broker.
+        """Answer the heartbeat of a broker.
 
         `connection` is None if it comes from this process. Raises as `Decisions.submit`.
         """
         offset = self._registration_offsets.get(request.broker_id, request.broker_epoch)
         working = self._decisions.image
         self._fencing.note_heartbeat(request.broker_id, request.broker_epoch)
+        # If no uncommitted decision has changed this broker, the reply need not wait for a commit.
+        is_settled = working is not None and (
+            working.brokers.get(request.broker_id) == self.image.brokers.get(request.broker_id)
+        )
         future = self._decisions.submit(
             lambda image: self._fencing.decide_heartbeat(
                 image, request, registration_offset=offset
             ),
-            is_settled=working is not None
-            and working.brokers.get(request.broker_id) == self.image.brokers.get(request.broker_id),
+            is_settled=is_settled,
         )
         if connection is not None:
             self._fencing.track(connection, request.broker_id, request.broker_epoch, future)
+
         broker = None if working is None else working.brokers.get(request.broker_id)
         if broker is not None and broker.fenced and not request.want_fence:
-            # In the same entry, so that a broker leads as soon as it serves.
+            # This heartbeat may unfence the broker. Elect in the same log entry, so that the broker
+            # leads its partitions as soon as it serves clients.
             self._recovery.check()
         return future
 
     def report_log_ends(self, request: Any) -> asyncio.Future[Reply]:
-        """Take a broker's report about partitions without a leader.
+        """Accept a broker's report about partitions without a leader.
 
         Raises as `Decisions.submit`.
         """
@@ -150,7 +160,7 @@ class Controller:
         return reply
 
     async def preview_elections(self, request: Any) -> Reply:
-        """Say whom an unclean election would elect. Raises as `Decisions.submit`."""
+        """Return the winners of an unclean election, as a dry run. Raises as `Decisions.submit`."""
         await self._recovery.wait_for_reports(request)
         reply: Reply = await self.submit(
             lambda image: preview_elections(image, request, reports=self._recovery.reports)
@@ -162,14 +172,15 @@ class Controller:
         self._deactivate("the node is shutting down")
 
     def apply(self, batch: CommittedBatch) -> Iterator[None] | None:
-        """Apply the next committed batch: at once if it is short, otherwise in the slices that are
-        returned.
+        """Apply the next committed batch.
 
-        `image` has all of it or nothing. Raises MetadataRecordError if this release can't read it;
-        the voter must stop then.
+        A short batch is applied at once, and the result is None. Otherwise the caller must run the
+        returned iterator to its end. `image` has either all of the batch or none of it.
+
+        Raises MetadataRecordError if this release can't read the batch. The voter must stop then.
         """
         slices = self._apply(batch)
-        return None if next(slices, _LAST) is _LAST else slices
+        return None if next(slices, _FINISHED) is _FINISHED else slices
 
     def _apply(self, batch: CommittedBatch) -> Iterator[None]:
         def records() -> Iterator[r.MetadataRecord]:
@@ -202,12 +213,14 @@ class Controller:
         yield
         before = self.image
         self.image = image
+        # A snapshot does not say where each registration was, so assume the latest possible offset.
         self._registration_offsets = dict.fromkeys(self.image.brokers, end_offset - 1)
         self._publish(difference(before, self.image))
 
     def take_snapshot(self) -> Iterable[bytes] | None:
-        """Return the records of the present image, or None inside a metadata transaction: Kafka
-        refuses a snapshot with a part of one.
+        """Return the records of the current image, or None inside a metadata transaction.
+
+        Kafka refuses a snapshot that contains a part of a transaction.
         """
         image = self.image  # Immutable, so later batches do not change the snapshot.
         if image.transaction is not None:
@@ -219,6 +232,7 @@ class Controller:
         )
 
     def leadership_changed(self, leadership: Leadership) -> None:
+        """Become active or inactive. Open decisions never carry over into a new epoch."""
         before = self.leadership
         self.leadership = leadership
         if before.active and (not leadership.active or leadership.epoch != before.epoch):
@@ -234,16 +248,21 @@ class Controller:
     def _activate(self) -> None:
         logger.info("this node is the active controller in epoch %d", self.leadership.epoch)
         self._decisions.begin(self.image, self.leadership.epoch)
+
+        # The previous controller left a transaction open. Abort it first, or all later records
+        # would become part of it.
         if self.image.transaction is not None:
             abort = r.AbortTransactionRecord(reason="Its controller is no longer active")
             self._decisions.submit_own(lambda image: Decision([abort], None), at_once=False)
         if not self.image.features:
-            # Before the records. The next controller would find them, and not try again.
+            # Bootstrap the empty log, and write the voters first. A later controller that finds the
+            # bootstrap records does not come here again.
             asyncio.get_running_loop().call_soon(self._log.write_voters)
             self._decisions.submit_own(
                 lambda image: decide_first_records(image, self.bootstrap, settings=self._settings),
                 at_once=False,
             )
+
         self._fencing.begin(self.image)
         self._leaders.begin()
         self._recovery.begin(self.image)

@@ -1,13 +1,19 @@
 """Turns decisions into entries of the metadata log, and sends their replies after the commit.
 
-A request is decided at once, on the working image: the committed image plus everything proposed in
-this epoch. The decisions of a short time share one entry of the log. The reply is sent when that
-entry is applied on this node. If the controller loses leadership, the working image is dropped, and
-open requests get NOT_CONTROLLER.
+Invariant: no reply reports a change that is not committed. A request passes through these steps:
+
+1. It is decided on the working image: the committed image plus all earlier decisions of this epoch.
+2. Its records are applied to the working image, so that the next request sees them.
+3. It waits briefly for more decisions, and they are proposed together as one entry of the log.
+4. Its reply is sent when that entry is committed and applied on this node. A reply without records
+   waits for the earlier entries, because it may depend on them.
+
+If the controller loses leadership, it drops the working image, and open requests get
+NOT_CONTROLLER.
 
 A decision about thousands of partitions takes many turns of the event loop. The working image has
-all of it or nothing. Later requests wait until it is made, except heartbeats that change nothing:
-without them, brokers would look for another controller.
+either all of it or none of it. Later requests wait until it is made, except for heartbeats that
+change nothing: without an answer to those, brokers would look for another controller.
 """
 
 from __future__ import annotations
@@ -31,27 +37,27 @@ from raftlog.errors import ApiError, NotController, RecordListTooLarge, RequestT
 from raftlog.ids import ControllerEpoch, Offset
 from raftlog.slices import Slices
 
-# Per entry of the log; they take 5 ms. A larger decision becomes a metadata transaction over
-# several entries.
+# The limits of one log entry. This many records take 5 ms. A larger decision becomes a metadata
+# transaction over several entries.
 ENTRY_RECORDS_MAX: Final = 1000
 ENTRY_BYTES_MAX: Final = 2 * 1024 * 1024
 RECORD_BYTES_MAX: Final = 1024 * 1024
 # Requests that wait for their commit. Further ones get an error and must be repeated.
 REPLIES_WAITING_MAX: Final = 20_000
 STEPS_AT_ONCE_MAX: Final = 8  # A decision of more steps is made in later turns of the event loop.
-ENCODED_PER_STEP: Final = 50  # Records. They take 0.5 ms.
+ENCODED_PER_STEP: Final = 50  # Encoding this many records takes 0.5 ms.
 
 Decide: TypeAlias = Callable[
     [MetadataImage], Decision[r.MetadataRecord, Any] | Deciding[r.MetadataRecord, Any]
 ]
 
-_LAST: Final = object()
+_FINISHED: Final = object()
 
 logger = logging.getLogger(__name__)
 
 
 class Proposals(Protocol):
-    """The part of `quorum.Quorum` that takes entries."""
+    """The part of `quorum.Quorum` that accepts new entries."""
 
     def propose(
         self, records: Sequence[bytes], *, epoch: ControllerEpoch
@@ -60,16 +66,17 @@ class Proposals(Protocol):
     def resign(self, epoch: ControllerEpoch) -> None: ...
 
 
-class _Asked(Struct):
-    """A request that is being decided, or waits for that."""
+class _Queued(Struct):
+    """A request that is being decided, or is queued behind one."""
 
     steps: Generator[None]
     future: asyncio.Future[Any]
 
 
 class _Waiting(Struct):
-    """A decision that waits for its commit, or a reply without records that must not be sent before
-    earlier ones.
+    """A decision whose reply waits for a commit.
+
+    If it has no records, it waits for the commit of the earlier decisions.
     """
 
     records: Sequence[bytes]
@@ -93,8 +100,10 @@ class Decisions:
     def __init__(
         self, settings: Settings, clock: Clock, *, deactivate: Callable[[str], None]
     ) -> None:
-        """`deactivate` stops this controller if an entry can't be written, because later decisions
-        depend on that entry.
+        """Create the queue of an inactive controller.
+
+        `deactivate` is called if an entry can't be written. The controller must stop then, because
+        its later decisions depend on that entry.
         """
         self.image: MetadataImage | None = None
         self._settings = settings
@@ -102,9 +111,9 @@ class Decisions:
         self._log: Proposals
         self._epoch: ControllerEpoch = 0
         self._slices = Slices(clock)
-        self._asked: deque[_Asked] = deque()  # The first one is being decided.
+        self._queue: deque[_Queued] = deque()  # The first one is being decided.
         self._deciding: asyncio.Future[None] | None = None
-        self._pending: deque[_Waiting] = deque()
+        self._pending: deque[_Waiting] = deque()  # Decided, but not proposed yet.
         self._pending_records = 0
         # Proposed in this epoch and not applied yet, in log order.
         self._in_flight: deque[_Entry] = deque()
@@ -129,8 +138,8 @@ class Decisions:
             self._deciding.cancel()
             self._deciding = None
         waiting = [reply.future for entry in self._in_flight for reply in entry.replies]
-        waiting += [each.future for each in self._pending] + [each.future for each in self._asked]
-        self._asked.clear()
+        waiting += [each.future for each in self._pending] + [each.future for each in self._queue]
+        self._queue.clear()
         self._in_flight.clear()
         self._pending.clear()
         self._pending_records = 0
@@ -145,31 +154,37 @@ class Decisions:
 
         The future gets the reply when the decision is committed and applied here.
 
-        `at_once` proposes the result without waiting for other decisions. `is_settled` says that no
-        open decision concerns this one: if it changes nothing, it need not wait for them. Raises,
-        at once or by the future, NotController (the decision may still take effect),
-        RequestTimedOut, RecordListTooLarge, and what the decider raises.
+        The errors below, and those of the decider, are raised at once or by the future.
+
+        Args:
+            at_once: Propose the records without lingering for more decisions.
+            is_settled: No open decision affects this one. If it changes nothing, its reply does not
+                wait for them.
+
+        Raises:
+            NotController: This controller is not active. The decision may still take effect.
+            RequestTimedOut: Too many requests are waiting.
+            RecordListTooLarge: A record exceeds RECORD_BYTES_MAX.
         """
         if self.image is None:
             raise NotController(f"node {self._settings.node_id} is not the active controller")
-        if (
-            len(self._asked)
-            + len(self._pending)
-            + sum(len(entry.replies) for entry in self._in_flight)
-            >= REPLIES_WAITING_MAX
-        ):
+        in_flight_count = sum(len(entry.replies) for entry in self._in_flight)
+        if len(self._queue) + len(self._pending) + in_flight_count >= REPLIES_WAITING_MAX:
             raise RequestTimedOut("too many requests are waiting for the metadata log")
+
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         if is_settled and self._answer_early(decide, self.image, future):
             return future
+
         steps = self._decide(decide, future, at_once=at_once)
-        if not self._asked:
+        # Start only if the queue is empty: each decision must see the result of the one before.
+        if not self._queue:
             for _ in range(STEPS_AT_ONCE_MAX):
-                if next(steps, _LAST) is _LAST:
+                if next(steps, _FINISHED) is _FINISHED:
                     return future
-        self._asked.append(_Asked(steps, future))
+        self._queue.append(_Queued(steps, future))
         if self._deciding is None:
-            self._deciding = self._slices.run(self._work_off())
+            self._deciding = self._slices.run(self._decide_queued())
         return future
 
     def _answer_early(
@@ -190,25 +205,25 @@ class Decisions:
         future.set_result(decided.reply)
         return True
 
-    def _work_off(self) -> Generator[None]:
-        """Make the decisions that were asked for, one after the other."""
-        while self._asked:
-            asked = self._asked[0]
+    def _decide_queued(self) -> Generator[None]:
+        """Make the queued decisions, one after the other."""
+        while self._queue:
+            queued = self._queue[0]
             try:
-                yield from asked.steps
+                yield from queued.steps
             except Exception as error:
                 if not isinstance(error, ApiError):
                     logger.exception("could not decide a request")
-                if not asked.future.done():
-                    asked.future.set_exception(error)
-            self._asked.popleft()
+                if not queued.future.done():
+                    queued.future.set_exception(error)
+            self._queue.popleft()
             yield
         self._deciding = None
 
     def _decide(
         self, decide: Decide, future: asyncio.Future[Any], *, at_once: bool
     ) -> Generator[None]:
-        """Make a decision in small steps. Others see it as a whole at the end."""
+        """Make a decision in small steps. The working image changes only once it is complete."""
         image = self.image
         assert image is not None
         decided = decide(image)
@@ -217,16 +232,20 @@ class Decisions:
             # The reply may depend on earlier decisions that are not committed yet.
             self._reply_in_order(_Waiting((), decision.reply, future))
             return
+
+        # Encode first: if a record is too large, the working image must stay unchanged.
         encoded = yield from _encode(decision.records, metadata_version=image.metadata_version)
         self.image, _ = yield from apply_in_slices(
             image, decision.records, offset=image.offset + len(encoded), epoch=self._epoch
         )
         self._pending.append(_Waiting(encoded, decision.reply, future))
         self._pending_records += len(encoded)
+
         if at_once or self._pending_records >= ENTRY_RECORDS_MAX:
             yield from self._propose_pending()
         elif self._linger is None:
             delay_s = self._settings.controller_quorum_append_linger_ms / 1000
+            # A deque without capacity runs the generator to its end.
             self._linger = asyncio.get_running_loop().call_later(
                 delay_s, lambda: deque(self._propose_pending(), maxlen=0)
             )
@@ -234,7 +253,8 @@ class Decisions:
     def submit_own(self, decide: Decide, *, at_once: bool = True) -> asyncio.Future[Any]:
         """Submit a decision that no client asked for, and ignore errors.
 
-        `at_once` is allowed in timers only: methods that the quorum calls must not call it back.
+        Only timers may use `at_once`. It calls the quorum, which is not allowed from inside one of
+        the quorum's callbacks.
         """
         future = self.submit(decide, at_once=at_once)
         future.add_done_callback(lambda done: done.cancelled() or done.exception())
@@ -249,6 +269,7 @@ class Decisions:
             self.image = image  # They are equal now. This saves memory.
 
     def _reply_in_order(self, waiting: _Waiting) -> None:
+        """Send a reply without records as soon as all earlier decisions are committed."""
         if self._pending:
             self._pending.append(waiting)
         elif not self._in_flight:
@@ -268,18 +289,22 @@ class Decisions:
         entry = _Entry()
         size_bytes = 0
         while self._pending:
-            # It stays there until its last record is in an entry, because `end` must find it.
+            # The decision stays in `_pending` until its last record is in an entry. If `end` is
+            # called during a yield, it must find the decision to fail its future.
             waiting = self._pending[0]
             decision_bytes = sum(map(len, waiting.records))
             full = (
                 len(entry.records) + len(waiting.records) > ENTRY_RECORDS_MAX
                 or size_bytes + decision_bytes > ENTRY_BYTES_MAX
             )
+            # Start a new entry, so that a decision that fits into one entry is never split.
             if entry.records and full:
                 self._propose(entry)
                 yield
                 entry = _Entry()
                 size_bytes = 0
+
+            # Only a metadata transaction can overflow the entry here.
             for record in waiting.records:
                 if (
                     len(entry.records) >= ENTRY_RECORDS_MAX
@@ -305,7 +330,7 @@ class Decisions:
     def _proposed(self, entry: _Entry, error: BaseException | None) -> None:
         """Send the replies of an entry that was applied or has failed.
 
-        After a failure another election gives the cluster a new controller.
+        After a failure this controller resigns, so that the quorum elects a leader again.
         """
         for waiting in entry.replies:
             if waiting.future.done():
@@ -314,7 +339,8 @@ class Decisions:
                 waiting.future.set_result(waiting.reply)
             else:
                 waiting.future.set_exception(error)
-        # Otherwise this controller has lost its leadership already.
+
+        # If the entry is not in flight, this controller has lost its leadership already.
         if error is not None and entry in self._in_flight:
             logger.warning(
                 "could not write to the metadata log: %s; "
@@ -326,9 +352,9 @@ class Decisions:
 
 
 def confirmed(decide: Decide, image: MetadataImage) -> Deciding[r.MetadataRecord, Any]:
-    """Commit a record even if nothing changes.
+    """Decide, and commit a no-op record if the decision changes nothing.
 
-    A controller that is cut off, and was replaced, then can't report success from its old image.
+    A deposed controller can't commit, so it can't report success from its stale image.
     """
     decided = decide(image)
     decision = decided if isinstance(decided, Decision) else (yield from decided)
@@ -352,7 +378,8 @@ def _encode(
         yield
     if max(map(len, encoded)) > RECORD_BYTES_MAX:
         raise RecordListTooLarge(f"a metadata record would have more than {RECORD_BYTES_MAX} bytes")
-    # As the first records of a log are.
+
+    # The bootstrap records are a transaction already, and transactions can't be nested.
     is_transaction = isinstance(records[0], r.BeginTransactionRecord)
     if not is_transaction and (
         len(encoded) > ENTRY_RECORDS_MAX or sum(map(len, encoded)) > ENTRY_BYTES_MAX

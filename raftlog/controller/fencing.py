@@ -1,13 +1,19 @@
-"""Knows which brokers are alive, and fences the others.
+"""Tracks which brokers are alive, and fences the others.
 
-A broker is fenced if it is silent for too long (see core/controller/sessions.py), or earlier if the
-connection of its heartbeats closes and it does not reconnect within RECONNECT_GRACE_MS. The latter
-does not hold for a broker that has closed it because this controller did not answer. A machine
-whose brokers were late, but alive, gets more time for both (see core/controller/patience.py).
+A broker is fenced in four cases:
 
-The brokers on the machine of the last active controller had their connections to that one. If its
-process has died, the next controller waits for them only a little longer than the brokers of other
-machines have needed to find it.
+1. It sends no heartbeat for the length of its session (see core/controller/sessions.py).
+2. Its heartbeat connection closes, and it does not reconnect within RECONNECT_GRACE_MS. This does
+   not apply if the broker closed the connection because this controller did not answer.
+3. It runs in the process of a voter, and this controller has contact with neither of them shortly
+   after it became active or lost its connection to that voter.
+4. It shares a machine with a voter that died just before this controller became active, and no
+   broker of that machine has connected since. The controller waits for it only a little longer than
+   the brokers of other machines needed.
+
+Needless fencing moves leaders, and so adds load to a cluster that is slow already. So the sessions
+are extended when the controller itself was paused, and a machine whose brokers were late but alive
+gets longer timeouts (see core/controller/patience.py).
 """
 
 from __future__ import annotations
@@ -15,7 +21,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from raftlog.config.node import Settings
 from raftlog.controller.decisions import Decisions
@@ -37,17 +43,19 @@ RECONNECT_GRACE_MS: Final = 200
 ACTIVATION_GRACE_MS: Final = 100
 # The same, if the new controller has had no contact with the voter in the broker's process.
 UNHEARD_GRACE_MS: Final = 400
-# A broker that closes its connection after waiting so long for an answer is alive.
+# A broker that closes its connection after waiting this long for an answer is assumed to be alive.
 ANSWER_LATE_MS: Final = 500
 SESSION_CHECK_MS: Final = 100
-# A connection between voters that closed so long before an election is taken for its cause.
+# If a voter's connection closed at most this long before an election, it counts as the cause.
 JUST_DIED_MS: Final = 2000
 MACHINE_CHECK_MS: Final = 25
+# This controller counts as paused if it has missed this many session checks.
 LATE_CHECKS: Final = 3
-# Time to reconnect after this controller stood still: brokers have given up their connections.
-PATIENCE_MS: Final = 1500
-# Times as long: a broker that is no voter has to find the new active controller.
-FIRST_SESSIONS: Final = 2
+# Time to reconnect after a pause of this controller, during which brokers closed their connections.
+PAUSE_GRACE_MS: Final = 1500
+# The first session of a broker that is not a voter is this many times as long as usual, because the
+# broker has to find the new active controller.
+FIRST_SESSION_FACTOR: Final = 2
 
 logger = logging.getLogger(__name__)
 
@@ -64,8 +72,15 @@ class Connection(Protocol):
     def on_close(self, callback: Callable[[], None]) -> None: ...
 
 
+class _CloseTime(NamedTuple):
+    """When a connection closed, by both clocks. The quorum reports its contacts in wall time."""
+
+    monotonic_ms: int
+    wall_ms: int
+
+
 class Fencing:
-    """Registers brokers, and takes their heartbeats.
+    """Registers brokers, answers their heartbeats, and fences them.
 
     `begin` starts it when this controller becomes active.
     """
@@ -86,22 +101,25 @@ class Fencing:
         self._timers = timers
         self._voters: Voters | None = None
         self._sessions = BrokerSessions()
-        self._for_silence = Patience(limit_ms=settings.broker_session_timeout_ms)
-        self._for_reconnects = Patience(limit_ms=settings.broker_session_timeout_ms)
-        self._checked_ms = 0
-        self._was_late = False
-        self._patient_until_ms = 0
-        # With thousands of partitions, that takes a while.
+        self._silence_timeouts = Patience(limit_ms=settings.broker_session_timeout_ms)
+        self._reconnect_timeouts = Patience(limit_ms=settings.broker_session_timeout_ms)
+
+        self._checked_ms = 0  # The time of the last session check.
+        self._was_paused = False  # The last session check extended the sessions.
+        self._pause_grace_until_ms = 0
+        # The decisions that fence brokers. With thousands of partitions, one takes a while.
         self._being_fenced: dict[NodeId, asyncio.Future[None]] = {}
         self._connections: dict[Connection, tuple[NodeId, BrokerEpoch]] = {}
-        # The latest heartbeat, and when it came.
-        self._asked: dict[Connection, tuple[asyncio.Future[Any], int]] = {}
-        self._peers_closed_ms: dict[NodeId, tuple[int, int]] = {}  # (monotonic, wall)
-        # As this controller found it, while brokers of that time are neither heard nor fenced.
-        self._found: MetadataImage | None = None
+        # The answer to the latest heartbeat of each connection, and when that heartbeat arrived.
+        self._last_heartbeats: dict[Connection, tuple[asyncio.Future[Any], int]] = {}
+        self._peers_closed: dict[NodeId, _CloseTime] = {}
+
+        # The image at activation. It is kept until each of its brokers is heard from or fenced.
+        self._initial_image: MetadataImage | None = None
+        # The brokers of that image that have sent no request to this controller yet.
         self._unheard: dict[NodeId, BrokerEpoch] = {}
         self._began_ms = 0
-        # When the latest of the brokers that this controller found was heard for the first time.
+        # When a broker last left `_unheard`.
         self._last_arrival_ms = 0
 
     def attach(self, voters: Voters) -> None:
@@ -110,13 +128,13 @@ class Fencing:
 
     def begin(self, image: MetadataImage) -> None:
         """Give each broker a new session."""
-        now_ms = self._checked_ms = self._began_ms = self._last_arrival_ms = (
-            self._clock.monotonic_ms()
-        )
-        self._found, self._unheard = (
-            image,
-            {broker.node_id: broker.epoch for broker in image.brokers.values()},
-        )
+        now_ms = self._clock.monotonic_ms()
+        self._checked_ms = now_ms
+        self._began_ms = now_ms
+        self._last_arrival_ms = now_ms
+        self._initial_image = image
+        self._unheard = {broker.node_id: broker.epoch for broker in image.brokers.values()}
+
         silent_ms = self._silent_ms()
         self._sessions.restart(
             (broker.node_id, self._first_session(broker, now_ms, silent_ms))
@@ -130,9 +148,7 @@ class Fencing:
             self._watch_voter(voter.node_id, now_ms)
 
     def _silent_ms(self) -> dict[NodeId, int]:
-        """Return how long each of the other voters has been silent, if this controller has ever
-        heard from it.
-        """
+        """Return how long the other voters have been silent, except those never heard from."""
         assert self._voters is not None
         now_ms = self._clock.wall_ms()
         others = (
@@ -149,22 +165,20 @@ class Fencing:
     ) -> BrokerSession:
         """Return the session of a broker at a new active controller.
 
-        The silence of a voter counts from its last Raft message: the last active controller may
-        have vanished, and its broker with it.
+        The silence of a voter counts from its last Raft message: the previous active controller may
+        have died, and its broker with it.
         """
         timeout_ms = self._timeout_ms(broker)
         if broker.node_id in silent_ms:
-            return BrokerSession(
-                broker.epoch,
-                now_ms - min(silent_ms[broker.node_id], max(timeout_ms - UNHEARD_GRACE_MS, 0)),
-                timeout_ms,
-            )
-        return BrokerSession(broker.epoch, now_ms, FIRST_SESSIONS * timeout_ms)
+            # Leave the broker UNHEARD_GRACE_MS of its session to find this controller.
+            elapsed_ms = min(silent_ms[broker.node_id], max(timeout_ms - UNHEARD_GRACE_MS, 0))
+            return BrokerSession(broker.epoch, now_ms - elapsed_ms, timeout_ms)
+        return BrokerSession(broker.epoch, now_ms, FIRST_SESSION_FACTOR * timeout_ms)
 
     def _timeout_ms(self, broker: Broker) -> int:
         """Return how long a broker may be silent."""
         usual_ms = timeout_ms_of(broker.features, self._settings)
-        return self._for_silence.allowed_ms(
+        return self._silence_timeouts.allowed_ms(
             broker.machine, usual_ms=usual_ms, now_ms=self._clock.monotonic_ms()
         )
 
@@ -174,17 +188,17 @@ class Fencing:
         if image is None or node_id not in image.brokers:
             return RECONNECT_GRACE_MS
         machine = image.brokers[node_id].machine
-        return self._for_reconnects.allowed_ms(
+        return self._reconnect_timeouts.allowed_ms(
             machine, usual_ms=RECONNECT_GRACE_MS, now_ms=self._clock.monotonic_ms()
         )
 
-    def _learn(self, broker: Broker, session: BrokerSession, now_ms: int) -> None:
+    def _adapt_timeouts(self, broker: Broker, session: BrokerSession, now_ms: int) -> None:
         """Give a broker's machine more time if this heartbeat is late."""
         silent_ms = now_ms - session.contact_ms
         usual_ms = timeout_ms_of(broker.features, self._settings)
-        # It had to find this controller first.
+        # A first heartbeat is not late just because the broker had to find this controller.
         is_searching = not session.heard and silent_ms < session.timeout_ms
-        if not is_searching and self._for_silence.learn(
+        if not is_searching and self._silence_timeouts.learn(
             broker.machine, delay_ms=silent_ms, usual_ms=usual_ms, now_ms=now_ms
         ):
             line = (
@@ -192,11 +206,12 @@ class Fencing:
                 "and may now be silent for %d ms"
             )
             logger.warning(line, broker.node_id, silent_ms, self._timeout_ms(broker))
+
         if session.closed_ms is None:
             return
         away_ms = now_ms - session.closed_ms
         session.closed_ms = None
-        if self._for_reconnects.learn(
+        if self._reconnect_timeouts.learn(
             broker.machine, delay_ms=away_ms, usual_ms=RECONNECT_GRACE_MS, now_ms=now_ms
         ):
             line = (
@@ -205,28 +220,27 @@ class Fencing:
             )
             logger.warning(line, broker.node_id, away_ms, self._reconnect_ms(broker.node_id))
 
-    def _heard(self, node_id: NodeId, epoch: BrokerEpoch) -> None:
+    def _mark_heard(self, node_id: NodeId, epoch: BrokerEpoch) -> None:
         if self._unheard.get(node_id) == epoch:
             del self._unheard[node_id]
             self._last_arrival_ms = self._clock.monotonic_ms()
 
     def _witness(self, topic: Topic, partition_id: int) -> Sequence[NodeId]:
-        """Return the replicas that could lead when this controller became active, if it has heard
-        from none of their processes since.
+        """Return the ISR and ELR of the time of activation, if nothing can be committed since.
 
-        After a power loss, brokers leave the ISR one by one, and each of them is named leader in
-        turn. But none has learned of that, or has committed anything, so the first to leave is as
-        complete as the last.
+        That is the case while this controller has heard neither from the current leader nor from a
+        member of that ISR. After a power loss, brokers are fenced one by one, and each is named
+        leader in turn. But none has learned of that or committed anything, so the first replica to
+        leave the ISR is as complete as the last.
         """
-        found = self._found
+        initial = self._initial_image
         image = self._decisions.image
-        before = None if found is None else found.topic_by_id(topic.topic_id)
+        before = None if initial is None else initial.topic_by_id(topic.topic_id)
         if image is None or before is None or partition_id not in before.partitions:
             return ()
-        leader, partition = (
-            image.brokers.get(topic.partitions[partition_id].leader),
-            before.partitions[partition_id],
-        )
+
+        leader = image.brokers.get(topic.partitions[partition_id].leader)
+        partition = before.partitions[partition_id]
         if (
             leader is None
             or self._unheard.get(leader.node_id) != leader.epoch
@@ -237,9 +251,9 @@ class Fencing:
 
     def end(self) -> None:
         """Forget the connections. The owner cancels the timers."""
-        self._found = None
+        self._initial_image = None
         self._connections.clear()
-        self._asked.clear()
+        self._last_heartbeats.clear()
 
     def decide_register(
         self, image: MetadataImage, request: Any
@@ -250,7 +264,7 @@ class Fencing:
         """
         now_ms = self._clock.monotonic_ms()
         assert self._voters is not None
-        # The quorum refuses a second one.
+        # The quorum itself refuses a second process with the id of a voter.
         is_voter = any(voter.node_id == request.broker_id for voter in self._voters.describe())
         is_rival = not is_voter and brokers.is_rival(image, request)
         decision = yield from brokers.decide_register(
@@ -267,7 +281,8 @@ class Fencing:
             ),
             witness=self._witness,
         )
-        self._heard(request.broker_id, decision.reply["broker_epoch"])
+
+        self._mark_heard(request.broker_id, decision.reply["broker_epoch"])
         features = {
             feature.name: FeatureRange(feature.min_supported_version, feature.max_supported_version)
             for feature in request.features
@@ -296,7 +311,7 @@ class Fencing:
         decision = yield from brokers.decide_heartbeat(
             image, request, settings=self._settings, registration_offset=registration_offset
         )
-        self._heard(node_id, request.broker_epoch)
+        self._mark_heard(node_id, request.broker_epoch)
         broker = image.brokers[node_id]
         timeout_ms = self._timeout_ms(broker)
         self._sessions.touch(
@@ -308,7 +323,9 @@ class Fencing:
         )
         was_fenced = broker.fenced
         if was_fenced != decision.reply["is_fenced"]:
-            yield  # A heartbeat that changes nothing is decided in one step.
+            # Yield before logging. `Decisions` may run the first step only to see whether the
+            # heartbeat changes nothing, and then start again.
+            yield
             logger.info(
                 "broker %d is %s",
                 node_id,
@@ -328,8 +345,8 @@ class Fencing:
         now_ms = self._clock.monotonic_ms()
         broker = image.brokers.get(node_id)
         # After a pause of this controller, all heartbeats look late.
-        if broker is not None and (broker.fenced or not self._stood_still_ms(now_ms)):
-            self._learn(broker, session, now_ms)
+        if broker is not None and (broker.fenced or not self._paused_ms(now_ms)):
+            self._adapt_timeouts(broker, session, now_ms)
         session.contact_ms = session.request_ms = now_ms
 
     def track(
@@ -341,9 +358,9 @@ class Fencing:
     ) -> None:
         """Note that the heartbeats of this broker use this connection.
 
-        `answer` is that to the latest.
+        `answer` is the future of the reply to the latest heartbeat.
         """
-        self._asked[connection] = (answer, self._clock.monotonic_ms())
+        self._last_heartbeats[connection] = (answer, self._clock.monotonic_ms())
         before = self._connections.get(connection)
         if before == (node_id, epoch):
             return
@@ -355,8 +372,9 @@ class Fencing:
             connection.on_close(lambda: self._connection_closed(connection))
 
     def _connection_closed(self, connection: Connection) -> None:
+        """Start the reconnect timeout if this was the broker's last heartbeat connection."""
         tracked = self._connections.pop(connection, None)
-        answer, asked_ms = self._asked.pop(connection, (None, 0))
+        answer, asked_ms = self._last_heartbeats.pop(connection, (None, 0))
         if tracked is None:
             return
         is_late = (
@@ -364,19 +382,23 @@ class Fencing:
             and not answer.done()
             and self._clock.monotonic_ms() - asked_ms >= ANSWER_LATE_MS
         )
-        session = self._sessions.get(tracked[0])
-        if session is not None and session.epoch == tracked[1]:
-            session.connected -= 1
-            if session.connected == 0:
-                session.gone = True
-                # Otherwise it would be fenced because this controller is slow, and that would cost
-                # even more work.
-                if not is_late:
-                    session.closed_ms = self._clock.monotonic_ms()
-                    self._fence_unless_reconnected(*tracked)
+        node_id, epoch = tracked
+        session = self._sessions.get(node_id)
+        if session is None or session.epoch != epoch:
+            return
+        session.connected -= 1
+        if session.connected != 0:
+            return
+
+        session.gone = True
+        # A broker that gave up waiting for an answer is alive. Fencing it because this controller
+        # is slow would cause even more work.
+        if not is_late:
+            session.closed_ms = self._clock.monotonic_ms()
+            self._fence_unless_reconnected(node_id, epoch)
 
     def _fence_unless_reconnected(self, node_id: NodeId, epoch: BrokerEpoch) -> None:
-        """Fence a broker whose last heartbeat connection has closed, unless it reconnects in time."""
+        """Fence a broker that has no heartbeat connection, unless it reconnects in time."""
         if self._decisions.image is None:
             return
         closed_ms = self._clock.monotonic_ms()
@@ -391,7 +413,7 @@ class Fencing:
                 or session.request_ms > closed_ms
             ):
                 return
-            # This controller has stood still since, so the broker gets more time.
+            # Without a request, only a pause of this controller moves `contact_ms`. Wait again.
             if session.contact_ms > closed_ms:
                 self._fence_unless_reconnected(node_id, epoch)
                 return
@@ -400,10 +422,11 @@ class Fencing:
                 node_id, f"its connection closed, and it did not reconnect within {grace_ms} ms"
             )
 
-        patient_until_ms = (
-            closed_ms + PATIENCE_MS if self._stood_still_ms(closed_ms) else self._patient_until_ms
-        )
-        self._timers.after(max(grace_ms, patient_until_ms - closed_ms), check)
+        if self._paused_ms(closed_ms):
+            pause_grace_ms = PAUSE_GRACE_MS
+        else:
+            pause_grace_ms = self._pause_grace_until_ms - closed_ms
+        self._timers.after(max(grace_ms, pause_grace_ms), check)
 
     def _fence(self, node_id: NodeId, reason: str) -> None:
         assert self._decisions.image is not None
@@ -421,10 +444,10 @@ class Fencing:
             )
         )
 
-    def _stood_still_ms(self, now_ms: int) -> int:
+    def _paused_ms(self, now_ms: int) -> int:
         """Return for how long this process has not run, 0 if it works normally.
 
-        It may have heartbeats that it has not read yet.
+        After such a pause, heartbeats may be waiting unread in its sockets.
         """
         silence_ms = now_ms - self._checked_ms
         return silence_ms if silence_ms > LATE_CHECKS * SESSION_CHECK_MS else 0
@@ -433,51 +456,48 @@ class Fencing:
         """Fence the brokers whose session has timed out."""
         assert self._decisions.image is not None
         now_ms = self._clock.monotonic_ms()
-        # Not twice in a row, if this process is always late.
-        self._was_late = not self._was_late and self._stood_still_ms(now_ms) > 0
-        if self._was_late:
-            self._sessions.prolong(self._stood_still_ms(now_ms), now_ms=now_ms)
-            self._patient_until_ms = now_ms + PATIENCE_MS
+        # Never extend the sessions twice in a row. Otherwise a controller that is always late would
+        # never fence a broker.
+        self._was_paused = not self._was_paused and self._paused_ms(now_ms) > 0
+        if self._was_paused:
+            self._sessions.prolong(self._paused_ms(now_ms), now_ms=now_ms)
+            self._pause_grace_until_ms = now_ms + PAUSE_GRACE_MS
         self._checked_ms = now_ms
-        unfenced = [
-            broker.node_id for broker in self._decisions.image.brokers.values() if not broker.fenced
-        ]
-        if self._found is not None and not any(
-            self._unheard.get(node_id) == self._decisions.image.brokers[node_id].epoch
-            for node_id in unfenced
+
+        registered = self._decisions.image.brokers
+        unfenced = [broker.node_id for broker in registered.values() if not broker.fenced]
+        if self._initial_image is not None and not any(
+            self._unheard.get(node_id) == registered[node_id].epoch for node_id in unfenced
         ):
-            self._found = None
+            self._initial_image = None
+
         for node_id in self._sessions.expired(unfenced, now_ms=now_ms):
             session = self._sessions.get(node_id)
-            self._fence(
-                node_id,
-                "no session"
-                if session is None
-                else f"no heartbeat for {now_ms - session.contact_ms} ms",
-            )
+            if session is None:
+                self._fence(node_id, "no session")
+            else:
+                self._fence(node_id, f"no heartbeat for {now_ms - session.contact_ms} ms")
 
     def peer_closed(self, node_id: NodeId) -> None:
-        """The connection to another voter was lost.
+        """Note that the connection to another voter was lost.
 
         Its process may have died, and the broker with it.
         """
         now_ms = self._clock.monotonic_ms()
-        self._peers_closed_ms[node_id] = (now_ms, self._clock.wall_ms())
+        self._peers_closed[node_id] = _CloseTime(now_ms, self._clock.wall_ms())
         if self._decisions.image is not None:
             self._watch_voter(node_id, now_ms)
 
     def _watch_voter(self, node_id: NodeId, since_ms: int) -> None:
-        """Fence a voter's broker soon, unless there is contact with the voter or the broker after
-        `since_ms`.
-        """
+        """Fence a voter's broker soon, unless one of the two is heard from after `since_ms`."""
         if node_id == self._settings.node_id:
             return
-        closed = self._peers_closed_ms.get(node_id)
-        delay_ms = (
-            UNHEARD_GRACE_MS
-            if closed is None
-            else max(ACTIVATION_GRACE_MS, closed[0] + RECONNECT_GRACE_MS - since_ms)
-        )
+        closed = self._peers_closed.get(node_id)
+        if closed is None:
+            delay_ms = UNHEARD_GRACE_MS
+        else:
+            delay_ms = max(ACTIVATION_GRACE_MS, closed.monotonic_ms + RECONNECT_GRACE_MS - since_ms)
+        # Add the extra time that an overloaded machine gets.
         delay_ms += self._reconnect_ms(node_id) - RECONNECT_GRACE_MS
         self._timers.after(delay_ms, lambda: self._fence_unless_heard(node_id, since_ms=since_ms))
 
@@ -490,40 +510,43 @@ class Fencing:
             or (session.heard and session.contact_ms > since_ms)
         ):
             return
-        closed = self._peers_closed_ms.get(node_id)
+
+        # A Raft message after the connection closed shows that the process is alive.
+        closed = self._peers_closed.get(node_id)
         heard_ms = next(
             (voter.last_fetch_ms for voter in self._voters.describe() if voter.node_id == node_id),
             -1,
         )
-        if heard_ms >= 0 and (closed is None or heard_ms > closed[1]):
+        if heard_ms >= 0 and (closed is None or heard_ms > closed.wall_ms):
             return
+
         session.lost = True
         session.closed_ms = since_ms
         has_just_died = (
-            closed is not None and self._began_ms - JUST_DIED_MS <= closed[0] <= self._began_ms
+            closed is not None
+            and self._began_ms - JUST_DIED_MS <= closed.monotonic_ms <= self._began_ms
         )
-        if has_just_died and self._found is not None and node_id in self._unheard:
-            self._watch_machine(self._found, node_id)
+        if has_just_died and self._initial_image is not None and node_id in self._unheard:
+            self._watch_machine(self._initial_image, node_id)
         self._fence(
             node_id, "the connection to its node was lost, and it has sent no heartbeat since"
         )
 
-    def _watch_machine(self, found: MetadataImage, voter_id: NodeId) -> None:
-        """Fence the other brokers on the machine of a voter that has died, if they are overdue, and
-        none of them is connected.
+    def _watch_machine(self, initial: MetadataImage, voter_id: NodeId) -> None:
+        """Fence the other brokers on the machine of a dead voter once they are overdue.
+
+        If one of them is connected, the machine is alive, and their normal sessions apply.
         """
         assert self._voters is not None
-        machine, voters = (
-            found.brokers[voter_id].machine,
-            {voter.node_id for voter in self._voters.describe()},
-        )
-        brokers = [
+        machine = initial.brokers[voter_id].machine
+        voters = {voter.node_id for voter in self._voters.describe()}
+        non_voters = [
             broker
-            for broker in found.brokers.values()
+            for broker in initial.brokers.values()
             if not broker.fenced and broker.node_id not in voters
         ]
-        neighbours = [broker.node_id for broker in brokers if broker.machine == machine]
-        others = [broker.node_id for broker in brokers if broker.machine != machine]
+        neighbours = [broker.node_id for broker in non_voters if broker.machine == machine]
+        others = [broker.node_id for broker in non_voters if broker.machine != machine]
 
         def check() -> None:
             sessions = {
@@ -534,7 +557,7 @@ class Fencing:
             missing = [node_id for node_id in sessions if node_id in self._unheard]
             if (
                 not missing
-                or self._found is None
+                or self._initial_image is None
                 or any(session.connected for session in sessions.values())
             ):
                 return
@@ -551,20 +574,21 @@ class Fencing:
                     ),
                 )
 
-        if others:  # Otherwise nothing tells how long a broker needs to find this controller.
+        # Only the brokers of other machines show how long it takes to find this controller.
+        if others:
             self._timers.after(MACHINE_CHECK_MS, check)
 
     def _have_others_arrived(self, others: Sequence[NodeId]) -> bool:
-        """True if most of these brokers have found this controller, and any other one that is alive
-        has had twice as much time.
+        """True if every live broker has had enough time to find this controller.
+
+        At least half of `others` must have found it, and twice the time that the slowest broker
+        needed must have passed.
         """
         now_ms = self._clock.monotonic_ms()
-        if (
-            self._stood_still_ms(now_ms)
-            or now_ms < self._patient_until_ms
-            or 2 * sum(node_id in self._unheard for node_id in others) > len(others)
-        ):
+        if self._paused_ms(now_ms) or now_ms < self._pause_grace_until_ms:
             return False
-        return now_ms - self._began_ms >= max(
-            UNHEARD_GRACE_MS, 2 * (self._last_arrival_ms - self._began_ms)
-        )
+        unheard_count = sum(node_id in self._unheard for node_id in others)
+        if 2 * unheard_count > len(others):
+            return False
+        slowest_ms = self._last_arrival_ms - self._began_ms
+        return now_ms - self._began_ms >= max(UNHEARD_GRACE_MS, 2 * slowest_ms)

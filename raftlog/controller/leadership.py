@@ -62,7 +62,9 @@ class PreferredLeaders:
         self._return()
 
     def _return_if_stable(self) -> None:
-        """A broker that was fenced more than once has to wait for the regular check, so that
+        """Return leadership once nothing has changed for STABLE_MS.
+
+        A broker that was fenced more than once has to wait for the regular check, so that
         leadership does not move back and forth.
         """
         assert self._changed_ms is not None

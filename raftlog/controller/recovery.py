@@ -1,7 +1,8 @@
-"""Collects the brokers' reports about partitions without a leader, and decides when to compare
-them.
+"""Collects log reports about partitions without a leader, and starts their unclean recovery.
 
-See core/controller/recovery.py.
+A partition is examined when a report arrives, when the metadata changes, and when the wait for its
+offline replicas times out. core/controller/recovery.py compares the logs and says when an election
+is safe. The reports are only in memory, so brokers send them again to each new active controller.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Generator, Iterable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftlog.config.node import Settings
 from raftlog.controller.decisions import Decisions
@@ -32,17 +33,24 @@ from raftlog.errors import ErrorCode
 from raftlog.ids import NO_NODE, LeaderEpoch, NodeId, TopicId, TopicPartition
 from raftlog.protocol.log_ends import LogEnd
 
-# An unclean ElectLeaders waits so long for the reports of running brokers.
+# An unclean ElectLeaders waits this long for the reports of running brokers.
 REPORTS_WAIT_MS_MAX: Final = 5_000
 REPORTS_POLL_MS: Final = 50
 
 logger = logging.getLogger(__name__)
 
 
+class _WaitStart(NamedTuple):
+    """Since when a partition has had a replica that could lead, and in which leader epoch."""
+
+    leader_epoch: LeaderEpoch
+    time_ms: int
+
+
 class Recovery:
     """The partitions without a leader.
 
-    `begin` starts it when this controller becomes active. Brokers report again to each new one.
+    `begin` starts it when this controller becomes active.
     """
 
     def __init__(
@@ -55,9 +63,8 @@ class Recovery:
         self._timers = timers
         # Partitions that may have lost their leader.
         self._changed: list[tuple[str, Iterable[int]]] = []
-        # Since when each has a replica that could lead, and in which leader epoch. None while it
-        # has none.
-        self._leaderless: dict[TopicPartition, tuple[LeaderEpoch, int] | None] = {}
+        # The value is None while the partition has no replica that could lead.
+        self._leaderless: dict[TopicPartition, _WaitStart | None] = {}
         self._is_submitted = False  # A decision is waiting for its turn.
         self._due_ms: int | None = None
 
@@ -93,7 +100,7 @@ class Recovery:
     def decide_report(
         self, image: MetadataImage, request: Any
     ) -> Deciding[r.MetadataRecord, dict[str, Any]]:
-        """Take a broker's report, and elect leaders if it was the last one missing.
+        """Store a broker's report, and elect leaders if it was the last one missing.
 
         Raises StaleBrokerEpoch.
         """
@@ -102,20 +109,17 @@ class Recovery:
         for number, log in enumerate(request.logs, 1):
             name = TopicPartition(image.topic_names.get(log.topic_id) or "", log.partition_index)
             if leaderless(image, name):
-                end = LogEnd(log.last_epoch, log.end_offset)
-                epochs = tuple((each.epoch, each.start_offset) for each in log.last_epochs)
                 report = Report(
-                    request.broker_epoch,
-                    log.leader_epoch,
-                    end,
-                    log.was_durable,
-                    log.is_doubtful,
-                    epochs,
-                    log.high_watermark,
+                    broker_epoch=request.broker_epoch,
+                    leader_epoch=log.leader_epoch,
+                    end=LogEnd(log.last_epoch, log.end_offset),
+                    was_durable=log.was_durable,
+                    is_doubtful=log.is_doubtful,
+                    last_epochs=tuple((each.epoch, each.start_offset) for each in log.last_epochs),
+                    high_watermark=log.high_watermark,
                 )
-                self.reports.setdefault((log.topic_id, name.partition), {})[request.broker_id] = (
-                    report
-                )
+                by_broker = self.reports.setdefault((log.topic_id, name.partition), {})
+                by_broker[request.broker_id] = report
                 self._leaderless.setdefault(name, None)
                 names.append(name)
             if number % ITEMS_PER_STEP == 0:
@@ -124,9 +128,7 @@ class Recovery:
         return Decision(decision.records, {"error_code": ErrorCode.none})
 
     async def wait_for_reports(self, request: Any) -> None:
-        """Give running brokers the time to report on the partitions of an unclean election, or of
-        its preview.
-        """
+        """Wait a limited time for running brokers to report on the partitions of a request."""
         image = self._decisions.image
         if image is None:
             return
@@ -152,6 +154,7 @@ class Recovery:
         )
 
     def _decide(self, image: MetadataImage) -> Deciding[r.MetadataRecord, None]:
+        """Find the changed partitions that have no leader, then try to elect for all such."""
         self._is_submitted = False
         changed = self._changed
         self._changed = []
@@ -176,6 +179,7 @@ class Recovery:
         decision = yield from decide_recoveries(
             image, self._settings, reports=self.reports, waited=waited
         )
+
         changes = [
             record for record in decision.records if isinstance(record, r.PartitionChangeRecord)
         ]
@@ -187,7 +191,8 @@ class Recovery:
         )
         if restored_count:
             logger.info("elected the first leaders of %d restored partitions", restored_count)
-        if count := len(changes) - restored_count:
+        count = len(changes) - restored_count
+        if count:
             logger.warning(
                 "no in-sync or eligible replica could lead %d partitions: "
                 "elected the most complete logs",
@@ -198,8 +203,9 @@ class Recovery:
     def _waited(
         self, image: MetadataImage, names: Iterable[TopicPartition]
     ) -> Generator[None, None, dict[TopicPartition, bool]]:
-        """Return the partitions with a replica that could lead, and whether their time to wait for
-        the other replicas is over.
+        """Return for each partition whether the wait for its offline replicas has timed out.
+
+        The wait starts once a replica could lead. Partitions without such a replica are left out.
         """
         now_ms = self._clock.monotonic_ms()
         waited = {}
@@ -212,9 +218,9 @@ class Recovery:
             candidates = Candidates(image, name, self.reports)
             since = self._leaderless[name] if candidates.able else None
             if candidates.able:
-                if since is None or since[0] != candidates.partition.leader_epoch:
-                    since = (candidates.partition.leader_epoch, now_ms)
-                due_ms = since[1] + self._settings.unclean_recovery_timeout_ms
+                if since is None or since.leader_epoch != candidates.partition.leader_epoch:
+                    since = _WaitStart(candidates.partition.leader_epoch, now_ms)
+                due_ms = since.time_ms + self._settings.unclean_recovery_timeout_ms
                 waited[name] = now_ms >= due_ms
                 if now_ms < due_ms:
                     self._check_at(due_ms)
@@ -222,6 +228,8 @@ class Recovery:
         return waited
 
     def _check_at(self, due_ms: int) -> None:
+        """Schedule a check, unless an earlier one is scheduled. That one schedules the next."""
+
         def due() -> None:
             if self._due_ms == due_ms:
                 self._due_ms = None

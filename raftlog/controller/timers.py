@@ -23,9 +23,10 @@ class Timers:
         self._handles.add(handle)
 
     def every(self, interval_ms: float, callback: Callable[[], None]) -> None:
-        """Call `callback` again and again."""
+        """Call `callback` periodically, for the first time after one interval."""
 
         def due() -> None:
+            # Schedule first, so that the timer survives an exception and `callback` can cancel it.
             self.after(interval_ms, due)
             callback()
 
