@@ -1,7 +1,31 @@
-"""The decisions of the active controller. Each module has one concern, such as topics or elections.
+"""The decisions of the active controller.
 
 A decider gets the metadata image and a request, and returns a Decision: the records to commit, and
 the reply for after that. It changes nothing. The declarations in `server/apis/` name the deciders,
 and `controller/decisions.py` calls them. The error messages are Kafka's, because administrators'
 tools show them.
+
+Start with brokers.py and elections.py.
+
+Brokers:
+    brokers.py         registration, heartbeats, fencing and controlled shutdown
+    sessions.py        when each broker was last heard from
+    patience.py        longer timeouts for machines that were slow but alive
+    directories.py     which log directory holds each replica
+    producers.py       blocks of producer ids
+Leaders and ISRs:
+    elections.py       computes every change of a partition's leader, ISR and ELR
+    partitions.py      AlterPartition: the leader asks for another ISR
+    hand_over.py       a leader with a damaged log asks for a successor
+    recovery.py        unclean recovery, and ElectLeaders
+Topics:
+    topics.py          creates and deletes topics, and adds partitions
+    placement.py       chooses the brokers for new replicas
+    reassignments.py   starts, cancels and lists reassignments
+    assignments.py     the replica lists during a reassignment
+    archive.py         the rules for tiered topics
+Configs and security:
+    configs.py         dynamic configs; config_changes.py parses and checks the requests
+    features.py        feature levels
+    acls.py, quotas.py, users.py, tokens.py
 """

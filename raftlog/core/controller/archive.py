@@ -1,5 +1,7 @@
-"""The rules for tiered topics (KIP-405): which configs go together, and which nodes a cluster with
-such topics needs.
+"""The rules for tiered topics (KIP-405).
+
+They say which configs may be combined, and which nodes may join a cluster with such topics. They
+also protect `__remote_log_metadata`, without which the archived records can't be found.
 
 Source: Kafka's LogConfig.
 """
@@ -24,9 +26,9 @@ ENABLE: Final = "remote.storage.enable"
 BY_DEFAULT: Final = "tRue"
 """The stored value of ENABLE in a topic that is tiered by the cluster's default.
 
-Kafka and all releases read booleans in any case, so the topic stays tiered under them, and whatever
-becomes of the default. Clients see it as a setting of the brokers, so a tool that removes all
-configs that it has not set finds nothing to remove.
+Kafka and all releases parse booleans case-insensitively. So they treat the topic as tiered, even if
+the default changes later. Clients see the value as a broker setting, so a tool that removes all
+topic configs that it has not set finds nothing to remove.
 """
 DEFAULT_SETTING: Final = "log.remote.storage.enable"
 METADATA_CONFIGS: Final[Mapping[str, str]] = {
@@ -36,8 +38,9 @@ METADATA_CONFIGS: Final[Mapping[str, str]] = {
     "unclean.leader.election.enable": "false",
     "flush.messages": "1",
 }
-"""With these overrides, `__remote_log_metadata` keeps its records whatever the brokers' defaults
-are, and after a power loss.
+"""The overrides that `__remote_log_metadata` needs.
+
+With them it keeps its records regardless of the brokers' defaults, and after a power loss.
 """
 
 
@@ -64,12 +67,11 @@ def staying_tiered(
     *,
     incremental: bool,
 ) -> dict[str, str | None]:
-    """Return the changes of a topic's configs.
+    """Return a topic's config changes, with a removal of ENABLE replaced by BY_DEFAULT.
 
-    If they remove ENABLE, the topic may stay tiered by default.
-
-    That is so if the cluster tiers by default, or did when the topic was created. It is always so
-    for AlterConfigs, which removes all configs that its sender does not know.
+    The topic stays tiered in this way if the cluster tiers topics by default, or did when the topic
+    was created. It always stays tiered after AlterConfigs, which removes all configs that the
+    client does not name.
     """
     is_removed = ENABLE in changes and changes[ENABLE] is None
     if not is_removed or not _is_on(present):
@@ -138,6 +140,7 @@ def check_configs(
             "Remote log storage is unsupported for the compacted "
             f"topics{how if _is_on(before) else ''}"
         )
+
     for unit, local, whole in (
         ("ms", config.local_retention_ms, config.retention_ms),
         ("bytes", config.local_retention_bytes, config.retention_bytes),
@@ -159,14 +162,12 @@ def check_configs(
 def protect_metadata_topic(
     image: MetadataImage, features: Iterable[r.RecordFeature]
 ) -> list[r.ConfigRecord]:
-    """Return the overrides that `__remote_log_metadata` needs before a broker with these features
-    starts.
+    """Return the overrides that `__remote_log_metadata` lacks, if the new broker has an archive.
 
-    Apache Kafka sets only some.
+    Apache Kafka creates the topic with only some of them.
     """
-    if REMOTE_METADATA_TOPIC not in image.topics or all(
-        feature.name != ARCHIVE_FEATURE for feature in features
-    ):
+    has_archive = any(feature.name == ARCHIVE_FEATURE for feature in features)
+    if REMOTE_METADATA_TOPIC not in image.topics or not has_archive:
         return []
     return [
         r.ConfigRecord(
@@ -199,19 +200,18 @@ def check_kept(image: MetadataImage, name: TopicName) -> None:
 def check_broker(
     image: MetadataImage, node_id: NodeId, features: Mapping[str, tuple[int, int]]
 ) -> None:
-    """Refuse a broker that would take the start of its local log for that of a tiered partition.
+    """Raise InvalidRegistration for a broker without an archive, if any topic is tiered.
 
-    Raises InvalidRegistration.
-
-    Apache Kafka, which supports older levels of the metadata than any raftlog, checks that by
-    itself.
+    Such a broker would mistake the start of its local log for the start of the partition. Apache
+    Kafka checks this by itself. Its brokers are recognized by their support for older metadata
+    versions than any raftlog release.
     """
-    is_kafka = features.get(r.METADATA_VERSION_FEATURE, (0, 0))[0] < r.METADATA_VERSION_MIN
-    if (
-        ARCHIVE_FEATURE not in features
-        and not is_kafka
-        and (name := tiered_topic(image)) is not None
-    ):
+    oldest_version, _ = features.get(r.METADATA_VERSION_FEATURE, (0, 0))
+    is_kafka = oldest_version < r.METADATA_VERSION_MIN
+    if ARCHIVE_FEATURE in features or is_kafka:
+        return
+    name = tiered_topic(image)
+    if name is not None:
         raise InvalidRegistration(
             f"Topic {name} is tiered, but broker {node_id} has no archive.url, "
             "or is of an older release"
@@ -242,7 +242,7 @@ def _has_archive(image: MetadataImage) -> bool:
 
 
 def _node_without_archive(image: MetadataImage) -> str | None:
-    """Return which registered node stands in the way of tiering, or None."""
+    """Describe a registered node that does not support tiered topics, or return None."""
     for broker in image.brokers.values():
         if ARCHIVE_FEATURE not in broker.features:
             return f"broker {broker.node_id} has no archive.url, or is of an older release"

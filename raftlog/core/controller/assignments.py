@@ -45,14 +45,14 @@ def assignment_of(partition: Partition) -> Assignment:
 
 
 def reassigned(partition: Partition, target: Sequence[NodeId]) -> Assignment:
-    """Return the assignment at the start of a reassignment to `target`: the new replicas first,
-    then those to remove.
+    """Return the assignment at the start of a reassignment to `target`.
+
+    The target replicas come first, followed by the replicas to remove.
     """
-    going = without(partition.replicas, target)
-    replicas = (*target, *going)
-    return Assignment(
-        replicas, adding=without(replicas, partition.original_replicas), removing=going
-    )
+    removing = without(partition.replicas, target)
+    replicas = (*target, *removing)
+    adding = without(replicas, partition.original_replicas)
+    return Assignment(replicas, adding=adding, removing=removing)
 
 
 def reverted(partition: Partition) -> Reverted:
@@ -82,5 +82,5 @@ def completed(
     return Assignment(replicas), remaining
 
 
-def without(replicas: Iterable[NodeId], taken: Collection[NodeId]) -> tuple[NodeId, ...]:
-    return tuple(node_id for node_id in replicas if node_id not in taken)
+def without(replicas: Iterable[NodeId], excluded: Collection[NodeId]) -> tuple[NodeId, ...]:
+    return tuple(node_id for node_id in replicas if node_id not in excluded)

@@ -1,7 +1,12 @@
 """Registration, heartbeats, fencing, controlled shutdown and unregistration of brokers.
 
 A new registration is fenced. Once the broker has read the metadata log up to its registration, it
-is unfenced and can lead partitions. A fenced broker leads nothing and is in no ISR.
+is unfenced and can lead partitions.
+
+Invariant: a fenced broker leads no partition. So the records that move its leaderships and shrink
+its ISRs precede the record that fences it, and the record that unfences it precedes its elections.
+A fenced broker is in no ISR, except as the last member when the ELR feature is disabled.
+
 Source: KIP-631, KIP-841, KIP-858; Kafka's ClusterControlManager and BrokerHeartbeatManager.
 """
 
@@ -65,12 +70,14 @@ def decide_register(
 ) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     """Decide BrokerRegistration.
 
-    The epoch of a new process is `next_offset`, the offset of its registration.
+    A new process gets `next_offset`, the end of the metadata log, as its broker epoch. A process
+    that registers again keeps its epoch, and stays fenced or unfenced.
 
-    A process that registers again keeps its epoch and stays fenced or unfenced. Raises
-    InconsistentClusterId, DuplicateBrokerRegistration if another process with this id is alive,
-    InvalidRegistration for wrong directories, and UnsupportedVersion if the broker lacks a feature
-    of the cluster.
+    Raises:
+        InconsistentClusterId: The broker belongs to another cluster.
+        DuplicateBrokerRegistration: Another process with this id is alive (`session_alive`).
+        InvalidRegistration: The log directories are invalid, or the broker lacks the archive.
+        UnsupportedVersion: The broker does not support a feature level of the cluster.
     """
     if request.cluster_id != cluster_id:
         raise InconsistentClusterId(
@@ -78,26 +85,31 @@ def decide_register(
         )
     existing = image.brokers.get(request.broker_id)
     renewed = existing is not None and existing.incarnation_id == request.incarnation_id
-    # An unregistered process that is alive registers again.
+    # A live session counts even without a registration: a process that was unregistered while it
+    # ran will register again.
     if session_alive and not renewed and (existing is None or not existing.fenced):
         raise DuplicateBrokerRegistration("Another broker is registered with that broker id.")
     if request.is_migrating_zk_broker:
         raise BrokerIdNotRegistered("Controller does not support registering ZK brokers.")
     _check_directories(image, request)
     features = _checked_features(image, request)
+
     records: list[r.MetadataRecord] = []
-    if not renewed:
-        # Without a clean stop of the old process, the new one may lack records that were not on
-        # disk.
+    if existing is not None and renewed:
+        epoch = existing.epoch
+        fenced = existing.fenced
+        in_controlled_shutdown = existing.in_controlled_shutdown
+    else:
+        # Unless the old process shut down cleanly, the new one may lack records that were not
+        # flushed.
         was_stopped = existing is not None and request.previous_broker_epoch == existing.epoch
         records += yield from changes_without(
             image, settings, request.broker_id, is_unsafe=not was_stopped, witness=witness
         )
-    epoch = (
-        existing.epoch
-        if existing is not None and renewed
-        else max(next_offset, existing.epoch + 1 if existing else 0)
-    )
+        epoch = max(next_offset, existing.epoch + 1 if existing else 0)
+        fenced = True
+        in_controlled_shutdown = False
+
     records.append(
         r.RegisterBrokerRecord(
             broker_id=request.broker_id,
@@ -106,10 +118,8 @@ def decide_register(
             end_points=_endpoints(request.listeners),
             features=features,
             rack=request.rack,
-            fenced=existing.fenced if existing is not None and renewed else True,
-            in_controlled_shutdown=existing.in_controlled_shutdown
-            if existing is not None and renewed
-            else False,
+            fenced=fenced,
+            in_controlled_shutdown=in_controlled_shutdown,
             log_dirs=tuple(request.log_dirs),
         )
     )
@@ -118,15 +128,16 @@ def decide_register(
 
 
 def is_rival(image: MetadataImage, request: Any) -> bool:
-    """True if a registration may come from a second process: it has other addresses, and the
-    registered one has not stopped cleanly.
+    """True if a registration may come from a second process with the same broker id.
+
+    That is the case if it shares no address with the registered process, and does not report a
+    clean shutdown of that process.
     """
     existing = image.brokers.get(request.broker_id)
     if existing is None or request.previous_broker_epoch == existing.epoch:
         return False
-    return {(one.host, one.port) for one in existing.endpoints.values()}.isdisjoint(
-        (one.host, one.port) for one in request.listeners
-    )
+    registered = {(endpoint.host, endpoint.port) for endpoint in existing.endpoints.values()}
+    return registered.isdisjoint((listener.host, listener.port) for listener in request.listeners)
 
 
 def _check_directories(image: MetadataImage, request: Any) -> None:
@@ -201,8 +212,8 @@ def decide_heartbeat(
     """Decide BrokerHeartbeat: unfence the broker, fence it at its own request, or let it shut down.
 
     A broker can be unfenced once it has applied the offset of its registration,
-    `registration_offset`. One whose disk hangs is not fenced, so that it keeps the partitions that
-    nobody else can lead. Raises StaleBrokerEpoch.
+    `registration_offset`. A broker whose disk hangs asks to be fenced, but only resigns: it stays
+    unfenced, and keeps the partitions that no other broker can lead. Raises StaleBrokerEpoch.
     """
     broker = check_broker_epoch(image, request.broker_id, request.broker_epoch)
     records: list[r.MetadataRecord] = []
@@ -217,8 +228,8 @@ def decide_heartbeat(
             records += yield from changes_with(image, settings, broker.node_id)
             fenced = False
     elif request.want_shut_down or broker.in_controlled_shutdown:
-        # When the broker gets the reply, it leads nothing any more, and is only in ISRs that have
-        # no other member.
+        # The reply is sent after the commit. So when the broker shuts down, it leads nothing, and
+        # is only in ISRs that have no other member.
         records += yield from changes_without(image, settings, broker.node_id)
         records.append(
             _registration_change(
@@ -231,6 +242,7 @@ def decide_heartbeat(
     elif request.want_fence:
         records += (yield from decide_fence(image, broker.node_id, settings=settings)).records
         fenced = True
+
     if request.offline_log_dirs:
         records += yield from _directories_offline(
             image, broker, set(request.offline_log_dirs), settings
@@ -247,6 +259,7 @@ def decide_heartbeat(
                 broker_id=broker.node_id, broker_epoch=broker.epoch, cordoned_log_dirs=cordoned
             )
         )
+
     reply = {
         "error_code": ErrorCode.none,
         "is_caught_up": caught_up,
@@ -270,17 +283,15 @@ def _registration_change(
 def _directories_offline(
     image: MetadataImage, broker: Broker, offline: set[Any], settings: Settings
 ) -> Generator[None, None, list[r.MetadataRecord]]:
+    """Return the records that take the replicas in failed log directories offline."""
     lost = offline.intersection(broker.directories)
     if not lost:
         return []
     remaining = tuple(directory for directory in broker.directories if directory not in lost)
-    records: list[r.MetadataRecord] = [
-        *(
-            yield from changes_without(
-                image, settings, broker.node_id, directories=lost, is_unsafe=True
-            )
-        )
-    ]
+    records: list[r.MetadataRecord] = []
+    records += yield from changes_without(
+        image, settings, broker.node_id, directories=lost, is_unsafe=True
+    )
     records.append(
         r.BrokerRegistrationChangeRecord(
             broker_id=broker.node_id, broker_epoch=broker.epoch, log_dirs=remaining
@@ -299,9 +310,8 @@ def decide_fence(
     broker = image.brokers.get(node_id)
     if broker is None or broker.fenced:
         return Decision((), None)
-    records: list[r.MetadataRecord] = [
-        *(yield from changes_without(image, settings, node_id, witness=witness))
-    ]
+    records: list[r.MetadataRecord] = []
+    records += yield from changes_without(image, settings, node_id, witness=witness)
     records.append(_registration_change(broker, fenced=FENCE))
     return Decision(records, None)
 
@@ -313,11 +323,10 @@ def decide_unregister(
     broker = image.brokers.get(request.broker_id)
     if broker is None:
         raise BrokerIdNotRegistered(f"Broker ID {request.broker_id} is not currently registered")
-    records: list[r.MetadataRecord] = [
-        *(yield from changes_without(image, settings, broker.node_id, is_unsafe=True))
-    ]
+    records: list[r.MetadataRecord] = []
+    records += yield from changes_without(image, settings, broker.node_id, is_unsafe=True)
     records.append(r.UnregisterBrokerRecord(broker_id=broker.node_id, broker_epoch=broker.epoch))
-    # The next broker with this id is another one.
+    # A later broker with the same id must not inherit the cordon that emptied this one.
     if image.broker_configs(broker.node_id).get("cordoned.log.dirs") == CORDON_OF_LEAVING:
         records.append(
             r.ConfigRecord(

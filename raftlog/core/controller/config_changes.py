@@ -20,7 +20,7 @@ from raftlog.ids import CLAIM_CONFIG_PREFIX
 from raftlog.text.lists import join_list, split_paths
 
 Changes: TypeAlias = Mapping[str, str | None]
-"""New values by config name, None where the config goes."""
+"""New values by config name, or None for a config that is deleted."""
 
 NODE_ID_DIGITS_MAX: Final = 10
 
@@ -35,8 +35,9 @@ class Operation(enum.IntEnum):
 
 
 def problems_of(resources: Sequence[Any], *, incremental: bool) -> list[ApiError | None]:
-    """Return an error or None for each resource: duplicate resources, duplicate configs and missing
-    values are errors.
+    """Return an error or None for each resource.
+
+    Duplicate resources, duplicate configs and missing values are errors.
     """
     counts = Counter((resource.resource_type, resource.resource_name) for resource in resources)
     problems: list[ApiError | None] = []
@@ -70,7 +71,7 @@ def changes_of(
     config that is not a list.
     """
     if not incremental:
-        # Clients do not see those, so they can't repeat them.
+        # The archive's claim configs are hidden from clients, so a request can't repeat them.
         replaced = (name for name in present if not name.startswith(CLAIM_CONFIG_PREFIX))
         return {
             **dict.fromkeys(replaced),
@@ -125,8 +126,9 @@ def check_broker_changes(changes: Changes, *, per_broker: bool) -> None:
 
 
 def check_known_broker_changes(changes: Changes, *, per_broker: bool) -> None:
-    """Like `check_broker_changes`, but accept unknown names: a JVM broker that forwards the request
-    has more settings.
+    """Like `check_broker_changes`, but accept unknown names.
+
+    An Apache Kafka broker that forwards the request has more settings than raftlog.
     """
     known = [
         (key, text)

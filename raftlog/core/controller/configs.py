@@ -70,9 +70,8 @@ def _decide(
 ) -> Decision[r.MetadataRecord, dict[str, Any]]:
     records: list[r.ConfigRecord] = []
     responses = []
-    for resource, problem in zip(
-        request.resources, problems_of(request.resources, incremental=incremental), strict=True
-    ):
+    problems = problems_of(request.resources, incremental=incremental)
+    for resource, problem in zip(request.resources, problems, strict=True):
         kind = resource.resource_type
         name = resource.resource_name
         try:
@@ -93,7 +92,8 @@ def _decide(
             code = ErrorCode.none
             message = None
         except ApiError as error:
-            code, message = error.code, str(error)
+            code = error.code
+            message = str(error)
         responses.append(
             {
                 "error_code": code,
@@ -125,9 +125,9 @@ def _without_elrs(
         return
     everywhere = (r.RESOURCE_BROKER, "") in changed
     for name, topic in image.topics.items():
-        for partition_id, partition in (
-            topic.partitions.items() if everywhere or (r.RESOURCE_TOPIC, name) in changed else ()
-        ):
+        if not everywhere and (r.RESOURCE_TOPIC, name) not in changed:
+            continue
+        for partition_id, partition in topic.partitions.items():
             if partition.elr and partition.isr:
                 yield r.PartitionChangeRecord(
                     partition_id=partition_id, topic_id=topic.topic_id, eligible_leader_replicas=()
@@ -161,11 +161,12 @@ def _check_broker(image: MetadataImage, settings: Settings, name: str, changes: 
         node_id = node_id_of(name)
         if node_id < 0:
             raise InvalidRequest("Invalid negative broker ID.")
-        if node_id not in image.brokers.keys() | image.controllers.keys() | {
-            voter.node_id for voter in settings.voters
-        }:
+        voters = {voter.node_id for voter in settings.voters}
+        if node_id not in image.brokers.keys() | image.controllers.keys() | voters:
             raise BrokerIdNotRegistered(f"No broker with id {node_id} found.")
     check_known_broker_changes(changes, per_broker=bool(name))
+
+    # The ELR is only correct if the controller and all leaders use the same minimum.
     if MIN_ISR_CONFIG in changes and image.features.get(ELR_FEATURE):
         if name:
             raise InvalidConfig(
@@ -175,6 +176,7 @@ def _check_broker(image: MetadataImage, settings: Settings, name: str, changes: 
             raise InvalidConfig(
                 f"Cluster-level {MIN_ISR_CONFIG} cannot be removed while ELR is enabled."
             )
+
     after = {
         **image.configs.get((r.RESOURCE_BROKER, ""), EMPTY),
         **image.configs.get((r.RESOURCE_BROKER, name), EMPTY),
@@ -183,10 +185,10 @@ def _check_broker(image: MetadataImage, settings: Settings, name: str, changes: 
     overrides = (
         after.get("max.connections.per.ip.overrides") or settings.max_connections_per_ip_overrides
     )
-    if (after.get("max.connections.per.ip") or "").strip() == "0" and not connection_overrides(
-        overrides
-    ):
-        raise InvalidRequest(ONLY_OVERRIDES)  # Otherwise no client could connect to undo it.
+    is_limit_zero = (after.get("max.connections.per.ip") or "").strip() == "0"
+    if is_limit_zero and not connection_overrides(overrides):
+        # No client could connect to undo this change.
+        raise InvalidRequest(ONLY_OVERRIDES)
 
 
 def _check_client_metrics(

@@ -1,4 +1,4 @@
-"""Which log directory of a broker has a replica.
+"""Records which log directory of a broker holds each replica.
 
 Only brokers with several directories report it. Source: KIP-858.
 """
@@ -26,11 +26,11 @@ def decide_assign_replicas_to_dirs(
 ) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     """Decide AssignReplicasToDirs v0 (key 73).
 
-    A replica in a directory that is offline leaves the leadership and the ISR. One in a directory
-    that is online may lead, unless it comes from one that is offline.
-    Raises StaleBrokerEpoch. Errors per partition:
-    UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, and NOT_LEADER_OR_FOLLOWER if the broker has no
-    replica.
+    A replica in an offline directory loses its leadership and leaves the ISR. A replica in an
+    online directory may lead, unless it was in an offline directory before.
+
+    Raises StaleBrokerEpoch. Errors per partition: UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, and
+    NOT_LEADER_OR_FOLLOWER if the broker has no replica.
     """
     check_broker_epoch(image, request.broker_id, request.broker_epoch)
     records: list[r.MetadataRecord] = []
@@ -67,6 +67,7 @@ def _assign(
     settings: Settings,
     records: list[r.MetadataRecord],
 ) -> ErrorCode:
+    """Add the record that assigns one replica to `directory`, and return the error code."""
     topic = image.topic_by_id(topic_id)
     if topic is None:
         return ErrorCode.unknown_topic_id
@@ -78,6 +79,7 @@ def _assign(
     place = partition.replicas.index(node_id)
     if partition.directories[place] == directory:
         return ErrorCode.none
+
     assigned = (*partition.directories[:place], directory, *partition.directories[place + 1 :])
     change = r.PartitionChangeRecord(
         partition_id=partition_id, topic_id=topic_id, directories=assigned
@@ -86,24 +88,23 @@ def _assign(
     broker = image.brokers[node_id]
     former = partition.directories[place]
     is_online = directory in broker.directories
-    is_replaced = is_online and not broker.has_online(former)  # The log may be a new, empty one.
+    # The replica comes from an offline directory, so its log may be a new, empty one.
+    is_replaced = is_online and not broker.has_online(former)
+
     if (
         is_replaced
         and former.int >= RESERVED_UUIDS_MAX
         and LOG_REPORTS_FEATURE not in broker.features
         and node_id not in partition.isr
     ):
-        # This broker will not say that its log is doubtful, so the replica must not count for a
-        # recovery.
-        forgotten = {
-            "eligible_leader_replicas": without(partition.elr, (node_id,)),
-            "last_known_elr": without(partition.last_known_elr, (node_id,)),
-        }
-        change = (
-            msgspec.structs.replace(change, **forgotten)
-            if node_id in (*partition.elr, *partition.last_known_elr)
-            else change
-        )
+        # This broker can't report that its log is untrusted, so the replica must not count in an
+        # unclean recovery.
+        if node_id in (*partition.elr, *partition.last_known_elr):
+            change = msgspec.structs.replace(
+                change,
+                eligible_leader_replicas=without(partition.elr, (node_id,)),
+                last_known_elr=without(partition.last_known_elr, (node_id,)),
+            )
     elif not is_online or partition.leader == NO_NODE or (is_replaced and node_id in partition.elr):
         elected = change_partition(
             moved,
@@ -115,8 +116,7 @@ def _assign(
             isr=[member for member in partition.isr if is_online or member != node_id],
             unsafe=None if is_online and not is_replaced else node_id,
         )
-        change = (
-            change if elected is None else msgspec.structs.replace(elected, directories=assigned)
-        )
+        if elected is not None:
+            change = msgspec.structs.replace(elected, directories=assigned)
     records.append(change)
     return ErrorCode.none

@@ -1,17 +1,17 @@
-"""Changes the leader and the ISR of partitions: of one partition, or of all partitions of a broker
-that starts or stops.
+"""Changes the leader and the ISR of one partition, or of all partitions of a broker.
 
-Leaders come from the ISR. If none of its members can lead, recovery.py chooses among the other
-replicas. A change that brings the last new replica of a reassignment into the ISR also completes
-the reassignment.
+Invariant: a clean election chooses a replica that has all committed records. The leader comes from
+the ISR or, if the ISR is empty, from the eligible leader replicas (ELR, KIP-966). If none of these
+can lead, recovery.py chooses among the other replicas.
 
-With eligible leader replicas (KIP-966) the ISR can become empty. Replicas that leave it while it
-has fewer than `min.insync.replicas` members stay eligible: the leader commits nothing until there
-are enough again, so they have all committed records. A broker that was not stopped cleanly may have
-lost records, so its replicas are in neither set. If they leave them while there is no leader, they
-are kept in `last_known_elr`, after the last leader.
+With the ELR feature, the ISR can become empty. A replica that leaves the ISR joins the ELR if fewer
+than `min.insync.replicas` members remain. The leader commits nothing until the ISR is large enough
+again, so such a replica has all committed records. After an unclean shutdown a broker may have lost
+records, so its replicas leave both the ISR and the ELR. If the partition has no leader then, they
+are added to `last_known_elr`, which begins with the last leader.
 
-Without them, the last member stays in the ISR even if it can't lead.
+Without the ELR feature, the last member stays in the ISR even if it can't lead.
+
 Source: Kafka's PartitionChangeBuilder and ReplicationControlManager; KIP-455, KIP-460, KIP-704,
 KIP-841, KIP-858, KIP-966.
 """
@@ -37,8 +37,8 @@ from raftlog.ids import DIRECTORY_UNASSIGNED, NO_NODE, NodeId, TopicId
 
 UNCLEAN_CONFIG: Final = "unclean.leader.election.enable"
 ELECTIONS_MAX: Final = 1000  # Per decision. More elections in one go would delay everything else.
-# Partitions that are searched for the replicas of a broker. They take 0.2 ms.
-LOOKS_PER_STEP: Final = 2000
+# Searching this many partitions for the replicas of a broker takes 0.2 ms.
+PARTITIONS_SCANNED_PER_STEP: Final = 2000
 
 # Returns more replicas of a partition that are known to have had all committed records, although
 # the metadata no longer says so.
@@ -48,25 +48,24 @@ Changing: TypeAlias = Generator[None, None, list[r.PartitionChangeRecord]]
 
 
 class Election(enum.Enum):
-    """ONLINE keeps the leader if possible, PREFERRED prefers the first replica, UNCLEAN allows
-    leaders from outside the ISR.
-    """
+    """How a leader is chosen."""
 
-    ONLINE = "online"
-    PREFERRED = "preferred"
-    UNCLEAN = "unclean"
+    ONLINE = "online"  # Keep the current leader if possible.
+    PREFERRED = "preferred"  # Try the first replica before the current leader.
+    UNCLEAN = "unclean"  # Also allow a leader from outside the ISR.
 
 
 def isr_min_of(image: MetadataImage, settings: Settings, topic: str) -> int | None:
-    """Return a topic's `min.insync.replicas`, or None if the cluster has no eligible leader
-    replicas.
-    """
+    """Return a topic's `min.insync.replicas`, or None if the ELR feature is disabled."""
     if not image.features.get(ELR_FEATURE):
         return None
-    text = image.topic_configs(topic).get(MIN_ISR_CONFIG) or image.broker_configs(
-        settings.node_id
-    ).get(MIN_ISR_CONFIG)
+    text = _dynamic_config(image, settings, topic, MIN_ISR_CONFIG)
     return settings.min_insync_replicas if text is None else int(text)
+
+
+def _dynamic_config(image: MetadataImage, settings: Settings, topic: str, name: str) -> str | None:
+    """Return the topic's override of a config, or else this node's dynamic broker config."""
+    return image.topic_configs(topic).get(name) or image.broker_configs(settings.node_id).get(name)
 
 
 def change_partition(
@@ -87,33 +86,41 @@ def change_partition(
 ) -> r.PartitionChangeRecord | None:
     """Return the record that changes the partition, or None if nothing changes.
 
-    It elects a leader if one is available.
+    The record elects a leader if one is available. It also completes a reassignment once all
+    target replicas are in the ISR.
 
-    `isr`, `recovery_state` and `assignment` are None if they stay as they are. With an empty `isr`
-    and no `isr_min`, the ISR stays as it is but none of its members can lead. `acceptable` says
-    whether a broker can lead, `directory` where a new replica goes. The replica of the broker
-    `unsafe` may have lost records. `witnessed` replicas had all committed records, too. With
-    `isr_min` members, or with all replicas, the ISR needs no eligible leader replicas. It is None
-    if the cluster has none. `brokers` tell which members share a machine.
+    Args:
+        acceptable: Tells whether a broker can lead the partition.
+        isr_min: The topic's `min.insync.replicas`, or None if the ELR feature is disabled.
+        brokers: The registered brokers, which tell which replicas share a machine.
+        isr: The new ISR, or None to keep it. If it is empty and `isr_min` is None, the ISR stays
+            as it is, but none of its members can lead.
+        unsafe: A broker whose replica may have lost records.
+        witnessed: More replicas that are known to have had all committed records.
+        recovery_state: The new leader recovery state, or None to keep it.
+        assignment: The new replica assignment, or None to keep it.
+        directory: Returns the log directory for a new replica on a broker.
     """
     target_isr = partition.isr if isr is None else tuple(isr)
     if isr_min is None and isr is None and not partition.isr:
-        target_isr = partition.elr  # From when the cluster had eligible leader replicas.
+        # The ELR is left over from when the feature was enabled.
+        target_isr = partition.elr
     target = assignment or assignment_of(partition)
     target, target_isr = completed(target, target_isr) or (target, target_isr)
-    elr = (
-        ()
-        if isr_min is None
-        else _eligible(partition, target, target_isr, brokers, isr_min=isr_min, unsafe=unsafe)
-    )
+
+    elr: tuple[NodeId, ...] = ()
+    if isr_min is not None:
+        elr = _eligible(partition, target, target_isr, brokers, isr_min=isr_min, unsafe=unsafe)
     leader, unclean = _elect(partition, target.replicas, target_isr or elr, acceptable, election)
     if leader in elr:
         target_isr = (leader,)
         elr = without(elr, (leader,))
-    leader_change = r.NO_LEADER_CHANGE if leader == partition.leader else leader
+
+    # In the record, an ISR of None and a recovery state of -1 mean "unchanged".
     new_isr: tuple[NodeId, ...] | None = None
     new_state = -1
     if unclean and leader != partition.leader:
+        # No other replica is known to match the log of the new leader.
         new_isr = (leader,)
         elr = ()
         if partition.recovery_state != r.RECOVERING:
@@ -122,15 +129,19 @@ def change_partition(
         new_isr = target_isr
     if recovery_state is not None and recovery_state != partition.recovery_state and new_state < 0:
         new_state = recovery_state
+
+    leader_change = r.NO_LEADER_CHANGE if leader == partition.leader else leader
     if leader_change == r.NO_LEADER_CHANGE and not set(partition.replicas) <= set(target.replicas):
-        leader_change = leader  # A replica is removed. The new leader epoch fences its fetches.
+        # A replica is removed. Naming the leader again raises the leader epoch, which fences the
+        # fetches of that replica.
+        leader_change = leader
+
     last_known: tuple[NodeId, ...] = ()
-    if leader == NO_NODE:
-        last_known = (
-            partition.last_known_elr
-            if isr_min is None
-            else _last_known(partition, unsafe=unsafe, witnessed=witnessed)
-        )
+    if leader == NO_NODE and isr_min is None:
+        last_known = partition.last_known_elr
+    elif leader == NO_NODE:
+        last_known = _last_known(partition, unsafe=unsafe, witnessed=witnessed)
+
     is_same = (
         leader_change == r.NO_LEADER_CHANGE
         and new_isr is None
@@ -163,19 +174,20 @@ def _eligible(
     isr_min: int,
     unsafe: NodeId | None,
 ) -> tuple[NodeId, ...]:
-    """Return the replicas outside the ISR that have all committed records.
+    """Return the ELR: the replicas outside the ISR that have all committed records.
 
-    The leader compares with the same minimum.
-
-    It counts a replica that moves within its machine once. But a member that names no machine may
-    lead with a release that counts both.
+    The ELR is empty if the ISR is large enough to commit, so this must count the ISR as the leader
+    does. The leader counts a replica that moves between two brokers of one machine only once. But a
+    broker that names no machine may run a release that counts both.
     """
     counts_machines = bool(target.adding) and all(
         node_id in brokers and isinstance(brokers[node_id].machine, str) for node_id in isr
     )
-    if (
-        separate_copies(isr, adding=target.adding, brokers=brokers) if counts_machines else len(isr)
-    ) >= min(isr_min, len(target.replicas) - len(target.adding)):
+    if counts_machines:
+        isr_size = separate_copies(isr, adding=target.adding, brokers=brokers)
+    else:
+        isr_size = len(isr)
+    if isr_size >= min(isr_min, len(target.replicas) - len(target.adding)):
         return ()
     left = {*partition.elr, *partition.isr} - {*isr, unsafe}
     return tuple(node_id for node_id in target.replicas if node_id in left)
@@ -186,16 +198,14 @@ def _last_known(
 ) -> tuple[NodeId, ...]:
     """Return the replicas that had all committed records, unless they lost them in a crash.
 
-    The partition has no leader after this change.
-
-    While it has one, the list stays empty: Kafka and earlier releases would keep it through later
+    This is `last_known_elr` for a partition that has no leader after the change. While a partition
+    has a leader, the list must stay empty: Kafka and earlier releases would keep it through later
     commits, and then elect from it.
     """
-    found = (
-        [*partition.last_known_elr]
-        if partition.leader == NO_NODE
-        else [partition.leader, *witnessed]
-    )
+    if partition.leader == NO_NODE:
+        found = [*partition.last_known_elr]
+    else:
+        found = [partition.leader, *witnessed]
     if unsafe is not None and unsafe in (*partition.isr, *partition.elr):
         found.append(unsafe)
     return tuple(node_id for node_id in dict.fromkeys(found) if node_id in partition.replicas)
@@ -228,7 +238,7 @@ def _elect(
     acceptable: Callable[[NodeId], bool],
     election: Election,
 ) -> tuple[NodeId, bool]:
-    """Return the new leader (NO_NODE if no replica can lead), and whether the election is unclean."""
+    """Return the new leader or NO_NODE, and whether the election is unclean."""
     candidates = (partition.leader, *replicas)
     if election is Election.PREFERRED:
         candidates = (replicas[0], *candidates)
@@ -243,36 +253,32 @@ def _elect(
 
 
 def allows_unclean(image: MetadataImage, settings: Settings, topic: str) -> bool:
-    """True if the topic allows unclean elections, by its own config or else by the settings of this
-    node.
-    """
-    text = image.topic_configs(topic).get(UNCLEAN_CONFIG) or image.broker_configs(
-        settings.node_id
-    ).get(UNCLEAN_CONFIG)
+    """True if the topic's config, or else this node's settings, allow unclean elections."""
+    text = _dynamic_config(image, settings, topic, UNCLEAN_CONFIG)
     return settings.unclean_leader_election_enable if text is None else text.lower() == "true"
 
 
 def may_lead(image: MetadataImage, partition: Partition, node_id: NodeId) -> bool:
-    """Return whether a broker is unfenced, is not shutting down, and has the directory of the
-    replica online.
-    """
+    """True if the broker is unfenced and not shutting down, and its replica is online."""
     broker = image.brokers.get(node_id)
     return broker is not None and broker.active and _directory_online(image, partition, node_id)
 
 
 def _may_lead_without(
-    image: MetadataImage, partition: Partition, leaving: NodeId, node_id: NodeId
+    image: MetadataImage, partition: Partition, excluded: NodeId, node_id: NodeId
 ) -> bool:
-    return node_id != leaving and may_lead(image, partition, node_id)
+    """Like `may_lead`, but never accept the broker `excluded`."""
+    return node_id != excluded and may_lead(image, partition, node_id)
 
 
 def _may_lead_with(
-    image: MetadataImage, partition: Partition, coming: NodeId, node_id: NodeId
+    image: MetadataImage, partition: Partition, unfenced: NodeId, node_id: NodeId
 ) -> bool:
-    """Like `may_lead`, but treat the broker `coming` as unfenced: its record precedes those of the
-    elections.
+    """Like `may_lead`, but accept the broker `unfenced`, which the image still shows as fenced.
+
+    The record that unfences it precedes the records of the elections.
     """
-    if node_id == coming:
+    if node_id == unfenced:
         return _directory_online(image, partition, node_id)
     return may_lead(image, partition, node_id)
 
@@ -292,22 +298,28 @@ def _changes_on(
 ) -> Changing:
     """Return the changes of the partitions that have a replica on a broker.
 
-    It also yields while it finds none.
+    It also yields during a long search that finds nothing.
     """
     records: list[r.PartitionChangeRecord] = []
-    looks = 0
-    for topic in image.topics.values() if image.load(node_id).replicas else ():
-        looks += len(topic.partitions)
-        for partition_id, partition in [
-            item for item in topic.partitions.items() if node_id in item[1].replicas
-        ]:
+    if not image.load(node_id).replicas:
+        return records
+
+    scanned = 0
+    for topic in image.topics.values():
+        scanned += len(topic.partitions)
+        hosted = [
+            (partition_id, partition)
+            for partition_id, partition in topic.partitions.items()
+            if node_id in partition.replicas
+        ]
+        for partition_id, partition in hosted:
             record = change(topic, partition_id, partition)
             if record is not None:
                 records.append(record)
                 if len(records) % ITEMS_PER_STEP == 0:
                     yield
-        if looks >= LOOKS_PER_STEP:
-            looks = 0
+        if scanned >= PARTITIONS_SCANNED_PER_STEP:
+            scanned = 0
             yield
     return records
 
@@ -323,10 +335,12 @@ def changes_without(
 ) -> Changing:
     """Take a broker out of all leaderships and all ISRs.
 
-    Without eligible leader replicas, it stays the last member of an ISR.
+    Without the ELR feature, the broker stays in an ISR of which it is the last member.
 
-    With `directories`, only replicas in these directories are affected. `is_unsafe` says that its
-    replicas may have lost records.
+    Args:
+        directories: If given, only the replicas in these log directories are affected.
+        is_unsafe: The broker's replicas may have lost records, so they also leave the ELR.
+        witness: Names more replicas for `last_known_elr`.
     """
 
     def change(
@@ -364,7 +378,7 @@ def _may_commit(partition: Partition, isr_min: int | None, restarted: NodeId | N
     """True if the replicas that may still be running are enough to commit without the others.
 
     A silent broker may only be cut off from the controller, and still learn that its ISR has
-    shrunk. Then the replicas that left the ISR earlier prove nothing.
+    shrunk. If it can commit then, the replicas that left the ISR earlier may lack records.
     """
     running = {*partition.isr, *partition.elr} - {restarted}
     return len(running) >= min(isr_min or 1, len(partition.replicas) - len(partition.adding))
@@ -422,7 +436,7 @@ def decide_return_leadership(
 ) -> Deciding[r.MetadataRecord, None]:
     """Return leadership to the preferred leaders that are in sync, but not to `unstable` brokers.
 
-    At most ELECTIONS_MAX partitions.
+    One decision changes at most ELECTIONS_MAX partitions.
     """
     records: list[r.MetadataRecord] = []
     for topic in image.topics.values():

@@ -95,8 +95,9 @@ def decide_first_records(
 
 
 def _common_min_isr(image: MetadataImage, settings: Settings) -> Iterator[r.ConfigRecord]:
-    """Store `min.insync.replicas` for all brokers, and remove the brokers' own: which replicas are
-    eligible as leaders depends on it.
+    """Store a cluster-wide `min.insync.replicas`, and remove the overrides of single brokers.
+
+    The ELR is only correct if the controller and all leaders use the same minimum.
     """
     if MIN_ISR_CONFIG not in image.configs.get((r.RESOURCE_BROKER, ""), EMPTY):
         value = str(settings.min_insync_replicas)
@@ -132,11 +133,9 @@ def _check(
     updates: Mapping[str, Any],
 ) -> None:
     """Check one of the `updates` of a request. Raises InvalidUpdateVersion."""
-    feature, level, present = (
-        update.feature,
-        update.max_version_level,
-        level_of(image, update.feature),
-    )
+    feature = update.feature
+    level = update.max_version_level
+    present = level_of(image, feature)
     upgrade_type = _upgrade_type(update)
     if upgrade_type is UpgradeType.UNKNOWN:
         raise _refusal(feature, level, "The controller does not support the given upgrade type.")
@@ -145,6 +144,7 @@ def _check(
     if feature not in SUPPORTED_FEATURES:
         raise _refusal(feature, level, f"Local controller {node_id} does not support this feature.")
     _check_served(image, node_id, set(voters), feature, level)
+
     if level < present and upgrade_type is UpgradeType.UPGRADE:
         problem = (
             "Can't downgrade the version of this feature without setting the upgrade type to "
@@ -153,6 +153,7 @@ def _check(
         raise _refusal(feature, level, problem)
     if level > present and upgrade_type is not UpgradeType.UPGRADE:
         raise _refusal(feature, level, "Can't downgrade to a newer version.")
+
     if (
         feature == ELR_FEATURE
         and level
@@ -213,16 +214,13 @@ def _check_served(
     ]
     for voter in sorted(voters - {node_id}):
         if voter in image.controllers:
-            nodes.append(
-                (f"Controller {voter}", image.controllers[voter].features.get(feature, NOT_SERVED))
-            )
+            served = image.controllers[voter].features.get(feature, NOT_SERVED)
+            nodes.append((f"Controller {voter}", served))
         elif voter not in image.brokers:
-            nodes.append(
-                (
-                    f"Controller {voter}",
-                    FeatureRange(*UNREGISTERED_FEATURES.get(feature, NOT_SERVED)),
-                )
-            )
+            # Controllers of the first release do not register, so assume that release's levels.
+            served = FeatureRange(*UNREGISTERED_FEATURES.get(feature, NOT_SERVED))
+            nodes.append((f"Controller {voter}", served))
+
     for node, served in nodes:
         if served.minimum <= level <= served.maximum:
             continue

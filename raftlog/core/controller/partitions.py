@@ -1,5 +1,9 @@
 """Changes of the ISR at the request of a partition's leader.
 
+Invariant: a request takes effect only if it comes from the current leader, names the current leader
+epoch and partition epoch, and lists only replicas that could lead. So a delayed request can't undo
+a later change, or add a broker that was fenced in the meantime.
+
 Source: KIP-497, KIP-841, KIP-903; Kafka's alterPartition.
 """
 
@@ -55,6 +59,7 @@ def _alter(
     settings: Settings,
     records: list[r.MetadataRecord],
 ) -> dict[str, Any]:
+    """Add the ISR change of one partition to `records`, and return its part of the reply."""
     partition = topic.partitions.get(item.partition_index)
     members = _members(item)
     code = _refusal(image, partition, item, node_id, members)
@@ -74,6 +79,7 @@ def _alter(
     if change is not None:
         records.append(change)
         partition = changed_partition(partition, change)
+        # The change can complete a reassignment that removes the leader.
         if partition.leader != node_id:
             return {
                 "partition_index": item.partition_index,
@@ -104,8 +110,10 @@ def _refusal(
     node_id: NodeId,
     members: Sequence[tuple[NodeId, BrokerEpoch]],
 ) -> ErrorCode:
+    """Return the error for which the change must be refused, or NONE."""
     if partition is None:
         return ErrorCode.unknown_topic_or_partition
+    # If the leader knows newer epochs than this controller, another controller has written them.
     if (
         item.leader_epoch > partition.leader_epoch
         or item.partition_epoch > partition.partition_epoch
@@ -117,6 +125,7 @@ def _refusal(
         return ErrorCode.invalid_request
     if item.partition_epoch < partition.partition_epoch:
         return ErrorCode.invalid_update_version
+
     isr = [member for member, _ in members]
     if (
         len(set(isr)) != len(isr)
@@ -124,6 +133,7 @@ def _refusal(
         or partition.leader not in isr
     ):
         return ErrorCode.invalid_request
+    # A recovering leader is alone in the ISR, and only an election starts a recovery.
     if item.leader_recovery_state == r.RECOVERING and (
         len(isr) > 1 or partition.recovery_state == r.RECOVERED
     ):
@@ -136,5 +146,9 @@ def _refusal(
 def _eligible(
     image: MetadataImage, partition: Partition, member: NodeId, epoch: BrokerEpoch
 ) -> bool:
-    """A replica in a directory that has just failed may look in sync to the leader."""
+    """True if the replica may be in the ISR.
+
+    A replica may look in sync to the leader although its broker has just restarted, or its log
+    directory has just failed.
+    """
     return may_lead(image, partition, member) and epoch in (ANY_EPOCH, image.brokers[member].epoch)

@@ -1,6 +1,6 @@
-"""What the active controller learns from false alarms.
+"""Adaptive timeouts for the brokers of overloaded machines.
 
-On a starved machine, a broker that is alive may be silent for longer than its session lasts, or
+On an overloaded machine, a broker that is alive may be silent for longer than its session lasts, or
 need longer to reconnect than the controller waits. Fencing it moves all its leaders, which is more
 work for that machine. So the brokers of a machine that was late get more time for a while. Other
 machines are not affected.
@@ -22,10 +22,13 @@ class _Allowance(NamedTuple):
 
 
 class Patience:
-    """How long each machine may be late in one way. A broker that names no machine is its own."""
+    """One adaptive timeout for each machine, such as the timeout for reconnects.
+
+    A broker that names no machine counts as a machine of its own.
+    """
 
     def __init__(self, *, limit_ms: int) -> None:
-        """A delay of `limit_ms` or more is an outage. More patience would not have helped."""
+        """A delay of `limit_ms` or more counts as an outage, and does not raise the timeout."""
         self._limit_ms = limit_ms
         self._allowances: dict[str | NodeId, _Allowance] = {}
 

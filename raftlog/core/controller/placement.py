@@ -35,7 +35,7 @@ class Rng(Protocol):
 
 
 class _Rack(Struct):
-    """The brokers of one rack in their order. `start` moves on by one with every partition."""
+    """The brokers of one rack in their order. `start` is the position of the next turn."""
 
     unfenced: list[NodeId]
     fenced: list[NodeId]
@@ -48,7 +48,7 @@ class _Rack(Struct):
 def place(
     image: MetadataImage, *, partitions: int, replication_factor: int, rng: Rng
 ) -> Generator[None, None, list[tuple[NodeId, ...]]]:
-    """Return the replicas of each new partition, the preferred leader first. Yield after each few.
+    """Return the replicas of each new partition, the preferred leader first, in small steps.
 
     Raises InvalidReplicationFactor if the factor is not positive, if there are too few brokers or
     machines, or if all are fenced or cordoned.
@@ -58,13 +58,26 @@ def place(
         for broker in image.brokers.values()
         if not broker.in_controlled_shutdown and broker.takes_replicas
     ]
-    unfenced = [broker for broker in usable if not broker.fenced]
+    _check_replication_factor(image, usable, replication_factor)
+
+    has_shared_machines = machine_count(usable) < len(usable)
+    placer = _place_on_machines if has_shared_machines else _place_striped
+    placements = yield from placer(
+        image, usable, partitions=partitions, replication_factor=replication_factor, rng=rng
+    )
+    return placements
+
+
+def _check_replication_factor(
+    image: MetadataImage, usable: Sequence[Broker], replication_factor: int
+) -> None:
+    """Raise InvalidReplicationFactor if the usable brokers can't hold this many replicas."""
     if replication_factor <= 0:
         raise InvalidReplicationFactor(
             f"Invalid replication factor {replication_factor}: "
             "the replication factor must be positive."
         )
-    if not unfenced:
+    if all(broker.fenced for broker in usable):
         raise InvalidReplicationFactor(
             "All brokers are currently fenced, or have all their log directories cordoned."
         )
@@ -89,38 +102,43 @@ def place(
             f"The target replication factor of {replication_factor} cannot be reached "
             f"because {cause}."
         )
-    if machines < len(usable):
-        return (
-            yield from _place_on_machines(
-                image, usable, partitions=partitions, replication_factor=replication_factor, rng=rng
-            )
-        )
-    load = {broker.node_id: list(image.load(broker.node_id)) for broker in usable}
+
+
+def _place_striped(
+    image: MetadataImage,
+    usable: Sequence[Broker],
+    *,
+    partitions: int,
+    replication_factor: int,
+    rng: Rng,
+) -> Generator[None, None, list[tuple[NodeId, ...]]]:
+    """Return the replicas of each partition, round-robin over racks and their brokers."""
+    unfenced_count = sum(not broker.fenced for broker in usable)
+    preferred = {broker.node_id: image.load(broker.node_id).preferred for broker in usable}
+    hosted = {broker.node_id: image.load(broker.node_id).replicas for broker in usable}
     placements: list[tuple[NodeId, ...]] = []
     racks: list[_Rack] = []
-    rank: dict[NodeId, float] = {}
+    rank: dict[NodeId, float] = {}  # Breaks ties between equally loaded brokers.
     for index in range(partitions):
         # After a full round every unfenced broker leads one more partition. The order changes after
         # each round, so that a leader's partitions have different followers and spread over many
         # brokers if it fails.
-        round_number, turn = divmod(index, len(unfenced))
+        round_number, turn = divmod(index, unfenced_count)
         if turn == 0:
             rank = {
                 broker.node_id: -rank[broker.node_id] if round_number % 2 else rng.random()
                 for broker in usable
             }
-            racks = _racks(
-                usable,
-                {
-                    node_id: (weights[1], weights[2], rank[node_id])
-                    for node_id, weights in load.items()
-                },
-            )
+            weights = {
+                node_id: (preferred[node_id], hosted[node_id], rank[node_id]) for node_id in rank
+            }
+            racks = _racks(usable, weights)
+
         replicas = _place_one(racks, turn, replication_factor)
         placements.append(replicas)
-        load[replicas[0]][1] += 1
+        preferred[replicas[0]] += 1
         for node_id in replicas:
-            load[node_id][2] += 1
+            hosted[node_id] += 1
         if index % ITEMS_PER_STEP == 0:
             yield
     return placements
@@ -136,20 +154,20 @@ def _place_on_machines(
 ) -> Generator[None, None, list[tuple[NodeId, ...]]]:
     """Return the replicas of each partition, each on another machine.
 
-    The new partitions count before the earlier ones. Otherwise an empty broker would get a replica
-    of every partition of a topic.
+    Brokers are ranked by the new partitions first, and only then by their existing load. Otherwise
+    an empty broker would get a replica of every partition of a topic.
     """
     machines = {broker.node_id: broker.machine for broker in usable}
     racks = {broker.node_id: broker.rack for broker in usable}
     rack_count = len(set(racks.values()))
     earlier = {broker.node_id: image.load(broker.node_id) for broker in usable}
     fenced = {broker.node_id for broker in usable if broker.fenced}
-    led = dict.fromkeys(machines, 0)
+    preferred = dict.fromkeys(machines, 0)
     hosted = dict.fromkeys(machines, 0)
     leaders = _Ranking(
         [node_id for node_id in machines if node_id not in fenced],
         lambda node_id: (
-            led[node_id],
+            preferred[node_id],
             earlier[node_id].preferred,
             hosted[node_id],
             earlier[node_id].replicas,
@@ -167,11 +185,9 @@ def _place_on_machines(
     )
 
     def next_follower(replicas: Sequence[NodeId]) -> NodeId:
-        """Return the first broker on a free machine, in a rack with the fewest of these replicas."""
-        used_machines, used_racks = (
-            [machines[node_id] for node_id in replicas],
-            [racks[node_id] for node_id in replicas],
-        )
+        """Return the best broker on an unused machine, in a rack with the fewest `replicas`."""
+        used_machines = [machines[node_id] for node_id in replicas]
+        used_racks = [racks[node_id] for node_id in replicas]
         for count_max in range(len(replicas) // rack_count, len(replicas) + 1):
             for node_id in followers:
                 if (
@@ -186,7 +202,7 @@ def _place_on_machines(
         replicas = [next(iter(leaders))]
         while len(replicas) < replication_factor:
             replicas.append(next_follower(replicas))
-        led[replicas[0]] += 1
+        preferred[replicas[0]] += 1
         for node_id in replicas:
             hosted[node_id] += 1
             leaders.update(node_id)
@@ -252,7 +268,8 @@ def _place_one(racks: Sequence[_Rack], turn: int, replication_factor: int) -> tu
         for brokers in waiting:
             if brokers and len(replicas) < replication_factor:
                 replicas.append(brokers.pop(0))
-    for rack in order[:1] if len(racks) > 1 else order:
+    # Only the leader's rack advances, so that its next leader is another broker.
+    for rack in order[:1]:
         rack.start += 1
     return tuple(replicas)
 

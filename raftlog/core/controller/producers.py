@@ -1,4 +1,8 @@
-"""Gives blocks of producer ids to brokers. Source: KIP-730."""
+"""Gives blocks of producer ids to brokers.
+
+No id is given out twice: a broker gets its block only after the record that reserves it is
+committed. Source: KIP-730.
+"""
 
 from __future__ import annotations
 

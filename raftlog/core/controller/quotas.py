@@ -22,6 +22,7 @@ VALUE_MAX: Final = 2**63 - 1
 def decide_alter_client_quotas(
     image: MetadataImage, request: Any
 ) -> Decision[r.MetadataRecord, dict[str, Any]]:
+    """Decide AlterClientQuotas."""
     records: list[r.MetadataRecord] = []
     results = []
     seen: set[QuotaEntity] = set()
@@ -36,7 +37,8 @@ def decide_alter_client_quotas(
             _check_entity(entity)
             records += _changes(image, entity, entry.ops)
         except InvalidRequest as error:
-            code, message = error.code, str(error)
+            code = error.code
+            message = str(error)
         names = [{"entity_type": kind, "entity_name": name} for kind, name in entity]
         results.append({"error_code": code, "error_message": message, "entity": names})
     return Decision([] if request.validate_only else records, {"entries": results})
@@ -59,7 +61,7 @@ def _check_entity(entity: QuotaEntity) -> None:
                 "Invalid quota entity combination, "
                 "IP entity should not be combined with User or ClientId"
             )
-        _check_address(entity[0][1])
+        _check_address(dict(entity)[IP])
 
 
 def _check_address(name: str | None) -> None:
@@ -74,10 +76,10 @@ def _check_address(name: str | None) -> None:
 
 
 def _changes(image: MetadataImage, entity: QuotaEntity, operations: Any) -> list[r.MetadataRecord]:
-    """Raises InvalidRequest."""
+    """Return the records for the operations that change a quota. Raises InvalidRequest."""
     present = image.quotas.get(entity, EMPTY)
     parts = tuple(r.QuotaEntity(entity_type=kind, entity_name=name) for kind, name in entity)
-    allowed = (QuotaKey.CONNECTION,) if entity[0][0] == IP else OF_CLIENTS
+    allowed = (QuotaKey.CONNECTION,) if IP in dict(entity) else OF_CLIENTS
     changes: dict[str, r.MetadataRecord | None] = {}
     for operation in operations:
         key = operation.key

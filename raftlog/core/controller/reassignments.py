@@ -126,7 +126,7 @@ def _reassign(
 ) -> r.PartitionChangeRecord | None:
     """Return the record that starts, changes or cancels the reassignment of one partition.
 
-    None if nothing changes.
+    Return None if nothing changes. With `fixed_factor`, the number of replicas must stay the same.
     """
     change = partial(
         change_partition,
@@ -147,6 +147,8 @@ def _reassign(
                 f"The replication factor is changed from {factor} to {len(asked.replicas)}"
             )
         return change(assignment=reassigned(partition, asked.replicas))
+
+    # A request without replicas cancels the reassignment.
     if not partition.reassigning:
         raise NoReassignmentInProgress("No partition reassignment is in progress.")
     revert = reverted(partition)

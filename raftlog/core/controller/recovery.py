@@ -1,26 +1,30 @@
-"""Elects the most complete log of a partition that has no in-sync or eligible replica to lead it.
+"""Unclean recovery: elects the most complete log when no ISR or ELR member can lead.
 
 Brokers report where their logs of such partitions end. The logs are compared by their last leader
-epoch, then by their end offset. `last_known_elr` has the replicas that had all committed records
-until they crashed. Without the operator's consent there is an election only if
+epoch, then by their end offset. `last_known_elr` lists the replicas that had all committed records
+until they crashed. They are called the *members* here. A log is *untrusted* (`is_doubtful`) if it
+replaces a lost log or comes from a stale clone of a disk. It is compared like any other, but it
+never proves that a log is complete.
 
-- one of them had written every record to its disk before it confirmed it, or
-- all replicas have reported, and none of these has a doubtful log. Then no copy exists that has
-  more committed records. A replica that left the ISR earlier counts, too: it may have on its disk
-  what the others had only in memory.
+Invariant: unless the topic or the operator allows an unclean election, a replica is elected only if
+no other replica can have a committed record that it lacks. That is proven in one of two ways:
 
-A replica that left the ISR earlier, or has a doubtful log, can win only if its log contains the
-best in-sync log. Two logs that have the same epoch at an offset are equal up to there, so one epoch
-decides that. A newer last epoch is not enough: the replica may be a deposed leader whose records
-were never committed (figure 8 of the Raft paper), or an unclean election may have given them up.
-If its report can't tell, only a durable replica gives a proof.
+- A trusted member had flushed every record before it acknowledged it, and the winner's log is at
+  least as complete as that member's.
+- All replicas have reported, and no member's log is untrusted. Replicas that left the ISR earlier
+  must report, too: they may have on disk what the members had only in memory.
 
-After the recovery of a quorum, to which the operator has consented, nobody knows who was in sync.
-`last_known_elr` then has all replicas that still have their disks, and all of them must report.
+A replica that left the ISR earlier, or has an untrusted log, can win only if its log contains the
+best log of a member. Two logs that have the same epoch at an offset are equal up to there, so one
+epoch decides that. A newer last epoch is not enough: the replica may be a deposed leader whose
+records were never committed (figure 8 of the Raft paper), or an unclean election may have discarded
+them. If its report can't settle this, only the first kind of proof counts.
 
-A doubtful log, which replaces a lost one or comes from an old copy of a disk, is compared like any
-other, but it proves nothing. The new leader is RECOVERING in each case, so the other replicas set
-aside what they truncate.
+After the operator has recovered the controller quorum, it is unknown which replicas were in sync.
+`last_known_elr` then lists all replicas that still have their disks, and all of them must report.
+
+The new leader is always RECOVERING, so the other replicas set aside the records that they truncate.
+
 Source: KIP-966.
 """
 
@@ -66,22 +70,22 @@ EPOCHS_SKIPPED: Final = 1_000_000
 class Lineage(enum.Enum):
     """How a log relates to that of a replica which was in sync."""
 
-    AGREES = enum.auto()  # Or it is behind, and loses the comparison anyway.
+    AGREES = enum.auto()  # It contains that log, or is behind and loses the comparison anyway.
     DIVERGES = enum.auto()
     UNKNOWN = enum.auto()
 
 
 class Report(NamedTuple):
-    """One replica's log.
+    """A broker's report about its log of a partition without a leader.
 
-    It does not change while the broker epoch and the leader epoch stay the same.
+    The log does not change while the broker epoch and the leader epoch stay the same.
     """
 
     broker_epoch: BrokerEpoch
     leader_epoch: LeaderEpoch
     end: LogEnd
-    was_durable: bool = False
-    is_doubtful: bool = False
+    was_durable: bool = False  # The replica flushed every record before it acknowledged it.
+    is_doubtful: bool = False  # The log is untrusted: it may lack records that it once had.
     last_epochs: tuple[tuple[LeaderEpoch, Offset], ...] = ()  # With their first offsets.
     high_watermark: Offset = NOT_REPORTED
 
@@ -94,11 +98,10 @@ class Report(NamedTuple):
         if in_sync.last_epoch in (epoch, self.end.last_epoch):
             return Lineage.AGREES
 
-        # A high watermark counts only if no later election can have given up the records below it.
+        # A high watermark counts only if no later election can have discarded the records below it.
         is_valid = elections.are_clean_after(max(self.end.last_epoch, 0))
-        is_committed = is_valid and self.high_watermark >= min(
-            self.end.end_offset, in_sync.end_offset
-        )
+        shorter_end = min(self.end.end_offset, in_sync.end_offset)
+        is_committed = is_valid and self.high_watermark >= shorter_end
         if epoch == NO_LEADER_EPOCH and self.end.end_offset > in_sync.end_offset:
             # The record is deleted, or the report does not reach back to it.
             return Lineage.AGREES if is_committed else Lineage.UNKNOWN
@@ -117,7 +120,12 @@ Reports: TypeAlias = Mapping[tuple[TopicId, int], Mapping[NodeId, Report]]
 
 
 class Candidates:
-    """The replicas of one partition without a leader."""
+    """The replicas of one partition without a leader, and their reports.
+
+    Attributes:
+        reports: The reports that are from the current broker epochs and leader epoch.
+        able: The replicas that can lead now, in the order in which they win a tie.
+    """
 
     def __init__(self, image: MetadataImage, name: TopicPartition, reports: Reports) -> None:
         topic = image.topics[name.topic]
@@ -130,8 +138,8 @@ class Candidates:
             and (report.broker_epoch, report.leader_epoch)
             == (image.brokers[node_id].epoch, self.partition.leader_epoch)
         }
-        # If logs are equal and the preferred leader can't win, the first one does. The last leader
-        # comes first.
+        # Among equal logs the first one wins, unless the preferred leader does (see `best`).
+        # `last_known_elr` begins with the last leader.
         ordered = dict.fromkeys((*self.partition.last_known_elr, *self.partition.replicas))
         self.able = [
             node_id
@@ -143,11 +151,11 @@ class Candidates:
             for node_id in self.partition.last_known_elr
             if node_id in self.partition.replicas
         ]
-        self._is_recovered = (
+        self._is_quorum_recovered = (
             self.partition.leader_epoch > 0 and self.partition.leader_epoch % EPOCHS_SKIPPED == 0
         )
         # Brokers of Kafka and of earlier releases do not report.
-        self._mute = [
+        self._non_reporting = [
             node_id
             for node_id in self.able
             if LOG_REPORTS_FEATURE not in image.brokers[node_id].features
@@ -157,11 +165,13 @@ class Candidates:
     def awaits_reports(self) -> bool:
         """True if a broker that could lead is about to report."""
         return any(
-            node_id not in self.reports and node_id not in self._mute for node_id in self.able
+            node_id not in self.reports and node_id not in self._non_reporting
+            for node_id in self.able
         )
 
     @property
     def are_all_known(self) -> bool:
+        """True if all replicas can lead, and no report is outstanding."""
         return (
             all(node_id in self.able for node_id in self.partition.replicas)
             and not self.awaits_reports
@@ -170,9 +180,10 @@ class Candidates:
     def best(self) -> NodeId:
         """Return the replica with the most complete log among those that can lead, or NO_NODE.
 
-        A log of unknown length wins if all others are empty. That of the last leader also wins
-        unless another one is proven complete, as in
-        Kafka: the others set aside what it lacks, which it could not do for them.
+        A broker that does not report has a log of unknown length. It wins if all reported logs are
+        empty. If it was the last leader, it also wins unless another log is proven complete, as in
+        Kafka. The other replicas set aside the records that it lacks, and it could not do the same
+        for them.
         """
         known = [node_id for node_id in self.able if node_id in self.reports]
         agreeing = [
@@ -187,16 +198,17 @@ class Candidates:
             and ends[preferred] == ends[best]
             and not self.reports[preferred].is_doubtful
         ):
-            # After a power loss of all machines, one broker is the last leader of all partitions.
+            # Otherwise one broker would win every tie: after a power loss of all machines, it is
+            # the last leader of all partitions.
             best = preferred
-        if not self._mute or (best != NO_NODE and self._has_durable_proof(best)):
+        if not self._non_reporting or (best != NO_NODE and self._has_durable_proof(best)):
             return best
-        is_last_leader = self._mute[0] in self.partition.last_known_elr[:1]
-        return (
-            self._mute[0]
-            if best == NO_NODE or ends[best].end_offset == 0 or is_last_leader
-            else best
-        )
+
+        unreported = self._non_reporting[0]
+        is_last_leader = unreported in self.partition.last_known_elr[:1]
+        if best == NO_NODE or ends[best].end_offset == 0 or is_last_leader:
+            return unreported
+        return best
 
     def is_proven(self, winner: NodeId) -> bool:
         """True if no replica can have a committed record that `winner` lacks."""
@@ -209,8 +221,10 @@ class Candidates:
             for node_id in self.reports
         ):
             return False
+
+        # The second kind of proof: every replica that can have committed records was compared.
         partition = self.partition
-        needed = self._members if self._is_recovered else partition.replicas
+        needed = self._members if self._is_quorum_recovered else partition.replicas
         if (
             partition.isr
             or partition.elr
@@ -220,17 +234,15 @@ class Candidates:
         ):
             return False
         return all(
-            node_id in self._mute or not self.reports[node_id].is_doubtful
+            node_id in self._non_reporting or not self.reports[node_id].is_doubtful
             for node_id in self._members
         )
 
     def _lineage(self, node_id: NodeId, *, among: Iterable[NodeId]) -> Lineage:
-        """Compare a replica with the most complete of these that were in sync and still have their
-        logs.
-        """
+        """Compare a replica's log with the most complete trusted log of the members in `among`."""
         report = self.reports.get(node_id)
         if report is None or (
-            node_id in self._members and (self._is_recovered or not report.is_doubtful)
+            node_id in self._members and (self._is_quorum_recovered or not report.is_doubtful)
         ):
             return Lineage.AGREES
         members = [self.reports[other] for other in among if other in self._members]
@@ -238,6 +250,7 @@ class Candidates:
         return report.lineage(max(ends), self.partition.elections) if ends else Lineage.AGREES
 
     def _has_durable_proof(self, winner: NodeId) -> bool:
+        """True if `winner` is at least as complete as a trusted member that flushed each record."""
         proofs = [
             report
             for node_id in self._members
@@ -245,13 +258,14 @@ class Candidates:
             and report.was_durable
             and not report.is_doubtful
         ]
-        is_known = winner in self.reports and not self._is_recovered
+        is_known = winner in self.reports and not self._is_quorum_recovered
         return is_known and any(
             most_complete({0: self.reports[winner].end, 1: proof.end}) == 0 for proof in proofs
         )
 
 
 def leaderless(image: MetadataImage, name: TopicPartition) -> bool:
+    """True if the partition exists and has no leader."""
     partition = image.partition(name)
     return partition is not None and partition.leader == NO_NODE
 
@@ -259,7 +273,7 @@ def leaderless(image: MetadataImage, name: TopicPartition) -> bool:
 def is_restored(partition: Partition) -> bool:
     """True if a partition has had no leader since `raftlog restore`.
 
-    The recovery of a quorum skips partition epochs, too.
+    A restore skips only leader epochs. The recovery of a quorum skips partition epochs, too.
     """
     return (
         partition.partition_epoch < EPOCHS_SKIPPED <= partition.leader_epoch
@@ -274,9 +288,9 @@ def decide_recoveries(
     reports: Reports,
     waited: Mapping[TopicPartition, bool],
 ) -> Deciding[r.MetadataRecord, None]:
-    """Elect leaders where no consent is needed.
+    """Elect the logs that are proven complete, or whose topics allow unclean elections.
 
-    `waited` has the partitions, with True if the time for replicas that are down is over.
+    `waited` maps each partition to True once the wait for its offline replicas has timed out.
     """
     records: list[r.MetadataRecord] = []
     for name, is_over in waited.items():
@@ -313,7 +327,7 @@ def _election(
 def asked_partitions(image: MetadataImage, request: Any) -> Iterable[tuple[str, Iterable[int]]]:
     """Return the topics and partitions of an ElectLeaders request.
 
-    A request without any is for all.
+    A null list of topics means all partitions.
     """
     if request.topic_partitions is None:
         return ((name, topic.partitions) for name, topic in image.topics.items())
@@ -325,8 +339,8 @@ def decide_elect_leaders(
 ) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     """Decide ElectLeaders.
 
-    Type 0 elects preferred leaders. Type 1 is the consent to elect the most complete log where
-    there is no leader.
+    Type 0 elects preferred leaders. Type 1 is an unclean election: a partition without a leader
+    gets the most complete log, even if that is not proven to have all committed records.
 
     The reply to a request for all partitions leaves out those that need no election. An unknown
     type is an error of the request and of each partition in it. Source: KIP-460.
@@ -400,18 +414,21 @@ def _elect_one(
     reports: Reports,
     records: dict[TopicPartition, r.MetadataRecord],
 ) -> tuple[ErrorCode, str | None]:
+    """Add the election of one partition to `records`, and return its error code and message."""
     topic = image.topics.get(name.topic)
     if topic is None:
         return ErrorCode.unknown_topic_or_partition, f"No such topic as {name.topic}"
     partition = topic.partitions.get(name.partition)
     if partition is None:
         return ErrorCode.unknown_topic_or_partition, f"No such partition as {name}"
-    if (
-        partition.leader == partition.preferred_leader
-        if kind == PREFERRED
-        else partition.leader != NO_NODE
-    ):
+
+    if kind == PREFERRED:
+        is_needed = partition.leader != partition.preferred_leader
+    else:
+        is_needed = partition.leader == NO_NODE
+    if not is_needed:
         return ErrorCode.election_not_needed, "Leader election not needed for topic partition."
+
     if kind == PREFERRED:
         change = change_partition(
             partition,
@@ -429,6 +446,7 @@ def _elect_one(
             )
         records[name] = change
         return ErrorCode.none, None
+
     candidates = Candidates(image, name, reports)
     if candidates.awaits_reports:
         return (

@@ -3,8 +3,9 @@
 They are not replicated, so a new active controller starts new ones.
 
 How long a broker may be silent depends on how often it sends heartbeats, unless
-`broker.session.timeout.ms` is set. A broker of this release says that in its registration. Those of
-Kafka and of the first release send one each 2 s, and have the whole default.
+`broker.session.timeout.ms` is set. A broker of this release names its heartbeat interval in its
+registration. Brokers of Kafka and of the first release send a heartbeat every 2 s, and get the full
+default timeout.
 """
 
 from __future__ import annotations
@@ -19,10 +20,10 @@ from raftlog.config.node import Settings
 from raftlog.core.metadata.entities import FeatureRange
 from raftlog.ids import BrokerEpoch, NodeId
 
-# In a registration. Its highest level is the interval.
+# A broker registers with this feature, and gives its heartbeat interval as the highest level.
 HEARTBEAT_FEATURE: Final = "raftlog.heartbeat.interval.ms"
 HEARTBEAT_INTERVAL_MS_MAX: Final = 2**15 - 1  # It must fit into a feature's level.
-SILENT_HEARTBEATS: Final = 4  # So many heartbeats may be missing.
+SILENT_HEARTBEATS: Final = 4  # A session lasts this many heartbeat intervals.
 SILENT_MS_MIN: Final = 2000  # A process may pause for a second, and a link may be slow.
 
 
@@ -36,22 +37,19 @@ def timeout_ms_of(features: Mapping[str, FeatureRange], settings: Settings) -> i
 
 
 class BrokerSession(Struct):
-    """`connected` counts the open connections with heartbeats.
-
-    `gone`: the last one closed. `lost`: the broker did not reconnect in time.
-    """
+    """What the active controller knows about the liveness of one broker."""
 
     epoch: BrokerEpoch
-    contact_ms: int
+    contact_ms: int  # The session ends `timeout_ms` after this time.
     timeout_ms: int
-    # When its last request came. Unlike `contact_ms`, no pause of the controller moves it.
+    # When the last request arrived. Unlike `contact_ms`, a pause of the controller never moves it.
     request_ms: int = -1
-    connected: int = 0
-    heard: bool = False  # This controller has had a request from the broker.
-    gone: bool = False
-    lost: bool = False
-    closed_ms: int | None = None  # When its connection was lost, until its next heartbeat.
-    incarnation_id: uuid.UUID | None = None  # Known once it is heard.
+    connected: int = 0  # The number of open connections that carry heartbeats.
+    heard: bool = False  # This controller has received a request from the broker.
+    gone: bool = False  # The last heartbeat connection has closed.
+    lost: bool = False  # The broker did not reconnect in time.
+    closed_ms: int | None = None  # When the connection was lost. The next heartbeat clears it.
+    incarnation_id: uuid.UUID | None = None  # None until the first request.
 
 
 class BrokerSessions:
@@ -73,7 +71,7 @@ class BrokerSessions:
         timeout_ms: int,
         incarnation_id: uuid.UUID | None = None,
     ) -> BrokerSession:
-        """Renew the session of a broker. One of an older epoch is replaced."""
+        """Renew the session of a broker. A session of another broker epoch is replaced."""
         session = self._sessions.get(node_id)
         if session is None or session.epoch != epoch:
             session = self._sessions[node_id] = BrokerSession(epoch, now_ms, timeout_ms)
@@ -86,7 +84,7 @@ class BrokerSessions:
         return session
 
     def prolong(self, by_ms: int, *, now_ms: int) -> None:
-        """Do not count a time in which the controller itself stood still."""
+        """Extend all sessions by the time for which the controller itself was paused."""
         for session in self._sessions.values():
             session.contact_ms = min(session.contact_ms + by_ms, now_ms)
 
@@ -112,11 +110,11 @@ class BrokerSessions:
         is_rival: bool = False,
         incarnation_id: uuid.UUID | None = None,
     ) -> bool:
-        """Return whether the process `incarnation_id` may not register with this id, because
-        another one is alive.
+        """True if a live process other than `incarnation_id` holds this broker id.
 
-        A new active controller does not know that before the first heartbeat. Until then only a
-        rival waits, and a restart does not.
+        Before the first heartbeat, a new active controller does not know whether the registered
+        process is alive. Until then it refuses only a registration that looks like a second process
+        (`is_rival`), so that an ordinary restart does not have to wait.
         """
         session = self._sessions.get(node_id)
         if session is None or (

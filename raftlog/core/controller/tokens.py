@@ -27,7 +27,7 @@ USER: str = ANONYMOUS.kind
 
 
 class TokenContext(NamedTuple):
-    """Who asks for a token, and when."""
+    """The principal that sends a token request, the node's settings, and the time."""
 
     principal: Principal
     settings: Settings
@@ -35,7 +35,10 @@ class TokenContext(NamedTuple):
 
     @property
     def secret(self) -> str:
-        """Raises ApiError if tokens are disabled, or if this client may not use them."""
+        """The secret key from which the passwords of tokens are computed.
+
+        Raises ApiError if tokens are disabled, or if this client may not use them.
+        """
         if self.principal == ANONYMOUS or self.principal.is_token:
             raise DelegationTokenRequestNotAllowed(
                 "Delegation tokens need a login with a password or a certificate"
@@ -51,12 +54,12 @@ def decide_create_token(
     image: MetadataImage, request: Any, context: TokenContext, *, rng: Rng
 ) -> Decision[r.MetadataRecord, dict[str, Any]]:
     """Decide CreateDelegationToken. Raises ApiError."""
-    secret, now_ms, settings, requester = (
-        context.secret,
-        context.now_ms,
-        context.settings,
-        context.principal,
-    )
+    # Read the secret first: that checks whether this client may use tokens at all.
+    secret = context.secret
+    now_ms = context.now_ms
+    settings = context.settings
+    requester = context.principal
+
     owner = Principal(
         getattr(request, "owner_principal_type", None) or USER,
         getattr(request, "owner_principal_name", None) or "",
@@ -65,9 +68,9 @@ def decide_create_token(
     if any(renewer.principal_type != USER for renewer in request.renewers):
         raise InvalidPrincipalType("Renewers must have the type User")
     lifetime_ms = settings.delegation_token_max_lifetime_ms
-    lifetime_ms = (
-        min(lifetime_ms, request.max_lifetime) if request.max_lifetime > 0 else lifetime_ms
-    )
+    if request.max_lifetime > 0:
+        lifetime_ms = min(lifetime_ms, request.max_lifetime)
+
     token = r.DelegationTokenRecord(
         owner=str(owner),
         requester=str(requester),
@@ -90,11 +93,9 @@ def decide_renew_token(
     if is_expired(token, now_ms=context.now_ms):
         raise DelegationTokenExpired("The token has expired")
     period_ms = context.settings.delegation_token_expiry_time_ms
-    return _expire_at(
-        token,
-        context.now_ms
-        + (min(period_ms, request.renew_period) if request.renew_period > 0 else period_ms),
-    )
+    if request.renew_period > 0:
+        period_ms = min(period_ms, request.renew_period)
+    return _expire_at(token, context.now_ms + period_ms)
 
 
 def decide_expire_token(

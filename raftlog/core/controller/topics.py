@@ -52,7 +52,7 @@ from raftlog.ids import (
 
 TOPIC_NAME_CHARACTERS_MAX: Final = 249
 PARTITIONS_PER_REQUEST_MAX: Final = 10_000  # Kafka's limit.
-# If a name has more spellings, it is cheaper to compare it with all topics.
+# A name with more spellings in '.' and '_' is compared with all topics instead, which is cheaper.
 COLLISION_PROBES_MAX: Final = 256
 
 _LEGAL: Final = re.compile(r"[a-zA-Z0-9._-]+")
@@ -115,8 +115,8 @@ def decide_create_topics(
         results.append(result)
         records.extend(created)
         if len(seen) < len(counts):
-            # The next topics depend on the names and the placement. With the configs, each topic
-            # would copy those of all others.
+            # The remaining topics must see this topic's name and replicas. Its configs are left
+            # out, because applying a config copies the image's mapping of all configs.
             placed = [record for record in created if not isinstance(record, r.ConfigRecord)]
             working, _ = yield from apply_in_slices(
                 working, placed, offset=working.offset, epoch=working.epoch
@@ -140,13 +140,13 @@ def _create(
     _check_new_name(image, topic.name)
     configs = archive.with_default(image, in_force, topic.name, _checked_configs(topic.configs))
     archive.check_configs(image, in_force, topic.name, before={}, after=configs)
-    manual = bool(topic.assignments)
-    placements = (
-        yield from _manual_assignments(image, topic)
-        if manual
-        else _automatic_assignments(image, topic, settings=settings, rng=rng)
-    )
+
+    if topic.assignments:
+        placements = yield from _manual_assignments(image, topic)
+    else:
+        placements = yield from _automatic_assignments(image, topic, settings=settings, rng=rng)
     partitions = yield from gathered(_new_partition(image, replicas) for replicas in placements)
+
     topic_id = new_uuid(rng)
     records: list[r.MetadataRecord] = [r.TopicRecord(name=topic.name, topic_id=topic_id)]
     for name, value in configs.items():
@@ -201,15 +201,15 @@ def _check_new_name(image: MetadataImage, name: TopicName) -> None:
     existing = _colliding(image, name)
     if existing is not None:
         raise InvalidTopic(f"Topic '{name}' collides with existing topic: {existing}")
+
+    # On a case-insensitive disk, two names that differ only in case would share their directories.
     caseless = [
         broker.node_id for broker in image.brokers.values() if CASELESS_FEATURE in broker.features
     ]
+    if not caseless:
+        return
     lowered = name.lower()
-    existing = (
-        next((other for other in image.topics if other.lower() == lowered), None)
-        if caseless
-        else None
-    )
+    existing = next((other for other in image.topics if other.lower() == lowered), None)
     if existing is not None:
         raise InvalidTopic(
             f"Topic '{name}' collides with existing topic: {existing}. "
@@ -218,8 +218,9 @@ def _check_new_name(image: MetadataImage, name: TopicName) -> None:
 
 
 def _colliding(image: MetadataImage, name: TopicName) -> TopicName | None:
-    """Return a topic whose name only differs in '.' and '_', because the metrics of both would have
-    the same name.
+    """Return an existing topic whose name differs from `name` only in '.' and '_', or None.
+
+    The metrics of two such topics would have the same name.
     """
     parts = re.split(r"[._]", name)
     if len(parts) == 1:
@@ -355,9 +356,8 @@ def check_assignment(
 ) -> None:
     """Raise InvalidReplicaAssignment if a partition can't have these replicas.
 
-    `factor` is the required number of them.
-
-    Those that are `present` may stay on a cordoned broker.
+    `factor` is the required number of replicas. The replicas in `present` exist already, so they
+    may stay on a cordoned broker.
     """
     start = "The manual partition assignment includes"
     if not replicas:
@@ -384,10 +384,12 @@ def check_assignment(
 def check_machines(
     image: MetadataImage, replicas: Sequence[NodeId], *, settled: Sequence[NodeId] = ()
 ) -> None:
-    """Raise InvalidReplicaAssignment if two of these registered brokers are on one machine, unless
-    both have `settled` replicas already.
+    """Raise InvalidReplicaAssignment if two of these registered brokers are on one machine.
+
+    Two brokers may share a machine if both are in `settled`: they have their replicas already.
     """
     first_on: dict[str | NodeId, NodeId] = {}
+    # Settled brokers come first, so that a new broker on their machine is the one that is refused.
     for node_id in sorted(replicas, key=lambda node_id: node_id not in settled):
         machine = image.brokers[node_id].machine
         if first_on.setdefault(machine, node_id) != node_id and node_id not in settled:
@@ -438,6 +440,7 @@ def new_uuid(rng: Rng) -> uuid.UUID:
     """
     while True:
         candidate = uuid.UUID(int=rng.getrandbits(128), version=4)
+        # The top 6 bits are the first character, and 62 is '-' in URL-safe base64.
         if candidate.int >= RESERVED_UUIDS_MAX and candidate.int >> 122 != 62:
             return candidate
 
@@ -464,7 +467,11 @@ def decide_delete_topics(
         except ApiError as error:
             results.append({"name": name, "topic_id": topic_id, **_failure(error)})
             continue
-        (by_id if name is None else by_name)[topic.topic_id] = topic
+        if name is None:
+            by_id[topic.topic_id] = topic
+        else:
+            by_name[topic.topic_id] = topic
+
     records: list[r.MetadataRecord] = []
     for topic in {**by_id, **by_name}.values():
         result = {
@@ -473,7 +480,7 @@ def decide_delete_topics(
             "error_code": ErrorCode.none,
             "error_message": None,
         }
-        # Named both by name and by id. As for other duplicates, this is an error.
+        # A topic that is given both by name and by id is a duplicate, which is an error.
         if topic.topic_id in by_id and topic.topic_id in by_name:
             result |= _failure(
                 InvalidRequest("The provided topic name maps to an ID that was already supplied.")
@@ -504,6 +511,7 @@ def _to_delete(
 def decide_create_partitions(
     image: MetadataImage, request: Any, *, rng: Rng
 ) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+    """Decide CreatePartitions."""
     counts = Counter(topic.name for topic in request.topics)
     records: list[r.MetadataRecord] = []
     results = []
@@ -540,7 +548,8 @@ def _add_partitions(
         raise error_for(
             ErrorCode.policy_violation, "Excessively large number of partitions per request."
         )
-    # Without those that a reassignment only removes later.
+
+    # Replicas that an ongoing reassignment will remove do not count for the replication factor.
     factor = len(next(iter(topic.partitions.values())).target_replicas)
     if asked.assignments is None:
         placements = yield from _placed(

@@ -37,17 +37,20 @@ def decide_alter_user_scram_credentials(
                 )
             records.append(_record(image, change))
         except ApiError as error:
-            code, message = error.code, str(error)
+            code = error.code
+            message = str(error)
         results[change.name] = {"user": change.name, "error_code": code, "error_message": message}
     return Decision(records, {"results": list(results.values())})
 
 
 def _record(image: MetadataImage, change: Any) -> r.MetadataRecord:
+    """Return the record for one deletion or upsertion. Raises ApiError."""
     if not change.name:
         raise UnacceptableCredential("Username must not be empty")
     if change.mechanism not in scram.HASHES:
         raise UnsupportedSaslMechanism("Unknown SCRAM mechanism")
-    if not hasattr(change, "salt"):
+    is_deletion = not hasattr(change, "salt")
+    if is_deletion:
         if (change.name, change.mechanism) not in image.scram:
             raise ResourceNotFound("Attempt to delete a user credential that does not exist")
         return r.RemoveUserScramCredentialRecord(name=change.name, mechanism=change.mechanism)
