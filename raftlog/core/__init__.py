@@ -2,14 +2,16 @@
 
 Time and random numbers are arguments.
 
-metadata/       the records of the metadata log, and the image that they build: start here
-controller/     what the active controller decides; decision.py is the result of each decider
-replication/    leaders, followers, the ISR and the high watermark
-log/            the records of one partition: producers, epochs, retention, compaction
-coordinators/   groups, transactions and the state of share groups
-sharing/        the records in flight of one share partition
-tiering/        the segments in the archive, and their formats
-security/       users, ACLs and quotas; token_bucket.py limits a rate
-telemetry/      the metrics that clients push
-clock_votes.py  the time of the majority of the machines
+metadata/        the records of the metadata log, and the image that they build: start here
+controller/      what the active controller decides
+replication/     leaders, followers, the ISR and the high watermark
+log/             the records of one partition: producers, epochs, retention, compaction
+coordinators/    groups, transactions and the state of share groups
+sharing/         the records in flight of one share partition
+archive/         the segments in the archive, and their formats
+security/        users, ACLs and quotas
+telemetry/       the metrics that clients push
+clock_votes.py   the time on which the majority of the machines agree
+decision.py      the result of a decider: records to commit, and a reply
+token_bucket.py  a rate limiter
 """

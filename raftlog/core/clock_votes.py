@@ -3,9 +3,9 @@
 A clock is kept as its *lead*: how far it is ahead of the controller's monotonic clock. So the votes
 stay valid while time passes, and the controller's own wall clock is only one vote among them.
 
-The result is the median. With three or more votes, one wrong clock can't move it beyond the right
-ones. An even number of votes has two medians, `earliest_ms` and `latest_ms`. If they differ, the
-node takes the safe one for each purpose: see `server/clock/cluster_clock.py`.
+The result is the median. With three or more votes, one wrong clock can't move it outside the range
+of the correct clocks. An even number of votes has two medians, `earliest_ms` and `latest_ms`. If
+they differ, the node takes the safe one for each purpose: see `server/clock/cluster_clock.py`.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ WRONG_CLOCKS_MAX: Final = 32  # In one response.
 
 
 class Vote(NamedTuple):
+    """The clock that one node has reported."""
+
     machine: str | NodeId
     lead_ms: int
     confirmed_lead_ms: int | None  # The time that this node has learned from an earlier majority.
@@ -43,11 +45,14 @@ class ClockVotes:
         self._votes: dict[NodeId, Vote] = {}  # The oldest one is first.
 
     def count(self, request: CompareClocksRequest, *, now_ms: int) -> CompareClocksResponse:
-        """Take a node's vote, and return the result of all votes. `now_ms` is monotonic."""
+        """Store a node's vote, and return the result of all votes. `now_ms` is monotonic."""
         if abs(now_ms - request.controller_ms) > TRANSIT_MS_MAX:
-            # After a pause of this process, all waiting requests would seem to be behind alike.
+            # Ignore a delayed vote. After a pause of this process, all waiting votes would be
+            # behind by the same time, and form a wrong majority.
             return CompareClocksResponse(error_code=ErrorCode.none, controller_ms=now_ms)
         self._add(request, now_ms=now_ms)
+
+        # The nodes of one machine share a clock, so each machine has only one vote.
         newest_of_machines = {vote.machine: vote for vote in self._votes.values()}
         leads_ms = _with_casting_vote(list(newest_of_machines.values()))
         earliest_lead_ms = leads_ms[(len(leads_ms) - 1) // 2]
@@ -66,6 +71,7 @@ class ClockVotes:
         self._votes = {
             node: vote for node, vote in self._votes.items() if vote.received_ms >= oldest_ms
         }
+        # Remove the node's previous vote, so that the new one is last in the order.
         self._votes.pop(request.node_id, None)
         is_confirmed = request.confirmed_ms != UNKNOWN_MS
         self._votes[request.node_id] = Vote(
@@ -85,11 +91,10 @@ class ClockVotes:
 
 
 def _with_casting_vote(votes: Sequence[Vote]) -> list[int]:
-    """Return the sorted leads.
+    """Return the sorted leads, with a tie-breaker if their number is even.
 
-    If their number is even, add the time that a majority confirmed earlier.
-
-    So two machines still know which of them is wrong while the third one is down.
+    The tie-breaker is the time that a majority confirmed earlier. With it, two machines can still
+    tell which of their clocks is wrong while the third machine is down.
     """
     leads_ms = [vote.lead_ms for vote in votes]
     confirmed_ms = [vote.confirmed_lead_ms for vote in votes if vote.confirmed_lead_ms is not None]

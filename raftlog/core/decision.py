@@ -11,13 +11,13 @@ Record = TypeVar("Record", covariant=True)
 Reply = TypeVar("Reply", covariant=True)
 Item = TypeVar("Item")
 
-ITEMS_PER_STEP: Final = 10  # Take 0.2 ms at most.
+ITEMS_PER_STEP: Final = 10  # This many items take at most 0.2 ms.
 
 
 class Decision(Struct, Generic[Record, Reply], frozen=True):
     """The records to commit, and the reply to send after they are committed.
 
-    Only valid for the image that it was made from.
+    A decision is valid only for the image that it was made from.
     """
 
     records: Sequence[Record]
@@ -32,7 +32,7 @@ It yields after each small step.
 
 
 def gathered(items: Iterable[Item]) -> Generator[None, None, list[Item]]:
-    """Return all items, and yield after each few."""
+    """Collect the items in a list, and yield after every ITEMS_PER_STEP of them."""
     found = []
     for item in items:
         found.append(item)

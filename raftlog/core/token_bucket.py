@@ -1,4 +1,7 @@
-"""Limits a rate over time. Taking more than there is makes a debt, which has to be waited for."""
+"""A token bucket rate limiter.
+
+A caller may take more tokens than the bucket has. It must then wait until the debt is repaid.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +9,9 @@ import math
 
 
 class TokenBucket:
-    """Fills with `rate` tokens per second, up to those of `burst_s` seconds, and is full at first.
+    """A bucket that gains `rate` tokens per second, and holds at most `rate * burst_s`.
 
-    Times are monotonic.
+    It starts full. Times are monotonic.
     """
 
     __slots__ = ("_balance", "_debt_max", "_filled_ms", "burst", "rate")

@@ -1,9 +1,14 @@
-"""The state of the cluster, as the metadata log has it.
+"""The state of the cluster, built from the records of the metadata log.
 
-image.py          the state at one offset of the log: start here       entities.py   its parts
-records.py        the records of the log                               replay.py     applies them to an image
-conversions.py    records to entities, and back                        persistent.py   the mappings of an image
-features.py       what the cluster uses, and what this release supports
-configs.py        the effective configs                                acls.py   filters for ACLs
-operator_log.py   the changes that an operator should see in the log
+image.py          the state at one offset of the log: start here
+entities.py       the parts of an image: brokers, controllers, topics and partitions
+records.py        the record types of the log, and their encoding
+replay.py         applies records to an image
+conversions.py    converts records to entities, and back
+history.py        past unclean elections and topic deletions
+persistent.py     the immutable mapping that lets images share their content
+features.py       feature levels, and the range that this release supports
+configs.py        the effective configs of brokers and topics
+acls.py           ACL filters, and the matching of hosts
+operator_log.py   the log lines that describe a change to the operator
 """

@@ -1,5 +1,4 @@
-"""Filters for ACLs, as in the requests DescribeAcls and DeleteAcls, and the hosts that ACLs are
-for.
+"""The ACL filters of DescribeAcls and DeleteAcls, and the matching of an ACL's host.
 
 Source: Kafka's AclBindingFilter.
 """
@@ -29,7 +28,7 @@ _EXACT: Final = (PatternType.LITERAL, PatternType.PREFIXED)
 def acl_key(acl: Any, pattern_type: int) -> AclKey:
     """Return the key of an ACL in a record, a request or a response.
 
-    They name the field of the pattern's type differently.
+    The pattern type is passed separately, because its field has different names in them.
     """
     return (
         acl.resource_type,
@@ -51,12 +50,10 @@ def network(host: str) -> IPv4Network | IPv6Network | None:
     from ipaddress import ip_network
 
     address, slash, length = host.partition("/")
+    if not (slash and length.isascii() and length.isdigit()):
+        return None
     try:
-        return (
-            ip_network((address, int(length)), strict=False)
-            if slash and length.isascii() and length.isdigit()
-            else None
-        )
+        return ip_network((address, int(length)), strict=False)
     except ValueError:
         return None
 
@@ -65,7 +62,8 @@ def matches_host(acl: AccessControlEntryRecord, host: str) -> bool:
     """Return whether an ACL is for clients with this IP address."""
     if acl.host in (WILDCARD, host):
         return True
-    if "/" not in acl.host or (hosts := network(acl.host)) is None:
+    hosts = network(acl.host) if "/" in acl.host else None
+    if hosts is None:
         return False
     from ipaddress import ip_address
 
@@ -114,6 +112,7 @@ class AclFilter(NamedTuple):
 
         `ids` has the id of each ACL.
         """
+        # ANY has the same code for resource types, operations and permissions.
         if (
             None not in self
             and self.pattern_type in _EXACT

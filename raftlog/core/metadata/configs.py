@@ -1,9 +1,9 @@
 """The effective configs of brokers and topics, and the source of each value.
 
-A broker's setting has the value of its own dynamic config, else of the dynamic config for all
-brokers, else of its file, else the default (KIP-226). A topic's config has its own value, else the
-one of the broker's settings. Unknown and invalid dynamic configs are ignored: Kafka's brokers may
-have accepted them.
+A broker setting takes the first value that exists, in this order (KIP-226): the broker's dynamic
+config, the cluster-wide dynamic config, the broker's file, the default. A topic config takes the
+topic's override, or else the broker setting. Unknown and invalid dynamic configs are ignored:
+Kafka's brokers may have accepted them.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class SourcedValue(NamedTuple):
 def _groups() -> dict[str, tuple[str, ...]]:
     """Return all names of each setting that exists in several units.
 
-    The first name that is set counts.
+    The first name that is set takes precedence.
     """
     groups = {}
     for key in TOPIC_KEYS.values():
@@ -64,13 +64,11 @@ _GROUPS: Final[Mapping[str, tuple[str, ...]]] = _groups()
 
 
 class BrokerConfigs(Struct, frozen=True):
-    """The settings of a broker: `static` from its file, `own` and `common` (for all brokers) from
-    the metadata log.
-    """
+    """The static and dynamic settings of one broker."""
 
-    static: Settings
-    own: Mapping[str, str]
-    common: Mapping[str, str]
+    static: Settings  # From the broker's file.
+    own: Mapping[str, str]  # The dynamic configs of this broker.
+    common: Mapping[str, str]  # The dynamic configs of all brokers.
 
     @classmethod
     def of(cls, settings: Settings, image: MetadataImage, node_id: NodeId) -> BrokerConfigs:
@@ -80,6 +78,7 @@ class BrokerConfigs(Struct, frozen=True):
         return cls(settings, _valid(own, per_broker=True), _valid(common, per_broker=False))
 
     def in_force(self) -> Settings:
+        """Return the effective settings: the static ones, overridden by the dynamic ones."""
         dynamic = {**self.common, **self.own}
         changes = {
             KEYS[name].field: KEYS[name].parse(text)
@@ -96,7 +95,7 @@ class BrokerConfigs(Struct, frozen=True):
     def values(self, names: Iterable[str]) -> list[SourcedValue]:
         """Return all values with one of these names.
 
-        The first one counts. They are ordered by source, then as in `names`.
+        The first one is the effective value. They are ordered by source, then as in `names`.
         """
         names = tuple(names)
         values = [
@@ -127,7 +126,8 @@ class BrokerConfigs(Struct, frozen=True):
     def setting(self, key: SettingKey) -> list[SourcedValue]:
         """Return the values of a setting.
 
-        The first one counts. Values of its synonyms follow if they have a lower priority.
+        The setting's own value is first. Values of its synonyms follow if they have a lower
+        priority.
         """
         values = self.values(_GROUPS.get(key.name, (key.name,)))
         while values and values[0].name != key.name:
@@ -137,7 +137,7 @@ class BrokerConfigs(Struct, frozen=True):
     def topic(self, key: TopicKey, overrides: Mapping[str, str]) -> list[SourcedValue]:
         """Return the values of a topic's config.
 
-        The first one counts. The topic's own value is written as Kafka writes it.
+        The first one is the effective value. The topic's override is formatted as in Kafka.
         """
         values = self.values(synonym.setting for synonym in key.synonyms)
         if (
@@ -149,23 +149,19 @@ class BrokerConfigs(Struct, frozen=True):
             values = []
         if key.name in overrides:
             try:
-                values.insert(
-                    0,
-                    SourcedValue(
-                        key.name, text_of(key.parse(overrides[key.name])), ConfigSource.TOPIC
-                    ),
-                )
+                text = text_of(key.parse(overrides[key.name]))
             except InvalidConfig:
                 return values
+            values.insert(0, SourcedValue(key.name, text, ConfigSource.TOPIC))
         return values
 
 
 def _valid(texts: Mapping[str, str], *, per_broker: bool) -> Mapping[str, str]:
-    return (
-        {name: text for name, text in texts.items() if _is_valid(name, text, per_broker=per_broker)}
-        if texts
-        else texts
-    )
+    if not texts:
+        return texts
+    return {
+        name: text for name, text in texts.items() if _is_valid(name, text, per_broker=per_broker)
+    }
 
 
 def _is_valid(name: str, text: str, *, per_broker: bool) -> bool:

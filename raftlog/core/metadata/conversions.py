@@ -25,29 +25,31 @@ def changed_partition(partition: Partition, change: r.PartitionChangeRecord) -> 
 
     This adds 1 to its epoch, and 1 to the leader epoch if the change has a leader.
     """
-    led = change.leader != r.NO_LEADER_CHANGE
+    names_leader = change.leader != r.NO_LEADER_CHANGE
+    recovery_state = change.leader_recovery_state
+    if recovery_state < 0:
+        recovery_state = partition.recovery_state
     return Partition(
         replicas=_either(change.replicas, partition.replicas),
         isr=_either(change.isr, partition.isr),
-        leader=change.leader if led else partition.leader,
-        leader_epoch=partition.leader_epoch + led,
+        leader=change.leader if names_leader else partition.leader,
+        leader_epoch=partition.leader_epoch + names_leader,
         partition_epoch=partition.partition_epoch + 1,
         adding=_either(change.adding_replicas, partition.adding),
         removing=_either(change.removing_replicas, partition.removing),
         directories=_either(change.directories, partition.directories),
         elr=_either(change.eligible_leader_replicas, partition.elr),
         last_known_elr=_either(change.last_known_elr, partition.last_known_elr),
-        recovery_state=partition.recovery_state
-        if change.leader_recovery_state < 0
-        else change.leader_recovery_state,
+        recovery_state=recovery_state,
         elections=partition.elections,
     )
 
 
 def first_elections(record: r.PartitionRecord) -> Elections:
-    """Return what is known of a new partition, or of one in a snapshot.
+    """Return the election history of a new partition, or of one in a snapshot.
 
-    Replicas that wait for an election may have restarted before.
+    If the record has no history, all earlier elections are unknown. Replicas that wait for an
+    election are then assumed to have restarted.
     """
     if (past := record.elections) is not None:
         return _elections_of(past)
@@ -55,21 +57,23 @@ def first_elections(record: r.PartitionRecord) -> Elections:
         *(record.eligible_leader_replicas or ()),
         *(record.isr if record.leader == NO_NODE else ()),
     )
-    return (
-        Elections(known_since=record.leader_epoch, restarted=waiting)
-        if record.leader_epoch or waiting
-        else NO_ELECTIONS
-    )
+    if not record.leader_epoch and not waiting:
+        return NO_ELECTIONS
+    return Elections(known_since=record.leader_epoch, restarted=waiting)
 
 
 @lru_cache(r.PATTERNS_KEPT_MAX)
 def _elections_of(past: r.RecordElections) -> Elections:
-    """Partitions with the same past share one object."""
+    """Convert a history. The cache lets partitions with the same history share one object."""
     return Elections(past.known_since, past.doubted_in, past.restarted)
 
 
 def elections_after(before: Partition, after: Partition) -> Elections:
-    """Return the elections of a partition after a change."""
+    """Return the election history of a partition after a change.
+
+    The new leader may lack committed records if its election is unclean, or if its broker has
+    restarted since it was in sync.
+    """
     past = before.elections
     leader = after.leader
     is_doubtful = False
@@ -83,7 +87,9 @@ def elections_after(before: Partition, after: Partition) -> Elections:
         is_doubtful = leader in past.restarted or (is_unclean and leader != before.leader)
     if not is_doubtful and not past.restarted:
         return past
-    # A replica that joins the ISR of a leader has caught up with it.
+
+    # A replica stays in `restarted` only while it keeps its old place in the ISR or ELR. A replica
+    # that joins the ISR of a leader has caught up with it.
     unproven = {
         *after.elr,
         *(node_id for node_id in after.isr if node_id in before.isr or leader == NO_NODE),
@@ -97,7 +103,12 @@ def elections_after(before: Partition, after: Partition) -> Elections:
 def partition_record(
     topic_id: TopicId, partition_id: int, partition: Partition, *, with_history: bool = False
 ) -> r.PartitionRecord:
-    past = partition.elections
+    elections = None
+    if with_history:
+        past = partition.elections
+        elections = r.RecordElections(
+            known_since=past.known_since, doubted_in=past.doubted_in, restarted=past.restarted
+        )
     return r.PartitionRecord(
         partition_id=partition_id,
         topic_id=topic_id,
@@ -112,11 +123,7 @@ def partition_record(
         directories=partition.directories,
         eligible_leader_replicas=partition.elr or None,
         last_known_elr=partition.last_known_elr or None,
-        elections=r.RecordElections(
-            known_since=past.known_since, doubted_in=past.doubted_in, restarted=past.restarted
-        )
-        if with_history
-        else None,
+        elections=elections,
     )
 
 

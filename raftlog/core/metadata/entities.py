@@ -1,6 +1,6 @@
 """The parts of a metadata image: brokers, controllers, topics and partitions.
 
-Also the difference between two images.
+`MetadataDelta` describes the difference between two images.
 """
 
 from __future__ import annotations
@@ -85,9 +85,7 @@ class Broker(Struct, frozen=True, kw_only=True):
 
     @property
     def takes_replicas(self) -> bool:
-        """True if new partitions may get a replica on this broker: it has a directory that is not
-        cordoned.
-        """
+        """True if the broker may get new replicas: it has a directory that is not cordoned."""
         return not self.cordoned or not set(self.directories) <= set(self.cordoned)
 
     @property
@@ -124,8 +122,10 @@ def machine_count(brokers: Iterable[Broker]) -> int:
 def separate_copies(
     isr: Collection[NodeId], *, adding: Collection[NodeId], brokers: Mapping[NodeId, Broker]
 ) -> int:
-    """Return the size of an ISR, without the replicas that a move is `adding` on a machine that has
-    another member.
+    """Return the size of an ISR for the comparison with `min.insync.replicas`.
+
+    A replica that a reassignment is `adding` does not count if another member is on its machine:
+    the loss of that machine would lose both.
     """
     machines = {
         node_id: brokers[node_id].machine if node_id in brokers else node_id for node_id in isr
@@ -151,10 +151,13 @@ class ControllerRegistration(Struct, frozen=True, kw_only=True):
 class Partition(Struct, frozen=True, kw_only=True):
     """The committed state of one partition.
 
-    The leader is -1 or in the ISR. The ISR is a subset of the replicas. `elr` has replicas outside
-    the ISR that have all committed records; without eligible leader replicas the ISR is never
-    empty. `directories` has one entry for each replica. `leader_epoch` and `partition_epoch` only
-    grow, `partition_epoch` by 1 with every change.
+    - The leader is -1 or in the ISR, and the ISR is a subset of the replicas.
+    - `elr`, the eligible leader replicas, are outside the ISR but have all committed records.
+      Without the ELR feature, the ISR is never empty.
+    - `last_known_elr` lists the last leader and the replicas that had all committed records until
+      they crashed. Unclean recovery uses it.
+    - `directories` has one entry for each replica.
+    - Both epochs only grow, `partition_epoch` by 1 with every change.
     """
 
     replicas: tuple[NodeId, ...]
@@ -176,11 +179,9 @@ class Partition(Struct, frozen=True, kw_only=True):
 
     def directory_of(self, node_id: NodeId) -> DirectoryId:
         """Return the log directory of a replica."""
-        return (
-            self.directories[self.replicas.index(node_id)]
-            if self.directories
-            else DIRECTORY_UNASSIGNED
-        )
+        if not self.directories:
+            return DIRECTORY_UNASSIGNED
+        return self.directories[self.replicas.index(node_id)]
 
     @property
     def reassigning(self) -> bool:
@@ -189,20 +190,16 @@ class Partition(Struct, frozen=True, kw_only=True):
     @property
     def original_replicas(self) -> tuple[NodeId, ...]:
         """The replicas before the current reassignment."""
-        return (
-            tuple(node_id for node_id in self.replicas if node_id not in self.adding)
-            if self.adding
-            else self.replicas
-        )
+        if not self.adding:
+            return self.replicas
+        return tuple(node_id for node_id in self.replicas if node_id not in self.adding)
 
     @property
     def target_replicas(self) -> tuple[NodeId, ...]:
         """The replicas after the current reassignment."""
-        return (
-            tuple(node_id for node_id in self.replicas if node_id not in self.removing)
-            if self.removing
-            else self.replicas
-        )
+        if not self.removing:
+            return self.replicas
+        return tuple(node_id for node_id in self.replicas if node_id not in self.removing)
 
 
 class Topic(Struct, frozen=True):
@@ -212,9 +209,7 @@ class Topic(Struct, frozen=True):
 
 
 class BrokerLoad(NamedTuple):
-    """The number of partitions that a broker leads, is the preferred leader of, and has a replica
-    of.
-    """
+    """How many partitions a broker leads, is the preferred leader of, and has a replica of."""
 
     leading: int = 0
     preferred: int = 0

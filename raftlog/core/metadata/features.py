@@ -26,18 +26,22 @@ ELR_FEATURE: Final = "eligible.leader.replicas.version"
 ELR_VERSION: Final = 1  # Replicas that have left the ISR may still lead (KIP-966).
 MIN_ISR_CONFIG: Final = "min.insync.replicas"  # Which replicas may lead depends on it.
 
-# Only in the registrations of brokers, to tell the controller about them. They never get a level.
-LOG_REPORTS_FEATURE: Final = "raftlog.log.reports"  # It reports where its logs end.
-# Once it is unfenced, `want_fence` means that its disk hangs.
+# The following features never get a level. A node lists them in its registration to describe
+# itself to the cluster.
+
+# The broker reports where its logs end, for unclean recovery.
+LOG_REPORTS_FEATURE: Final = "raftlog.log.reports"
+# Once the broker is unfenced, `want_fence` in its heartbeat means that its disk hangs.
 RESIGNS_FEATURE: Final = "raftlog.resigns"
-# It checks its replicas for others, and sends them intact batches.
+# The broker checks its replicas for other brokers, and sends them intact batches.
 REPAIR_FEATURE: Final = "raftlog.repair"
-# One of its disks ignores the case of file names.
+# One of the broker's disks ignores the case of file names.
 CASELESS_FEATURE: Final = "raftlog.caseless.disk"
-# It has an archive. A controller that names it knows the rules for tiered topics.
+# The broker has an archive. A controller that lists it knows the rules for tiered topics.
 ARCHIVE_FEATURE: Final = "raftlog.archive"
-MOMENTS_FEATURE: Final = "raftlog.archive.moments"  # It records moments, and keeps what they need.
-# It has `log.remote.storage.enable`.
+# The broker records the archive's moments, and keeps what they need.
+MOMENTS_FEATURE: Final = "raftlog.archive.moments"
+# The broker has `log.remote.storage.enable` set.
 TIERS_NEW_TOPICS_FEATURE: Final = "raftlog.archive.new.topics"
 MACHINE_FEATURE_PREFIX: Final = "raftlog.machine."  # The value of `broker.machine` follows.
 
@@ -72,9 +76,7 @@ def check_level(record: r.FeatureLevelRecord) -> None:
 
 
 def bootstrap_records() -> list[r.MetadataRecord]:
-    """Return the first records of a new cluster: its finalized features, in one metadata
-    transaction.
-    """
+    """Return the first records of a new cluster: a metadata transaction with its feature levels."""
     return [
         r.BeginTransactionRecord(name="Bootstrap records"),
         r.FeatureLevelRecord(name=r.METADATA_VERSION_FEATURE, feature_level=r.METADATA_VERSION),

@@ -1,10 +1,10 @@
-"""What this node has seen in the metadata log, beyond the present state: doubtful elections, and
-topics that were deleted by request.
+"""The history that this node has seen in the metadata log: risky elections and topic deletions.
 
-Replicas need it to tell whether records that they remove may have been committed. A controller's
-snapshots have it in tagged fields, which Kafka and earlier releases skip. Their snapshots lack it,
-and so does that of a recovered quorum. So two nodes can know different parts of the history, and it
-does not count when images are compared.
+A replica needs it to tell whether the records that it removes may have been committed.
+
+A controller's snapshots store the history in tagged fields, which Kafka and earlier releases skip.
+Their snapshots lack it, and so does the snapshot of a recovered quorum. So two nodes can know
+different parts of the history, and it is ignored when images are compared.
 """
 
 from __future__ import annotations
@@ -22,27 +22,27 @@ DELETIONS_KEPT_MIN: Final = 50_000  # Up to twice as many are kept.
 
 @dataclass(frozen=True, slots=True)
 class Elections:
-    """The past elections of one partition.
+    """The past elections of one partition."""
 
-    All elections after the leader epoch `known_since` were seen. `doubted_in` is the last one whose
-    winner may have lacked committed records. `restarted` are members of the ISR or ELR whose broker
-    has restarted since they were in sync: their disk may have changed.
-    """
-
+    # This node has seen all elections after this leader epoch.
     known_since: LeaderEpoch = field(default=0, compare=False)
+    # The last leader epoch whose leader may have lacked committed records.
     doubted_in: LeaderEpoch = field(default=NO_LEADER_EPOCH, compare=False)
+    # Members of the ISR or ELR whose broker has restarted since they were in sync. Their disk may
+    # have changed.
     restarted: tuple[NodeId, ...] = field(default=(), compare=False)
 
     def are_clean_after(self, epoch: LeaderEpoch) -> bool:
-        """True if each later leader certainly had all records that were committed in this leader
-        epoch and since.
-        """
+        """True if no later leader can have lacked a record committed in or after `epoch`."""
         return epoch >= max(self.known_since, self.doubted_in)
 
 
 @dataclass(frozen=True, slots=True)
 class Deletions:
-    """The ids of the topics that were deleted lately."""
+    """The ids of recently deleted topics, in two generations.
+
+    When `newer` is full, it replaces `older`. That bounds the memory.
+    """
 
     newer: PersistentMap[TopicId, bool] = field(default_factory=PersistentMap, compare=False)
     older: PersistentMap[TopicId, bool] = field(default_factory=PersistentMap, compare=False)
@@ -55,11 +55,9 @@ class Deletions:
 
     def added(self, topic_ids: Iterable[TopicId]) -> Deletions:
         newer = self.newer.changed(dict.fromkeys(topic_ids, True), ())
-        return (
-            Deletions(newer, self.older)
-            if len(newer) < DELETIONS_KEPT_MIN
-            else Deletions(older=newer)
-        )
+        if len(newer) < DELETIONS_KEPT_MIN:
+            return Deletions(newer, self.older)
+        return Deletions(older=newer)
 
 
 NO_ELECTIONS: Final = Elections()

@@ -1,8 +1,8 @@
 """The cluster's state at one offset of the metadata log.
 
-An image never changes: `replay` makes the next one.
+An image never changes: `replay` makes the next one. Images share the parts that are equal, so
+keeping an old one is cheap.
 
-Images share the parts that are equal, so keeping an old one is cheap.
 Source: KIP-631; Kafka's `org.apache.kafka.image`.
 """
 
@@ -54,7 +54,7 @@ __all__ = [
 Key = TypeVar("Key")
 
 NOTHING: Final[PersistentMap[Any, Any]] = PersistentMap()
-# Snapshots are read and written in slices of so many records, so each must be small.
+# Snapshots are read and written in slices of a fixed number of records, so each must be small.
 DELETIONS_PER_RECORD: Final = 16
 
 
@@ -86,6 +86,7 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
     deletions: Deletions = NO_DELETIONS  # As far as this node has seen them.
 
     def partition(self, tp: TopicPartition | tuple[TopicName, int]) -> Partition | None:
+        # Indexed, because unpacking a NamedTuple would allocate an iterator on the request path.
         topic = self.topics.get(tp[0])
         return None if topic is None else topic.partitions.get(tp[1])
 
@@ -106,9 +107,7 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
         return self.configs.get((r.RESOURCE_TOPIC, name), EMPTY)
 
     def broker_configs(self, node_id: NodeId) -> Mapping[str, str]:
-        """Return the dynamic configs of a broker: its own ones, and those of all brokers for the
-        rest.
-        """
+        """Return the cluster-wide dynamic configs, overridden by those of this broker."""
         common = self.configs.get((r.RESOURCE_BROKER, ""), EMPTY)
         own = self.configs.get((r.RESOURCE_BROKER, str(node_id)), EMPTY)
         return {**common, **own} if common and own else common or own
@@ -128,6 +127,7 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
 
         Without the history, equal images yield equal records.
         """
+        # metadata.version comes first, and the other features follow by name.
         for name in sorted(
             self.features, key=lambda name: (name != r.METADATA_VERSION_FEATURE, name)
         ):
@@ -136,6 +136,7 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
             yield controller_record(controller)
         for _, broker in sorted(self.brokers.items()):
             yield broker_record(broker)
+
         for name in sorted(self.topics):
             topic = self.topics[name]
             yield r.TopicRecord(name=name, topic_id=topic.topic_id)
@@ -154,9 +155,12 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
         yield from self._access_snapshot()
         if self.producer_ids is not None:
             yield self.producer_ids
-        deleted = iter(self.deletions)
-        while with_history and (topic_ids := tuple(islice(deleted, DELETIONS_PER_RECORD))):
-            yield r.NoOpRecord(deleted_topics=topic_ids)
+
+        if with_history:
+            deleted = iter(self.deletions)
+            while topic_ids := tuple(islice(deleted, DELETIONS_PER_RECORD)):
+                yield r.NoOpRecord(deleted_topics=topic_ids)
+        # An open transaction comes last, or the records after it would become part of it.
         yield from self.transaction or ()
 
     def _access_snapshot(self) -> Iterator[r.MetadataRecord]:
@@ -185,9 +189,9 @@ def difference(old: MetadataImage, new: MetadataImage) -> MetadataDelta:
         elif before is not topic and before.partitions != topic.partitions:
             delta.changed_topics.add(name)
             delta.changed_partitions[name] = {
-                p
-                for p, partition in topic.partitions.items()
-                if before.partitions.get(p) != partition
+                partition_id
+                for partition_id, partition in topic.partitions.items()
+                if before.partitions.get(partition_id) != partition
             }
     delta.deleted_topics = {
         topic_id: name

@@ -1,5 +1,6 @@
-"""The lines that a change of the metadata puts into the log: new and deleted topics, and partitions
-with another leader or ISR.
+"""Describes a change of the metadata in log lines for the operator.
+
+The lines name new and deleted topics, and partitions with another leader or ISR.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.ids import NO_NODE
 
 NAMED_MAX: Final = 5  # Topics or partitions that one change names. More are only counted.
-PARTITIONS_READ_MAX: Final = 1_000  # More would hold the event loop.
+PARTITIONS_READ_MAX: Final = 1_000  # Reading more would block the event loop.
 
 
 def log_lines(before: MetadataImage, after: MetadataImage, delta: MetadataDelta) -> Iterator[str]:
@@ -29,6 +30,7 @@ def log_lines(before: MetadataImage, after: MetadataImage, delta: MetadataDelta)
         yield f"created {_listed('topic', shown, len(created))}"
     if delta.deleted_topics:
         yield f"deleted {_listed('topic', sorted(deleted)[:NAMED_MAX], len(delta.deleted_topics))}"
+
     lines = []
     count = 0
     for topic, numbers in delta.changed_partitions.items():
@@ -40,18 +42,19 @@ def log_lines(before: MetadataImage, after: MetadataImage, delta: MetadataDelta)
                 yield f"more than {PARTITIONS_READ_MAX} partitions have changed"
                 return
             former = before.topics[topic].partitions.get(number)
-            line = (
-                None if former is None else _changed(former, after.topics[topic].partitions[number])
-            )
+            if former is None:
+                continue
+            line = _changed(former, after.topics[topic].partitions[number])
             if line is not None:
                 lines.append((f"{topic}-{number}", line))
+
     if len(lines) <= NAMED_MAX:
         yield from (f"{name}: {line}" for name, line in sorted(lines))
     else:
-        led = sum(line.startswith("leader") for _, line in lines)
+        leader_count = sum(line.startswith("leader") for _, line in lines)
         yield (
-            f"{len(lines)} partitions have changed: {led} have another leader, "
-            f"{len(lines) - led} only another ISR"
+            f"{len(lines)} partitions have changed: {leader_count} have another leader, "
+            f"{len(lines) - leader_count} only another ISR"
         )
 
 

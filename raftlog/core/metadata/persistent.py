@@ -28,7 +28,7 @@ def _shard_of(key: Any) -> int:
 
 
 class PersistentMap(Mapping[Key, Value]):
-    """The order of iteration depends only on the keys and their history."""
+    """An immutable mapping. Its order depends only on the keys and the order of their changes."""
 
     __slots__ = ("_count", "_shards")
 
@@ -36,6 +36,7 @@ class PersistentMap(Mapping[Key, Value]):
     _count: int
 
     def __init__(self, items: Mapping[Key, Value] | None = None) -> None:
+        # All shards can be the same dictionary, because a shard is copied before it is changed.
         self._shards = ({},) * SHARDS
         self._count = 0
         if items:

@@ -1,5 +1,4 @@
-"""KRaft's metadata records, one class per record type, and their framing in the values of the
-metadata log.
+"""KRaft's metadata records, one class per record type, and their encoding in the metadata log.
 
 A value is: unsigned varint frame version (1), varint record type, varint version, body. Bytes left
 over are an error. Each class has the fields of all its versions. Records are written in the highest
@@ -52,10 +51,10 @@ RECORDS_CHANGED_AT: Final = (
     UNREGISTER_METADATA_VERSION,
 )
 
-# It tags version 1 of raftlog's own fields in snapshots. Another version gets another tag. See
+# The tag of raftlog's own fields in snapshots. A new format of these fields needs a new tag. See
 # history.py.
 HISTORY_TAG: Final = 16001
-# Records of partitions that are kept without their partition id, decoded and encoded.
+# The size of the caches of patterns. A pattern is a partition's record with partition id 0.
 PATTERNS_KEPT_MAX: Final = 512
 
 NO_LEADER_CHANGE: Final = -2
@@ -388,8 +387,9 @@ class UnregisterControllerRecord(MetadataRecord, frozen=True, kw_only=True):
     controller_id: Int32
 
 
-# The levels of metadata.version that brought the newest versions of record types. None has got two
-# since METADATA_VERSION_MIN.
+# The levels of metadata.version that brought the newest versions of record types. No type has
+# gained more than one version since METADATA_VERSION_MIN, so an older level uses the version
+# before.
 _NEWEST_VERSION_SINCE: Final[Mapping[type[MetadataRecord], int]] = {
     PartitionRecord: ELR_METADATA_VERSION,
     PartitionChangeRecord: ELR_METADATA_VERSION,
@@ -468,8 +468,8 @@ _LAYOUTS: Final[Mapping[tuple[int, int], Layout[Any]]] = {
 }
 
 # When a broker leaves or returns, thousands of records differ only in their first field, the
-# partition id. To copy one takes a tenth of the time that it takes to decode it, and the partitions
-# share their tuples then.
+# partition id. So they are cached without it. Copying a cached record takes a tenth of the time of
+# decoding it, and lets the partitions share their tuples.
 _OF_PARTITION: Final = (PartitionRecord, PartitionChangeRecord)
 _PARTITION_FRAMES: Final = frozenset(
     bytes((FRAME_VERSION, cls.api_key, version))

@@ -1,5 +1,9 @@
 """Applies committed records to an image of the cluster. Nothing else changes the cluster's state.
 
+Invariant: the given image is never modified. `Replay` collects the changes in copies, and builds a
+new image at the end, so readers see either all of a batch or none of it. The records of a metadata
+transaction are held back until the transaction ends, and dropped if it is aborted.
+
 Source: KIP-631; Kafka's `org.apache.kafka.image`.
 """
 
@@ -37,17 +41,23 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import MetadataRecordError
 from raftlog.ids import DIRECTORY_MIGRATING, BrokerEpoch, NodeId, Offset, TopicId, TopicName
 
-STEPS_PER_SLICE: Final = 100  # Take 1 to 2 ms.
-# Partitions that are searched for the replicas of a broker that has restarted.
-LOOKS_PER_SLICE: Final = 10_000
-LOOKS_PER_REPLICA: Final = 20  # A replica that is found takes as long as so many looks.
+STEPS_PER_SLICE: Final = 100  # This many records take 1 to 2 ms.
+# The search for the replicas of a restarted broker yields at this cost. Each partition costs 1.
+SCAN_COST_PER_SLICE: Final = 10_000
+SCAN_COST_PER_REPLICA: Final = 20  # The additional cost of a replica that is found.
+
+# The indexes in a list of load changes. They are in the order of BrokerLoad's fields.
+_LEADING: Final = 0
+_PREFERRED: Final = 1
+_REPLICAS: Final = 2
 
 
 def apply_batch(
     image: MetadataImage, records: Iterable[r.MetadataRecord], *, offset: Offset, epoch: int
 ) -> tuple[MetadataImage, MetadataDelta]:
-    """Return the image after a committed batch that ends at `offset`, exclusive, and what the batch
-    has changed.
+    """Return the image after a committed batch, and what the batch has changed.
+
+    `offset` is the end of the batch, exclusive.
 
     The records of a metadata transaction take effect with the batch that ends it. Raises
     MetadataRecordError for a record that contradicts the image: the log is damaged.
@@ -61,7 +71,7 @@ def apply_batch(
 def apply_in_slices(
     image: MetadataImage, records: Iterable[r.MetadataRecord], *, offset: Offset, epoch: int
 ) -> Generator[None, None, tuple[MetadataImage, MetadataDelta]]:
-    """Do as `apply_batch`, and yield every few milliseconds. The image changes only as a whole."""
+    """Like `apply_batch`, but yield every few milliseconds. The image changes only as a whole."""
     replay = Replay(image)
     yield from replay.add_in_slices(records)
     return replay.image(offset=offset, epoch=epoch), replay.delta
@@ -89,7 +99,7 @@ class Replay:
 
     def image(self, *, offset: Offset, epoch: int) -> MetadataImage:
         transaction = None if self._transaction is None else tuple(self._transaction)
-        changes = self._maps | self._settled()
+        changes = self._maps | self._drain_changes()
         return replace(
             self._image,
             offset=offset,
@@ -99,9 +109,10 @@ class Replay:
             **changes,
         )
 
-    def _settled(self) -> dict[str, Any]:
-        """Return the fields of the image that have the topics and ACLs changed so far, and begin to
-        collect again.
+    def _drain_changes(self) -> dict[str, Any]:
+        """Return the image fields with the changes of topics, ACLs and loads, and reset those.
+
+        The caller must put the fields into an image, or the changes are lost.
         """
         image = self._image
         changes: dict[str, Any] = {}
@@ -109,13 +120,18 @@ class Replay:
             for name, partitions in self._partitions.items():
                 self._topics[name] = Topic(name, self._topics[name].topic_id, partitions)
             changes["topics"] = image.topics.changed(self._topics, self._removed_topics)
-            self._topics, self._partitions, self._removed_topics = {}, {}, set()
+            self._topics = {}
+            self._partitions = {}
+            self._removed_topics = set()
+
         if self._names or self._removed_ids:
             changes["topic_names"] = image.topic_names.changed(self._names, self._removed_ids)
             changes["deletions"] = (
                 image.deletions.added(self._removed_ids) if self._removed_ids else image.deletions
             )
-            self._names, self._removed_ids = {}, set()
+            self._names = {}
+            self._removed_ids = set()
+
         if self._acls:
             before = [acl for acl_id in self._acls if (acl := image.acls.get(acl_id)) is not None]
             after = {acl_id: acl for acl_id, acl in self._acls.items() if acl is not None}
@@ -125,6 +141,7 @@ class Replay:
                 ids, [acl_key(acl, acl.pattern_type) for acl in before]
             )
             self._acls = {}
+
         if self._load_changes:
             changes["loads"] = self._loads()
             self._load_changes = {}
@@ -143,23 +160,22 @@ class Replay:
                 loads[node_id] = after
         return loads
 
-    def _weigh(self, partition: Partition, sign: int) -> None:
+    def _count_load(self, partition: Partition, sign: int) -> None:
         """Add a partition to the loads of its brokers (`sign` 1), or subtract it (-1)."""
         changes = self._load_changes
         for node_id in partition.replicas:
             if node_id not in changes:
                 changes[node_id] = [0, 0, 0]
-            changes[node_id][2] += sign
+            changes[node_id][_REPLICAS] += sign
         if partition.replicas:
-            changes[partition.replicas[0]][1] += sign
+            changes[partition.replicas[0]][_PREFERRED] += sign
         if partition.leader >= 0:
-            changes.setdefault(partition.leader, [0, 0, 0])[0] += sign
+            changes.setdefault(partition.leader, [0, 0, 0])[_LEADING] += sign
 
     def _note_reassignment(self, name: TopicName, partition_id: int, *, reassigning: bool) -> None:
         """Add a partition to the index of current reassignments, or remove it."""
-        present: frozenset[int] = self._maps.get("reassigning", self._image.reassigning).get(
-            name, frozenset()
-        )
+        by_topic = self._maps.get("reassigning", self._image.reassigning)
+        present: frozenset[int] = by_topic.get(name, frozenset())
         if reassigning == (partition_id in present):
             return
         ongoing = present | {partition_id} if reassigning else present - {partition_id}
@@ -169,7 +185,7 @@ class Replay:
             del self._map("reassigning")[name]
 
     def add(self, record: r.MetadataRecord) -> None:
-        for each in self._in_force(record):
+        for each in self._effective_records(record):
             if isinstance(each, r.RegisterBrokerRecord):
                 for _ in self._note_restart(each):
                     pass
@@ -178,11 +194,12 @@ class Replay:
     def add_in_slices(self, records: Iterable[r.MetadataRecord]) -> Iterator[None]:
         """Add records, and yield after each STEPS_PER_SLICE of them.
 
-        The end of a metadata transaction applies many.
+        The end of a metadata transaction applies all of its records, each as a step of its own.
         """
         steps = 0
         for record in records:
-            for each in self._in_force(record) or (None,):
+            # A record that is held back in a transaction still counts as a step.
+            for each in self._effective_records(record) or (None,):
                 if isinstance(each, r.RegisterBrokerRecord):
                     yield from self._note_restart(each)
                 if each is not None:
@@ -190,11 +207,13 @@ class Replay:
                 steps += 1
                 if steps % STEPS_PER_SLICE == 0:
                     # Otherwise `image` would do this work for all records at once.
-                    self._image = replace(self._image, **self._settled())
+                    self._image = replace(self._image, **self._drain_changes())
                     yield
 
-    def _in_force(self, record: r.MetadataRecord) -> Sequence[r.MetadataRecord]:
-        """Return the records that take effect with this one: itself, or those of the metadata
+    def _effective_records(self, record: r.MetadataRecord) -> Sequence[r.MetadataRecord]:
+        """Return the records that take effect now.
+
+        That is the record itself, nothing inside a metadata transaction, or all records of the
         transaction that it ends.
         """
         if isinstance(record, r.BeginTransactionRecord):
@@ -217,6 +236,7 @@ class Replay:
         _APPLY[type(record)](self, record)
 
     def _map(self, name: str) -> dict[Any, Any]:
+        """Return a writable copy of the image's mapping with this field name."""
         if name not in self._maps:
             self._maps[name] = dict(getattr(self._image, name))
         return self._maps[name]
@@ -239,25 +259,30 @@ class Replay:
         self.delta.changed_brokers.add(record.broker_id)
 
     def _note_restart(self, record: r.RegisterBrokerRecord) -> Iterator[None]:
-        """Mark the replicas of a new process that the controller still takes for complete, in
-        slices.
+        """Add a restarted broker to `Elections.restarted` where it is still in the ISR or ELR.
 
-        This is no change for `delta`.
+        This must run before the registration is applied, because it compares the broker epochs. It
+        works in slices, and `delta` does not list the partitions.
         """
         node_id = record.broker_id
         former = self._map("brokers").get(record.broker_id)
-        self._image = replace(self._image, **self._settled())
-        if (former is not None and former.epoch == record.broker_epoch) or not self._image.load(
-            node_id
-        ).replicas:
+        # The search below reads the image, so the image must have the changes so far.
+        self._image = replace(self._image, **self._drain_changes())
+        is_same_process = former is not None and former.epoch == record.broker_epoch
+        if is_same_process or not self._image.load(node_id).replicas:
             return
-        # Only a clean stop keeps a replica in the ELR. A broker with this feature claims one only
-        # if its logs are as it has left them.
+
+        # Only a clean shutdown keeps a replica in the ELR. A broker with this feature claims a
+        # clean shutdown only if its logs are unchanged, so its ELR replicas can be trusted.
         checks_logs = any(feature.name == LOG_REPORTS_FEATURE for feature in record.features)
-        looks = 0
+        cost = 0
         for name, topic in self._image.topics.items():
-            hosted = [item for item in topic.partitions.items() if node_id in item[1].replicas]
-            looks += len(topic.partitions)
+            hosted = [
+                (partition_id, partition)
+                for partition_id, partition in topic.partitions.items()
+                if node_id in partition.replicas
+            ]
+            cost += len(topic.partitions)
             for partition_id, partition in hosted:
                 past = partition.elections
                 is_unproven = node_id in partition.isr or (
@@ -268,13 +293,13 @@ class Replay:
                         past.known_since, past.doubted_in, (*past.restarted, node_id)
                     )
                     self._writable(name)[partition_id] = replace(partition, elections=elections)
-                looks += LOOKS_PER_REPLICA
-                if looks >= LOOKS_PER_SLICE:
-                    looks = 0
-                    self._image = replace(self._image, **self._settled())
+                cost += SCAN_COST_PER_REPLICA
+                if cost >= SCAN_COST_PER_SLICE:
+                    cost = 0
+                    self._image = replace(self._image, **self._drain_changes())
                     yield
-            if looks >= LOOKS_PER_SLICE:
-                looks = 0
+            if cost >= SCAN_COST_PER_SLICE:
+                cost = 0
                 yield
 
     def _unregister_broker(self, record: r.UnregisterBrokerRecord) -> None:
@@ -284,15 +309,14 @@ class Replay:
 
     def _change_broker(self, record: r.BrokerRegistrationChangeRecord) -> None:
         broker = self._broker(record.broker_id, record.broker_epoch)
+        cordoned = broker.cordoned if record.cordoned_log_dirs is None else record.cordoned_log_dirs
+        is_shutting_down = broker.in_controlled_shutdown or record.in_controlled_shutdown > 0
         self._map("brokers")[record.broker_id] = replace(
             broker,
             fenced=broker.fenced if record.fenced == 0 else record.fenced > 0,
-            in_controlled_shutdown=broker.in_controlled_shutdown
-            or record.in_controlled_shutdown > 0,
+            in_controlled_shutdown=is_shutting_down,
             directories=record.log_dirs or broker.directories,
-            cordoned=broker.cordoned
-            if record.cordoned_log_dirs is None
-            else record.cordoned_log_dirs,
+            cordoned=cordoned,
         )
         self.delta.changed_brokers.add(record.broker_id)
 
@@ -311,6 +335,7 @@ class Replay:
         )
 
     def _broker(self, node_id: NodeId, epoch: BrokerEpoch) -> Broker:
+        """Return a broker. Raises MetadataRecordError unless it is registered with this epoch."""
         broker: Broker | None = self._map("brokers").get(node_id)
         if broker is None or broker.epoch != epoch:
             raise MetadataRecordError(
@@ -346,7 +371,7 @@ class Replay:
         topic = self._topic(name)
         assert topic is not None
         for partition in self._partitions.get(name, topic.partitions).values():
-            self._weigh(partition, -1)
+            self._count_load(partition, -1)
         self._topics.pop(name, None)
         self._partitions.pop(name, None)
         self._names.pop(record.topic_id, None)
@@ -363,6 +388,7 @@ class Replay:
             self.delta.changed_configs.add(resource)
 
     def _recall_deletions(self, record: r.NoOpRecord) -> None:
+        """Restore the history of deleted topics from a snapshot."""
         if record.deleted_topics:
             self._image = replace(
                 self._image, deletions=self._image.deletions.added(record.deleted_topics)
@@ -371,7 +397,7 @@ class Replay:
     def _set_partition(self, record: r.PartitionRecord) -> None:
         partitions = self._changing(record.topic_id, record.partition_id)
         if record.partition_id in partitions:
-            self._weigh(partitions[record.partition_id], -1)
+            self._count_load(partitions[record.partition_id], -1)
         partition = Partition(
             replicas=record.replicas,
             isr=record.isr,
@@ -387,7 +413,7 @@ class Replay:
             elections=first_elections(record),
         )
         partitions[record.partition_id] = partition
-        self._weigh(partition, 1)
+        self._count_load(partition, 1)
         self._note_reassignment(
             self._name(record.topic_id), record.partition_id, reassigning=partition.reassigning
         )
@@ -402,12 +428,13 @@ class Replay:
             )
         after = changed_partition(before, record)
         elections = elections_after(before, after)
+        # Histories always compare as equal, so only identity shows a change.
         if elections is not after.elections:
             after = replace(after, elections=elections)
         partitions[record.partition_id] = after
         if after.leader != before.leader or after.replicas != before.replicas:
-            self._weigh(before, -1)
-            self._weigh(after, 1)
+            self._count_load(before, -1)
+            self._count_load(after, 1)
         if before.reassigning or after.reassigning:
             self._note_reassignment(
                 self._name(record.topic_id), record.partition_id, reassigning=after.reassigning
@@ -421,10 +448,11 @@ class Replay:
         )
         for name in dict.fromkeys(names):
             topic = self._topic(name)
-            for partition_id, partition in (
-                {} if topic is None else dict(self._partitions.get(name, topic.partitions))
-            ).items():
-                if topic is not None and (partition.elr or partition.last_known_elr):
+            if topic is None:
+                continue
+            partitions = dict(self._partitions.get(name, topic.partitions))
+            for partition_id, partition in partitions.items():
+                if partition.elr or partition.last_known_elr:
                     change = r.PartitionChangeRecord(
                         partition_id=partition_id,
                         topic_id=topic.topic_id,
@@ -459,6 +487,7 @@ class Replay:
         return self._writable(name)
 
     def _writable(self, name: TopicName) -> dict[int, Partition]:
+        """Return a writable copy of a topic's partitions, without noting a change in `delta`."""
         if name not in self._partitions:
             topic = self._image.topics[name]
             self._topics[name] = topic

@@ -1,5 +1,8 @@
 """Decisions about users, permissions and quotas.
 
-certificate_names.py   the user that a client's certificate names    scram.py, tokens.py   passwords and delegation tokens
-authorizer.py          what the ACLs allow                           quotas.py             how much each client may use
+authorizer.py          what the ACLs allow: start here
+scram.py               SCRAM logins and stored credentials
+tokens.py              the passwords of delegation tokens
+certificate_names.py   maps the name in a client's certificate to a user
+quotas.py              how much each client may use
 """

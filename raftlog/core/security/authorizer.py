@@ -2,8 +2,8 @@
 
 The rules are those of Kafka's StandardAuthorizer. An ACL that denies overrides any that allow. A
 principal without a matching ACL may do nothing, except on resources without any ACL if
-`allow.everyone.if.no.acl.found` is set. Super users may do everything. Decisions are kept until an
-ACL changes, so that most of them need two look-ups, however many ACLs there are.
+`allow.everyone.if.no.acl.found` is set. Super users may do everything. Decisions are cached until
+an ACL changes, so that most of them need two look-ups, however many ACLs there are.
 Source: KIP-11, KIP-290, KIP-679; Kafka's StandardAuthorizerData.
 """
 
@@ -21,8 +21,8 @@ from raftlog.core.metadata.records import AccessControlEntryRecord
 from raftlog.protocol.acls import ANY_USER, WILDCARD, Operation, PatternType, Permission
 from raftlog.protocol.principals import Principal
 
-PRINCIPALS_MAX: Final = 1_000  # Principals, from one address each, whose decisions are kept.
-DECISIONS_MAX: Final = 10_000  # For each of them.
+PRINCIPALS_MAX: Final = 1_000  # Pairs of a principal and an address with cached decisions.
+DECISIONS_MAX: Final = 10_000  # Cached decisions for each such pair.
 
 # An ACL that allows one of these operations also allows the key.
 IMPLIED_BY: Final[Mapping[int, frozenset[int]]] = {
@@ -49,7 +49,7 @@ class Authorizer:
         self._is_loaded = False
         self._acls: dict[uuid.UUID, AccessControlEntryRecord] = {}
         self._newest: Mapping[uuid.UUID, AccessControlEntryRecord] = {}
-        # The ACLs that are still to be taken over from `_newest`.
+        # The ids of the ACLs in `_newest` that are not indexed yet.
         self._changed: Iterator[uuid.UUID] | None = None
         # The ACLs of each pattern, by principal.
         self._patterns: dict[_Pattern, dict[str, list[AccessControlEntryRecord]]] = {}
@@ -60,16 +60,17 @@ class Authorizer:
     def follow(
         self, acls: Mapping[uuid.UUID, AccessControlEntryRecord], changed: Iterable[uuid.UUID]
     ) -> None:
-        """Decide by `acls` from now on, of which those in `changed` are new.
+        """Decide by `acls` from now on. `changed` has the ids of added and removed ACLs.
 
         Until the first call only super users may do anything.
         """
         self._is_loaded = True
-        self._newest, self._changed = acls, chain(self._changed or (), changed)
+        self._newest = acls
+        self._changed = chain(self._changed or (), changed)
         self._decisions.clear()
 
     def take_over(self, count: int) -> bool:
-        """Prepare decisions by up to `count` of the new ACLs. Return True if there may be more.
+        """Index up to `count` of the changed ACLs. Return True if there may be more.
 
         This takes 3 µs per ACL. The first decision that needs ACLs has to do the rest.
         """
@@ -118,11 +119,14 @@ class Authorizer:
             return True
         if not self._is_loaded:
             return False
+        # Never decide on a partly updated index: it could lack an ACL that denies.
         if self._changed is not None:
             self.take_over(sys.maxsize)
         if name is None:
             return self._allows_any(principal, user, host, operation, resource_type)
-        has_acls = allowed = False
+
+        has_acls = False
+        allowed = False
         for pattern in self._patterns_of(resource_type, name):
             has_acls = True
             for acl in self._matching(pattern, user, host, operation):
@@ -165,33 +169,34 @@ class Authorizer:
 
         Implied operations do not count.
         """
-        # To a resource that only patterns for all resources match.
+        # The empty name stands for a resource that only the patterns for all resources match.
         if self._decide(principal, host, operation, resource_type, ""):
             return True
+
         names: dict[tuple[int, int], set[str]] = {}  # By permission and pattern type.
         for pattern in self._patterns:
-            if pattern[0] == resource_type:
-                for acl in self._matching(pattern, user, host, operation):
-                    if acl.operation in (operation, Operation.ALL):
-                        names.setdefault((acl.permission_type, acl.pattern_type), set()).add(
-                            acl.resource_name
-                        )
+            pattern_resource_type, _, _ = pattern
+            if pattern_resource_type != resource_type:
+                continue
+            for acl in self._matching(pattern, user, host, operation):
+                if acl.operation in (operation, Operation.ALL):
+                    key = (acl.permission_type, acl.pattern_type)
+                    names.setdefault(key, set()).add(acl.resource_name)
+
         denied = names.get((Permission.DENY, PatternType.LITERAL), set())
+        if WILDCARD in denied:
+            return False
         denied_prefixes = tuple(names.get((Permission.DENY, PatternType.PREFIXED), ()))
-        allowed = names.get((Permission.ALLOW, PatternType.LITERAL), set()) - denied | names.get(
-            (Permission.ALLOW, PatternType.PREFIXED), set()
-        )
-        return WILDCARD not in denied and any(
-            not name.startswith(denied_prefixes) for name in allowed
-        )
+        allowed = names.get((Permission.ALLOW, PatternType.LITERAL), set()) - denied
+        allowed_prefixes = names.get((Permission.ALLOW, PatternType.PREFIXED), set())
+        return any(not name.startswith(denied_prefixes) for name in allowed | allowed_prefixes)
 
     def _add(self, acl: AccessControlEntryRecord) -> None:
         pattern = (acl.resource_type, acl.pattern_type, acl.resource_name)
         self._patterns.setdefault(pattern, {}).setdefault(acl.principal, []).append(acl)
         if acl.pattern_type == PatternType.PREFIXED:
-            self._prefix_lengths.setdefault(acl.resource_type, Counter())[
-                len(acl.resource_name)
-            ] += 1
+            lengths = self._prefix_lengths.setdefault(acl.resource_type, Counter())
+            lengths[len(acl.resource_name)] += 1
 
     def _remove(self, acl: AccessControlEntryRecord) -> None:
         pattern = (acl.resource_type, acl.pattern_type, acl.resource_name)

@@ -1,5 +1,6 @@
-"""Turns the name in a client's certificate, such as `CN=alice,O=Example`, into a user by
-`ssl.principal.mapping.rules`.
+"""Maps the name in a client's certificate to a user, by `ssl.principal.mapping.rules`.
+
+The name is a distinguished name such as `CN=alice,O=Example`.
 
 Source: KIP-371.
 """
@@ -28,8 +29,8 @@ class CertificateNames:
     """The rules of one listener, in their order."""
 
     def __init__(self, text: str) -> None:
-        """Raises ConfigError."""
-        self._rules: list[_Rule | None] = []  # None: the whole name.
+        """Parse the rules. Raises ConfigError."""
+        self._rules: list[_Rule | None] = []  # None is DEFAULT, which keeps the whole name.
         position = 0
         while position < len(text):
             found = _RULE.match(text, position)
@@ -39,7 +40,8 @@ class CertificateNames:
                     f"{text[position:]!r} is neither DEFAULT nor RULE:pattern/replacement/[LU]"
                 )
             position = found.end()
-            self._rules.append(None if found[1] else _rule(found[2], found[3], found[4]))
+            default, pattern, replacement, case = found.groups()
+            self._rules.append(None if default else _rule(pattern, replacement, case))
 
     def user(self, name: str) -> str | None:
         """Return the user by the first rule that matches the whole name, or None."""
@@ -59,9 +61,8 @@ def _rule(pattern: str, replacement: str, case: str) -> _Rule:
         raise ConfigError(
             f"ssl.principal.mapping.rules: {pattern!r} is not a regular expression: {error}"
         ) from None
-    return _Rule(
-        compiled, _SPECIAL.sub(lambda found: _in_python(found, compiled.groups), replacement), case
-    )
+    template = _SPECIAL.sub(lambda found: _in_python(found, compiled.groups), replacement)
+    return _Rule(compiled, template, case)
 
 
 def _in_python(found: re.Match[str], groups: int) -> str:
@@ -69,6 +70,7 @@ def _in_python(found: re.Match[str], groups: int) -> str:
 
     `$4` stays as it is if the pattern has no group 4.
     """
-    if found[1]:
-        return found[1].replace("\\", "\\\\")
-    return f"\\g<{found[2]}>" if int(found[2]) <= groups else found[0]
+    escaped, number = found.groups()
+    if escaped:
+        return escaped.replace("\\", "\\\\")
+    return f"\\g<{number}>" if int(number) <= groups else found.group()

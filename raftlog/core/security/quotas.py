@@ -1,8 +1,9 @@
-"""What each client may use: the most specific quota for its user, its client id and its address
-counts.
+"""Finds the quotas of a client, and keeps a token bucket for each.
 
-Clients share the balance of a quota if it is for their user alone. A quota that names or implies a
-client id is for each client id.
+The most specific quota for the client's user, client id and address applies. All clients of a user
+share one bucket if the quota is for the user alone. If the quota names a client id or the default
+client id, each client id has its own bucket.
+
 Source: KIP-124, KIP-546, KIP-599, KIP-612; Kafka's ClientQuotaManager.
 """
 
@@ -18,7 +19,7 @@ from raftlog.protocol.quotas import CLIENT_ID, IP, OF_CLIENTS, USER, QuotaKey
 
 # Pairs of a user and a client id, and addresses, whose balances are kept.
 CLIENTS_MAX: Final = 10_000
-LOOP_MS_PER_PERCENT: Final = 10  # In each second.
+LOOP_MS_PER_PERCENT: Final = 10  # 1 % of a request quota is 10 ms in each second.
 
 # (quota, user, client id or address)
 _BucketKey: TypeAlias = tuple[QuotaKey, str | None, str | None]
@@ -37,10 +38,12 @@ class ClientQuotas:
     """The quotas in the metadata, and the balances of the clients."""
 
     def __init__(self, *, burst_s: float, request_pause_s: float) -> None:
-        """`burst_s`: a client that was quiet may use as much as in this time at once.
+        """Start without quotas.
 
-        `request_pause_s`: the longest pause after a request that took too much time. A busy machine
-        makes all requests take longer.
+        Args:
+            burst_s: An idle client may use the quota of this many seconds at once.
+            request_pause_s: The longest throttle time of the request quota. It is limited because
+                a busy machine makes all requests take longer.
         """
         self._burst_s = burst_s
         self._request_pause_s = request_pause_s
@@ -54,8 +57,8 @@ class ClientQuotas:
         """Use these quotas from now on. Balances of unchanged quotas stay."""
         self._quotas = quotas
         self._clients.clear()
-        self.limits_connections = any(entity[0][0] == IP for entity in quotas)
-        self.limits_clients = any(entity[0][0] != IP for entity in quotas)
+        self.limits_connections = any(IP in dict(entity) for entity in quotas)
+        self.limits_clients = any(IP not in dict(entity) for entity in quotas)
 
     def of_client(self, user: str, client_id: str, *, now_ms: int) -> ClientLimits:
         limits = self._clients.get((user, client_id))
@@ -108,7 +111,7 @@ class ClientQuotas:
 def _entities(user: str, client_id: str) -> Iterator[QuotaEntity]:
     """Yield the entities that a client belongs to, the most specific first.
 
-    None stands for all that have no quota of their own.
+    A name of None means the default user or the default client id.
     """
     for owner in (user, None):
         for client in (client_id, None):

@@ -58,7 +58,7 @@ class Challenge(NamedTuple):
 
 
 def parse_client_first(message: str) -> ClientFirst:
-    """Raises ValueError."""
+    """Parse the client-first-message. Raises ValueError."""
     found = _CLIENT_FIRST.fullmatch(message)
     if found is None:
         raise ValueError("the first message is malformed")
@@ -70,17 +70,18 @@ def parse_client_first(message: str) -> ClientFirst:
 
 
 def client_first(name: str, nonce: str, *, is_token: bool) -> str:
-    """Return what a client signs of its first message. Before it comes `n,,`."""
+    """Return the signed part of the client-first-message. The client sends `n,,` before it."""
     escaped = name.replace("=", "=3D").replace(",", "=2C")
     return f"n={escaped},r={nonce}" + (f",{TOKEN_EXTENSION}" if is_token else "")
 
 
 def parse_challenge(message: str) -> Challenge:
-    """Raises ValueError."""
+    """Parse the server-first-message. Raises ValueError."""
     found = _SERVER_FIRST.fullmatch(message)
     if found is None:
         raise ValueError("the server's first message is malformed")
-    return Challenge(found[1], base64.b64decode(found[2], validate=True), int(found[3]))
+    nonce, salt, iterations = found.groups()
+    return Challenge(nonce, base64.b64decode(salt, validate=True), int(iterations))
 
 
 def salted_password(password: str, mechanism: int, *, salt: bytes, iterations: int) -> bytes:
@@ -90,9 +91,9 @@ def salted_password(password: str, mechanism: int, *, salt: bytes, iterations: i
 def client_final(
     salted: bytes, mechanism: int, *, first: str, challenge: str, nonce: str
 ) -> tuple[str, str]:
-    """Return the client's last message, and the server's answer if it knows the user.
+    """Return the client-final-message, and the answer that a genuine server must give.
 
-    `first` and `challenge` are the messages before.
+    `first` and `challenge` are the two earlier messages of the login.
     """
     algorithm = HASHES[mechanism]
     unproven = f"c=biws,r={nonce}"  # `n,,` in base64.
@@ -114,7 +115,7 @@ def server_final(
 ) -> str | None:
     """Return the answer to a client's last message.
 
-    None if the client does not know the password. Raises ValueError.
+    Return None if the client does not know the password. Raises ValueError.
     """
     algorithm = HASHES[mechanism]
     unproven, _, proof = message.rpartition(",p=")

@@ -13,20 +13,16 @@ from raftlog.core.metadata.records import DelegationTokenRecord
 
 
 def token_hmac(secret: str, token_id: str) -> bytes:
-    """Return the code of a token. In base64, it is the password with which a client logs in."""
+    """Return the HMAC of a token. In base64, it is the password with which a client logs in."""
     return hmac.digest(secret.encode(), token_id.encode(), "sha512")
 
 
 def find_token(image: MetadataImage, secret: str, code: bytes) -> DelegationTokenRecord | None:
-    """Return the token with this code, or None."""
-    return next(
-        (
-            token
-            for token in image.tokens.values()
-            if hmac.compare_digest(token_hmac(secret, token.token_id), code)
-        ),
-        None,
-    )
+    """Return the token whose HMAC is `code`, or None."""
+    for token in image.tokens.values():
+        if hmac.compare_digest(token_hmac(secret, token.token_id), code):
+            return token
+    return None
 
 
 def is_expired(token: DelegationTokenRecord, *, now_ms: int) -> bool:

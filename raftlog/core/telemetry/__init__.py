@@ -1,3 +1,5 @@
-"""Metrics that clients push to the broker (KIP-714): which clients push which metrics, and their
-last values.
+"""Metrics that clients push to the broker (KIP-714).
+
+instances.py   the clients, their subscriptions and their last metrics: start here
+points.py      one value of a metric
 """

@@ -1,5 +1,4 @@
-"""The clients that push metrics to this broker: their subscriptions, and when each may send its
-next request.
+"""The clients that push metrics to this broker, with their subscriptions and rate limits.
 
 Times are monotonic. Source: KIP-714; Kafka's ClientMetricsManager.
 """
@@ -62,7 +61,11 @@ class Subscription(NamedTuple):
 
 
 class Instance(Struct):
-    """One client. Its subscription is of `version` of the configs. A time of -1 means never."""
+    """One client instance.
+
+    `version` is the version of the configs from which its subscription was computed. A time of -1
+    means never.
+    """
 
     attributes: Mapping[str, str]
     subscription: Subscription
@@ -188,7 +191,8 @@ class ClientInstances:
             return
         self._point_count += len(points) - len(instance.points)
         instance.points = points
-        for each in self._instances.values():  # Oldest first.
+        # If there are too many points, drop those of the least recently used clients.
+        for each in self._instances.values():
             if self._point_count <= POINTS_MAX:
                 break
             self._point_count -= len(each.points)
@@ -208,7 +212,7 @@ class ClientInstances:
     ) -> Instance:
         """Return the client with its current subscription.
 
-        If the configs have changed, it starts again.
+        If the configs have changed, the client's state is reset, except for its last metrics.
         """
         instance = self._instances.get(instance_id)
         if instance is None and len(self._instances) >= INSTANCES_MAX:
@@ -236,7 +240,9 @@ class ClientInstances:
             metrics = (ALL_METRICS,)
         interval_ms = min((config.interval_ms for config in matching), default=INTERVAL_MS_DEFAULT)
         digest = crc32c(f"{metrics}{interval_ms}".encode()) ^ (instance_id.int & 0xFFFFFFFF)
-        return Subscription(digest - 2**32 if digest >= 2**31 else digest, metrics, interval_ms)
+        # The protocol's subscription id is a signed 32-bit integer.
+        subscription_id = digest - 2**32 if digest >= 2**31 else digest
+        return Subscription(subscription_id, metrics, interval_ms)
 
     def _expire(self, now_ms: int) -> None:
         silent = [
