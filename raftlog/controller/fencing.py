@@ -226,9 +226,9 @@ class Fencing:
             self._last_arrival_ms = self._clock.monotonic_ms()
 
     def _witness(self, topic: Topic, partition_id: int) -> Sequence[NodeId]:
-        """Return the ISR and ELR of the time of activation, if nothing can be committed since.
+        """Return the ISR and ELR as they were at activation, if nothing was committed since.
 
-        That is the case while this controller has heard neither from the current leader nor from a
+        That is certain while this controller has heard neither from the current leader nor from a
         member of that ISR. After a power loss, brokers are fenced one by one, and each is named
         leader in turn. But none has learned of that or committed anything, so the first replica to
         leave the ISR is as complete as the last.

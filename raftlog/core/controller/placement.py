@@ -269,8 +269,7 @@ def _place_one(racks: Sequence[_Rack], turn: int, replication_factor: int) -> tu
             if brokers and len(replicas) < replication_factor:
                 replicas.append(brokers.pop(0))
     # Only the leader's rack advances, so that its next leader is another broker.
-    for rack in order[:1]:
-        rack.start += 1
+    order[0].start += 1
     return tuple(replicas)
 
 

@@ -8,7 +8,7 @@ import itertools
 import pytest
 from controller_world import FakeConnection, World
 
-from raftlog.controller.fencing import ANSWER_LATE_MS, PATIENCE_MS, RECONNECT_GRACE_MS
+from raftlog.controller.fencing import ANSWER_LATE_MS, PAUSE_GRACE_MS, RECONNECT_GRACE_MS
 from raftlog.testing.simulation import virtual_time
 
 
@@ -63,7 +63,7 @@ def test_a_closed_connection_counts_although_the_controller_stands_still(is_dead
         await asyncio.sleep(0.001)
         fencing = world.active._fencing
         fencing._checked_ms -= 1000  # Its next check finds that it has not run for a second.
-        await asyncio.sleep(PATIENCE_MS / 1000)
+        await asyncio.sleep(PAUSE_GRACE_MS / 1000)
         session = fencing._sessions.get(2)
         assert session is not None
         assert not session.lost
