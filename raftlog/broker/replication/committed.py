@@ -1,6 +1,6 @@
 """The committed records of a replica, for the coordinator that replays them.
 
-It may lead the partition or follow.
+The replica may be the leader or a follower.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from raftlog.protocol.partial_batches import content_of
 from raftlog.storage.segments.unpacking import without_compression
 
 READ_BYTES: Final = 64 * 1024  # Many partitions may be read in one turn of the event loop.
-# After a read that was at least half full. Each read costs about 0.1 ms besides its bytes.
+# The size of a read after one that was at least half full. Each read has a fixed cost of 0.1 ms.
 LONG_READ_BYTES: Final = 256 * 1024
-# Readers decompress this much on the event loop, in less than a millisecond.
+# Readers decompress up to this many bytes on the event loop, in less than a millisecond.
 PACKED_BYTES_MAX: Final = 256 * 1024
 
 
@@ -76,15 +76,13 @@ class CommittedLog:
 
     @property
     def is_complete(self) -> bool:
-        """True if this broker leads the partition, and all that was appended before its epoch is
-        committed.
-        """
+        """True if this broker is the leader, and all records of earlier epochs are committed."""
         leading = self._partition.leading
         return leading is not None and leading.high_watermark >= leading.epoch_start_offset
 
     @property
     def is_awaited(self) -> bool:
-        """True if the replica does not fetch before `load_ended`."""
+        """True if the replica delays its fetches until `load_ended` is called."""
         return self._partition in self._first_loads
 
     @property
@@ -96,16 +94,18 @@ class CommittedLog:
         )
 
     def load_ended(self) -> None:
-        """The reader has loaded the log, or has given up."""
+        """Note that the reader has loaded the log, or has given up."""
         self._first_loads.end(self._partition)
 
     async def read(self, start_offset: Offset) -> bytes:
-        """Return the next batches from `start_offset`, or nothing if no more are committed when it
-        returns.
+        """Return the next committed batches from `start_offset`.
 
-        If the first batch decompresses to more than PACKED_BYTES_MAX, it comes alone and without
-        compression. Raises LogChanged if this view has ended or the log begins after
-        `start_offset`, KafkaStorageError, CorruptMessage.
+        The result is empty only if no more records are committed when this method returns. If the
+        first batch decompresses to more than PACKED_BYTES_MAX, it is returned alone and
+        decompressed.
+
+        Raises LogChanged if this view is no longer valid or the log begins after `start_offset`.
+        Also raises KafkaStorageError and CorruptMessage.
         """
         batches = await self._read(start_offset)
         if batches and (header := parse_header(batches)).compression:
@@ -118,12 +118,13 @@ class CommittedLog:
                     )
                 except MessageTooLarge as error:
                     raise CorruptMessage(f"at offset {header.base_offset}, {error}") from None
-                self._check(start_offset)
+                self._require_valid(start_offset)
         return batches
 
     async def _read(self, start_offset: Offset) -> bytes:
+        """Read checked batches, and start again whenever the log has changed during the read."""
         while True:
-            self._check(start_offset)
+            self._require_valid(start_offset)
             log = self._partition.log
             end_offset = self.end_offset
             try:
@@ -148,18 +149,21 @@ class CommittedLog:
                 raise LogChanged(str(error)) from None
             except (StorageError, KafkaStorageError) as error:
                 # The files of a removed replica are gone, which is no error of the disk.
-                self._check(start_offset)
+                self._require_valid(start_offset)
                 if self._partition.log is log:
                     raise self._storage_failed(self._partition, error) from error
-                continue
-            self._check(start_offset)
+                continue  # The replica has moved to another log directory: read the new log.
+
+            self._require_valid(start_offset)
+            # An empty result is out of date if the high watermark moved during the read.
             if self._partition.log is log and (len(batches) or end_offset == self.end_offset):
                 self._read_bytes = (
                     LONG_READ_BYTES if len(batches) > self._read_bytes // 2 else READ_BYTES
                 )
                 return bytes(batches)
 
-    def _check(self, start_offset: Offset) -> None:
+    def _require_valid(self, start_offset: Offset) -> None:
+        """Raise LogChanged if the reader can't continue at `start_offset`."""
         partition = self._partition
         if self._hosted.by_name.get(partition.name) is not partition:
             raise LogChanged("the replica was removed")

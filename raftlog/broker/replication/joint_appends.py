@@ -1,8 +1,8 @@
-"""Clients' batches for one partition that are appended together: one write, one step of the high
-watermark, one wait for the acks.
+"""Appends the batches that several clients sent to one partition together.
 
-Only ordinary batches are gathered. `JointAppends.take` says which these are; everything else is
-appended by `ReplicaManager.append`.
+They share one write, one advance of the high watermark and one wait for acknowledgements. Only
+ordinary batches are gathered, as defined in `JointAppends.take`. All others go through
+`ReplicaManager.append`, which first appends what is gathered, so the order of arrival is kept.
 """
 
 from __future__ import annotations
@@ -28,13 +28,24 @@ from raftlog.protocol.batches import (
 if TYPE_CHECKING:
     from raftlog.storage.log.appending import Appended
 
-# A gathered batch is copied. To write a larger one from the receive buffer is cheaper.
+# A gathered batch is copied. A larger one is cheaper to write straight from the receive buffer.
 BATCH_BYTES_MAX: Final = 32 * 1024
-# This counts all partitions. With more, they are appended before the end of the turn.
+# For all partitions together. Beyond it, batches are appended before the event loop's turn ends.
 GATHERED_BYTES_MAX: Final = 1024 * 1024
+
+# Indexes of the fields of `BatchHeader`. The headers here are plain tuples, which are faster.
+_LENGTH: Final = 1
+_ATTRIBUTES: Final = 5
+_BASE_TIMESTAMP: Final = 7
+_MAX_TIMESTAMP: Final = 8
+_PRODUCER_ID: Final = 9
+_PRODUCER_EPOCH: Final = 10
+_BASE_SEQUENCE: Final = 11
+_RECORD_COUNT: Final = 12
 
 Acks: TypeAlias = tuple[int, int]
 """A request's acks, 1 (this replica) or -1 (all in the ISR), and its timeout in ms."""
+_REQUIRED_ACKS: Final = 0  # An index into `Acks`.
 
 
 class Sender(Protocol):
@@ -73,13 +84,13 @@ class JointAppends:
         sender: Sender,
         is_transactional: bool,
     ) -> bool:
-        """Append `frame[start:end]` together with the others, if it is an ordinary batch.
+        """Gather `frame[start:end]` for the next append. Return False if the batch is not ordinary.
 
-        `is_transactional` describes the request.
+        An ordinary batch has no producer id, or is the next batch of a known producer. It is also
+        valid, and the topic's config does not require changing it. The caller passes any other
+        batch to `ReplicaManager.append`, which checks it in full and finds the error, if any.
 
-        An ordinary batch is the next one of a known producer, or without a producer, and neither
-        the topic's config nor an error concerns it. Any other is handled in full by
-        `ReplicaManager.append`, which finds the error.
+        `is_transactional` describes the request, not the batch.
         """
         leading = partition.leading
         intake = partition.intake
@@ -93,48 +104,50 @@ class JointAppends:
             return False
         if (
             len(leading.isr) < partition.min_insync_replicas
-            and sender.acks[0] == -1
+            and sender.acks[_REQUIRED_ACKS] == -1
             and not partition.has_enough_replicas()
         ):
             return False
         batch = sole_batch(frame, start, end)
         if batch is None:
             return False
+
         gathered = self._gathered.get(partition)
         if gathered is None:
             if not self._gathered:
-                self.now_ms, self.now_wall_ms = self._clock.monotonic_ms(), self._clock.wall_ms()
+                self.now_ms = self._clock.monotonic_ms()
+                self.now_wall_ms = self._clock.wall_ms()
             gathered = partition.gathered = self._gathered[partition] = Gathered(self, partition)
-        header = batch[0]
-        attributes = header[5]
-        producer_id = header[9]
-        gathered_bytes = gathered.size_bytes + size_bytes  # One write goes to one segment.
+
+        header, _ = batch
+        attributes = header[_ATTRIBUTES]
+        producer_id = header[_PRODUCER_ID]
+        gathered_bytes = gathered.size_bytes + size_bytes
+        # One write goes to one segment, and the header alone must show that the batch is allowed.
         if gathered_bytes > intake.segment_bytes or not intake.is_closed(
-            attributes, header[7], header[8], self.now_wall_ms
+            attributes, header[_BASE_TIMESTAMP], header[_MAX_TIMESTAMP], self.now_wall_ms
         ):
             return False
+
         if producer_id >= 0:
-            epoch, sequence, in_transaction = (
-                header[10],
-                header[11],
-                attributes & TRANSACTIONAL != 0,
-            )
-            expected = gathered.next_batches.get(producer_id) or partition.log.producers.next_batch(
-                producer_id
-            )
-            if (epoch, sequence, in_transaction) != expected or (
-                in_transaction and not is_transactional
-            ):
+            epoch = header[_PRODUCER_EPOCH]
+            sequence = header[_BASE_SEQUENCE]
+            in_transaction = attributes & TRANSACTIONAL != 0
+            # The log's producer state does not include the gathered batches yet.
+            expected = gathered.next_batches.get(producer_id)
+            if expected is None:
+                expected = partition.log.producers.next_batch(producer_id)
+            if (epoch, sequence, in_transaction) != expected:
                 return False
-            gathered.next_batches[producer_id] = (
-                epoch,
-                (sequence + header[12]) % SEQUENCE_END,
-                in_transaction,
-            )
+            if in_transaction and not is_transactional:
+                return False
+            next_sequence = (sequence + header[_RECORD_COUNT]) % SEQUENCE_END
+            gathered.next_batches[producer_id] = (epoch, next_sequence, in_transaction)
         elif attributes & TRANSACTIONAL:
             return False
+
         gathered.batches.append(batch)
-        gathered.senders.append((sender, header[12]))
+        gathered.senders.append((sender, header[_RECORD_COUNT]))
         gathered.size_bytes = gathered_bytes
         self.size_bytes += size_bytes
         return True
@@ -144,12 +157,14 @@ class JointAppends:
         gathered = self._gathered[partition]
         header, _ = gathered.batches.pop()
         gathered.senders.pop()
-        gathered.size_bytes -= header[1] + PREFIX_BYTES
-        if header[9] >= 0:
-            gathered.next_batches[header[9]] = (
-                header[10],
-                header[11],
-                header[5] & TRANSACTIONAL != 0,
+        gathered.size_bytes -= header[_LENGTH] + PREFIX_BYTES
+        producer_id = header[_PRODUCER_ID]
+        if producer_id >= 0:
+            # The same batch is expected from this producer again.
+            gathered.next_batches[producer_id] = (
+                header[_PRODUCER_EPOCH],
+                header[_BASE_SEQUENCE],
+                header[_ATTRIBUTES] & TRANSACTIONAL != 0,
             )
 
     def append(self) -> None:
@@ -179,14 +194,13 @@ class Gathered:
 
     def append(self) -> None:
         """Append all batches, and tell their senders."""
-        batches, senders, partition, joint = (
-            self.batches,
-            self.senders,
-            self._partition,
-            self._joint,
-        )
+        batches = self.batches
+        senders = self.senders
+        partition = self._partition
+        joint = self._joint
+        # Forget the expected sequences: another append may bring a batch or a transaction marker of
+        # these producers.
         if self.next_batches:
-            # The next append may be another one of these producers, or their marker.
             self.next_batches = {}
         if not batches:
             return
@@ -201,29 +215,33 @@ class Gathered:
             for sender, _ in senders:
                 sender.failed(error)
             return
+
         offset, last_offset, _, _, log_start_offset, _ = appended
+        # If the leader is the only member of the ISR, the append itself may commit the batches.
         if last_offset < (partition.leading or partition.role).high_watermark:
             for sender, count in senders:
                 sender.acknowledged(offset, log_start_offset)
                 offset += count
             return
-        waiting: dict[Acks, list[tuple[Sender, Offset]]] = {}  # Nearly all clients have the same.
+
+        # Senders with the same acks and timeout share one wait. Nearly all clients have the same.
+        waiting: dict[Acks, list[tuple[Sender, Offset]]] = {}
         for sender, count in senders:
             acks = sender.acks
-            if acks[0] == 1 and last_offset < partition.log.settled_offset:
+            if acks[_REQUIRED_ACKS] == 1 and last_offset < partition.log.settled_offset:
                 sender.acknowledged(offset, log_start_offset)
             elif acks in waiting:
                 waiting[acks].append((sender, offset))
             else:
                 waiting[acks] = [(sender, offset)]
             offset += count
-        for (replicas, timeout_ms), those in waiting.items():
-            wait = partition.wait_for_disk if replicas == 1 else partition.wait_for_acks
-            wait(appended, timeout_ms=timeout_ms).add_done_callback(partial(_finish, those))
+        for (required_acks, timeout_ms), waits in waiting.items():
+            wait = partition.wait_for_disk if required_acks == 1 else partition.wait_for_acks
+            wait(appended, timeout_ms=timeout_ms).add_done_callback(partial(_finish, waits))
 
 
 def _finish(waits: Sequence[tuple[Sender, Offset]], future: asyncio.Future[Appended]) -> None:
-    """The batches have their acks, or this has failed. `waits` has the first offset of each."""
+    """Tell each sender the outcome of the wait. `waits` has the first offset of each batch."""
     error = future.exception()
     if error is None:
         log_start_offset = future.result().log_start_offset

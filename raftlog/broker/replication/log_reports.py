@@ -1,12 +1,15 @@
-"""Tells the controller where this broker's logs of partitions without a leader end, and whether
-they can be trusted.
+"""Reports the logs of leaderless partitions to the controller, for an election.
 
-The answer to the second question must outlast a crash, so `storage.log_trust` keeps it on disk:
+A report says where the log ends and how far it can be trusted. The trust must survive a crash, so
+`LogTrust` keeps it on disk, in the inventory of each log directory:
 
-- A log is durable once it is in the ISR and on disk with `flush.messages=1`, until that config
-  changes.
-- A log is doubtful if it was created in the place of a lost one, or comes from an old copy of a
-  disk, until the controller no longer counts on what its replica had before.
+- A log is durable once it is in the ISR and on disk with `flush.messages=1`. It stays durable until
+  that config changes.
+- A log is untrusted if it replaces a lost one, or comes from a stale clone of a disk. It stays
+  untrusted until its replica is in sync under a leader, or is in none of the ISR, the eligible
+  leader replicas (ELR) and the last known ELR.
+
+Each round first saves the trust, and then sends the reports.
 """
 
 from __future__ import annotations
@@ -26,11 +29,11 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.storage.manager import LogManager
 
 REQUEST_TIMEOUT_MS: Final = 5_000
-# With all their epochs, they take 4 ms to encode and 7 ms to decode.
+# With all their epochs, this many logs take 4 ms to encode and 7 ms to decode.
 LOGS_PER_REQUEST_MAX: Final = 250
 EPOCHS_MAX: Final = 8  # In the report of one log.
 PARTITIONS_PER_SLICE: Final = 500  # Looked at in one turn of the event loop.
-# Between two rounds, so that they take a small share of the time with thousands of partitions.
+# The pause between two rounds. It keeps their share of the time small with thousands of partitions.
 PAUSE_MS_PER_PARTITION: Final = 0.05
 RETRY_PAUSE_MS: Final = 500
 
@@ -38,17 +41,21 @@ logger = logging.getLogger(__name__)
 
 
 class LogReports(OccasionalWork):
-    """Call `changed` after each change of the metadata, the settings or the roles."""
+    """Keeps the trust of the logs, and the controller's reports about them, up to date.
+
+    Call `changed` after each change of the metadata, the settings or the roles.
+    """
 
     def __init__(
         self, controller: ControllerRequests, logs: LogManager, hosted: HostedPartitions
     ) -> None:
-        super().__init__(self._keep_up, "reporting logs to the controller")
+        super().__init__(self._update_while_stale, "reporting logs to the controller")
         self._controller = controller
         self._logs = logs
         self._hosted = hosted
         self._is_stale = False
-        # With the epoch of the controller that has the report.
+        # The controller epoch, broker epoch and leader epoch of each partition's last report. A
+        # report is sent again when one of them changes.
         self._reported: dict[Partition, tuple[int, BrokerEpoch, LeaderEpoch]] = {}
         self._round = asyncio.Lock()
 
@@ -56,7 +63,7 @@ class LogReports(OccasionalWork):
         self._is_stale = True
         self.wake()
 
-    async def _keep_up(self) -> None:
+    async def _update_while_stale(self) -> None:
         while self._is_stale:
             self._is_stale = False
             if not await self.update():
@@ -70,7 +77,7 @@ class LogReports(OccasionalWork):
         Return False if something is left to do.
         """
         async with self._round:
-            leaderless, is_settled = await self._look()
+            leaderless, is_settled = await self._update_trust()
             self._reported = {
                 partition: self._reported[partition]
                 for partition in leaderless
@@ -80,8 +87,8 @@ class LogReports(OccasionalWork):
             for start in range(0, len(leaderless), LOGS_PER_REQUEST_MAX):
                 await self._report(leaderless[start : start + LOGS_PER_REQUEST_MAX])
         except UnsupportedVersion:
-            # The controller is Kafka's, or of an earlier release. The next one changes the image,
-            # and gets the reports.
+            # The controller runs Apache Kafka or an earlier release. The election of another
+            # controller changes the image, which starts a new round.
             pass
         except ApiError as error:
             logger.info(
@@ -92,7 +99,7 @@ class LogReports(OccasionalWork):
             return False
         return is_settled
 
-    async def _look(self) -> tuple[list[Partition], bool]:
+    async def _update_trust(self) -> tuple[list[Partition], bool]:
         """Bring the inventories up to date.
 
         Return the partitions without a leader, and False if a durable log is not on disk yet.
@@ -112,10 +119,10 @@ class LogReports(OccasionalWork):
             is_in_sync = state.leader != NO_NODE and hosted.node_id in state.isr
             if state.leader == NO_NODE:
                 leaderless.append(partition)
-            if name in logs.log_trust.untrusted and (
-                is_in_sync or hosted.node_id not in (*state.isr, *state.elr, *state.last_known_elr)
-            ):
-                logs.log_trust.untrusted.discard(name)
+            if name in logs.log_trust.untrusted:
+                is_candidate = hosted.node_id in (*state.isr, *state.elr, *state.last_known_elr)
+                if is_in_sync or not is_candidate:
+                    logs.log_trust.untrusted.discard(name)
             if partition.log.config.flush_messages == 1:
                 if name in logs.log_trust.durable or (
                     is_in_sync and partition.log.flusher.synced_offset >= partition.high_watermark
@@ -124,19 +131,32 @@ class LogReports(OccasionalWork):
                 elif is_in_sync:
                     is_settled = False
                     await self._sync(partition)
-        for name in list(logs.log_trust.durable | logs.log_trust.untrusted):
-            state = hosted.image.partition(name)
-            if state is None or hosted.node_id not in state.replicas:
-                logs.log_trust.untrusted.discard(name)
-            elif (
-                name in logs.log_trust.durable
-                and name not in hosted.by_name
-                and logs.get(name) is not None
-            ):
-                durable.add(name)  # It has no role yet.
-        logs.log_trust.durable = durable
+
+        self._forget_unassigned()
+        logs.log_trust.durable = durable | self._durable_without_role()
         await logs.log_trust.save()
         return leaderless, is_settled
+
+    def _is_assigned(self, name: TopicPartition) -> bool:
+        state = self._hosted.image.partition(name)
+        return state is not None and self._hosted.node_id in state.replicas
+
+    def _forget_unassigned(self) -> None:
+        """Forget the untrusted logs of replicas that this broker no longer has."""
+        untrusted = self._logs.log_trust.untrusted
+        for name in list(untrusted):
+            if not self._is_assigned(name):
+                untrusted.discard(name)
+
+    def _durable_without_role(self) -> set[TopicPartition]:
+        """Return the durable logs whose replicas are assigned here, but have no role yet."""
+        return {
+            name
+            for name in self._logs.log_trust.durable
+            if self._is_assigned(name)
+            and name not in self._hosted.by_name
+            and self._logs.get(name) is not None
+        }
 
     async def _sync(self, partition: Partition) -> None:
         log = partition.log
@@ -148,15 +168,15 @@ class LogReports(OccasionalWork):
     async def _report(self, partitions: Sequence[Partition]) -> None:
         image = self._hosted.image
         broker_epoch = self._hosted.own_broker_epoch
-        due = {
-            partition: stamp
-            for partition in partitions
-            if self._reported.get(partition)
-            != (stamp := (image.epoch, broker_epoch, partition.leader_epoch))
-            and self._hosted.by_name.get(partition.name) is partition
-            and partition.following is not None
-            and partition.following.leader == NO_NODE
-        }
+        due: dict[Partition, tuple[int, BrokerEpoch, LeaderEpoch]] = {}
+        for partition in partitions:
+            epochs = (image.epoch, broker_epoch, partition.leader_epoch)
+            is_hosted = self._hosted.by_name.get(partition.name) is partition
+            is_leaderless = (
+                partition.following is not None and partition.following.leader == NO_NODE
+            )
+            if is_hosted and is_leaderless and self._reported.get(partition) != epochs:
+                due[partition] = epochs
         if not due:
             return
         request = {
@@ -184,16 +204,17 @@ class LogReports(OccasionalWork):
             "end_offset": log.log_end_offset,
             "was_durable": partition.name in self._logs.log_trust.durable,
             "is_doubtful": is_doubtful,
-            # The controller believes an in-sync log without them, and they cost the most time.
+            # The controller needs no epochs for a trusted log that was in sync. They are the most
+            # expensive part of a report.
             "last_epochs": [] if was_in_sync and not is_doubtful else _last_epochs(partition),
             "high_watermark": partition.high_watermark,
         }
 
 
 def _last_epochs(partition: Partition) -> list[dict[str, int]]:
-    """Return the newest epochs that have records.
+    """Return the newest leader epochs that have records.
 
-    They show whether the log contains another one.
+    The controller uses them to find out whether this log contains another replica's log.
     """
     epochs = partition.log.epochs
     end_offset = partition.log.log_end_offset

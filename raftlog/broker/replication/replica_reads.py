@@ -27,7 +27,8 @@ from raftlog.protocol.repair_requests import VERSION
 CONNECT_TIMEOUT_MS: Final = 3000
 READ_TIMEOUT_MS: Final = 120_000  # The other broker may have to inspect a whole segment first.
 WATCH_INTERVAL_S: Final = 1.0
-IDLE_S: Final = 5.0  # Then a connection is closed.
+# A connection is closed after this long without a request.
+IDLE_S: Final = 5.0
 
 
 class ReplicaRead(msgspec.Struct, frozen=True, kw_only=True):
@@ -61,10 +62,10 @@ class ReplicaReads:
         self._settings = settings
         self._login = login
         self._idle: dict[NodeId, tuple[PeerConnection, asyncio.TimerHandle]] = {}
-        self._turns: defaultdict[NodeId, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._request_locks: defaultdict[NodeId, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     def can_ask(self, node_id: NodeId) -> bool:
-        """False for a broker of Apache Kafka or of an earlier release."""
+        """True if the broker supports the request. Apache Kafka and earlier releases do not."""
         broker = self._hosted.image.brokers.get(node_id)
         return broker is not None and REPAIR_FEATURE in broker.features
 
@@ -80,7 +81,7 @@ class ReplicaReads:
             "high_watermark": partition.high_watermark,
             "is_check_only": is_check_only,
         }
-        async with self._turns[node_id]:
+        async with self._request_locks[node_id]:
             peer = await self._connected(node_id)
             watch = asyncio.get_running_loop().create_task(self._close_if_gone(node_id, peer))
             try:
@@ -95,10 +96,8 @@ class ReplicaReads:
                 raise
             finally:
                 watch.cancel()
-            self._idle[node_id] = (
-                peer,
-                asyncio.get_running_loop().call_later(IDLE_S, self._drop, node_id),
-            )
+            timer = asyncio.get_running_loop().call_later(IDLE_S, self._close_idle, node_id)
+            self._idle[node_id] = (peer, timer)
         return ReplicaRead(
             error_code=ErrorCode(response.error_code),
             next_offset=response.next_offset,
@@ -110,7 +109,7 @@ class ReplicaReads:
 
     def close(self) -> None:
         for node_id in list(self._idle):
-            self._drop(node_id)
+            self._close_idle(node_id)
 
     async def _connected(self, node_id: NodeId) -> PeerConnection:
         if node_id in self._idle:
@@ -133,7 +132,7 @@ class ReplicaReads:
         )
 
     async def _close_if_gone(self, node_id: NodeId, peer: PeerConnection) -> None:
-        """End the wait for a broker that was fenced or has restarted: its machine may never answer."""
+        """Close the connection when the broker is fenced or restarts: it may never answer."""
         epoch = self._live_epoch(node_id)
         while epoch is not None and self._live_epoch(node_id) == epoch:  # noqa: ASYNC110
             await asyncio.sleep(WATCH_INTERVAL_S)
@@ -143,7 +142,7 @@ class ReplicaReads:
         broker = self._hosted.image.brokers.get(node_id)
         return None if broker is None or broker.fenced else broker.epoch
 
-    def _drop(self, node_id: NodeId) -> None:
+    def _close_idle(self, node_id: NodeId) -> None:
         peer, timer = self._idle.pop(node_id)
         timer.cancel()
         peer.close()

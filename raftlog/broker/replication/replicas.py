@@ -1,5 +1,10 @@
-"""All partitions that this broker hosts: append, read and delete records, and regular tasks such as
-retention.
+"""The replica manager: appends to, reads and deletes records of all partitions of this broker.
+
+It also runs the periodic tasks: checkpoints of high watermarks, ISR shrinks and retention.
+
+An append with acks=all is acknowledged only after the high watermark has passed it. An append with
+acks=1 is acknowledged when it is in the leader's log, and on disk if `flush.messages` requires
+that. A disk error takes the whole log directory offline, with all its partitions.
 """
 
 from __future__ import annotations
@@ -118,15 +123,17 @@ class ReplicaManager:
         *,
         on_disk_failure: Callable[[str], None] | None = None,
     ) -> None:
-        """`on_disk_failure` gets one line when this node can't continue without a failed log
-        directory: it should stop.
+        """Create the parts of replication, and connect them.
+
+        `on_disk_failure` is called with a one-line reason when a log directory fails and the node
+        can't continue without it. The node should then stop.
         """
         self._clock = environment.clock
         self._settings = settings
         self._logs = logs
         logs.on_failure = self._directory_failed
         self._on_disk_failure = on_disk_failure
-        # A log directory went offline, and others continue.
+        # Called when a log directory goes offline and the node continues with the others.
         self.on_directory_failure: Callable[[], None] = lambda: None
         self._disk_failed = False
         self._hosted = HostedPartitions(node_id)
@@ -207,12 +214,14 @@ class ReplicaManager:
         self._background = BackgroundTasks()
 
     def registered(self, broker_epoch: BrokerEpoch) -> None:
-        """Act under this epoch from now on."""
+        """Use this broker epoch from now on."""
         self._hosted.own_broker_epoch = self._logs.log_trust.broker_epoch = broker_epoch
 
     def set_isolation_check(self, is_cut_off: Callable[[], bool]) -> None:
-        """While `is_cut_off()` is True, an offset after the log end is not an error: a new leader
-        may have it.
+        """Set the function that tells whether this broker is cut off from the controllers.
+
+        While it returns True, an offset beyond the log end is not out of range, because a new
+        leader may have it.
         """
         self._fetch_service.is_cut_off = is_cut_off
 
@@ -231,13 +240,11 @@ class ReplicaManager:
 
     @property
     def is_cut_off(self) -> bool:
-        """True if other brokers may lead its partitions by now."""
+        """True if this broker is cut off from the controllers, so its leadership may be stale."""
         return self._fetch_service.is_cut_off()
 
     def start(self) -> None:
-        """Start the regular tasks (checkpoints of high watermarks, ISR shrinks, retention) and the
-        log cleaner.
-        """
+        """Start the periodic tasks, the log cleaner, and work that the last run left unfinished."""
         settings = self._settings
         self._every(
             settings.replica_high_watermark_checkpoint_interval_ms,
@@ -314,15 +321,14 @@ class ReplicaManager:
         return self._hosted.image
 
     def topic_name(self, topic_id: TopicId) -> TopicName | None:
-        """By the image applied last."""
+        """Return the name of a topic according to the image that was applied last."""
         name: TopicName | None = self.image.topic_names.get(topic_id)
         return name
 
     def leader_of(self, partition: TopicPartition) -> tuple[NodeId, LeaderEpoch]:
-        """Return the leader and its epoch according to the image, (-1, -1) if there is none or this
-        broker is cut off.
+        """Return the leader and its epoch according to the image.
 
-        Source: KIP-951.
+        Return (-1, -1) if there is none, or if this broker is cut off. Source: KIP-951.
         """
         return (NO_NODE, NO_LEADER_EPOCH) if self.is_cut_off else self._hosted.leader_of(partition)
 
@@ -334,7 +340,7 @@ class ReplicaManager:
         self._roles.apply(image, delta)
 
     def freeze(self) -> None:
-        """Take no more roles: this process must stop."""
+        """Ignore further changes of roles, because this process must stop."""
         self._roles.freeze()
 
     async def wait_until_created(self) -> None:
@@ -363,20 +369,17 @@ class ReplicaManager:
     # --- Appending ---
 
     def admit(self, partition: TopicPartition, records: Buffer) -> Buffer | UnopenedBatch:
-        """Return what a client sent as the topic's config wants it, to be appended.
+        """Check a client's records against the topic's config, and return them ready to append.
 
-        See `Intake.admit`.
-
-        Raises NotLeaderOrFollower, UnknownTopicOrPartition, InvalidTopic for an internal topic.
+        See `Intake.admit`. Raises NotLeaderOrFollower, UnknownTopicOrPartition, and InvalidTopic
+        for an internal topic.
         """
         if partition.topic in INTERNAL_TOPICS:
             raise InvalidTopic(f"clients can't write to the internal topic {partition.topic}")
         hosted = self._hosted.find(partition)
-        return (
-            records
-            if hosted.leading is None
-            else hosted.intake.admit(records, self._clock.wall_ms())
-        )
+        if hosted.leading is None:
+            return records  # `append` refuses them.
+        return hosted.intake.admit(records, self._clock.wall_ms())
 
     def append(
         self,
@@ -388,19 +391,21 @@ class ReplicaManager:
         internal: bool = False,
         verification: Verification | None = None,
     ) -> Appended | asyncio.Future[Appended]:
-        """Append batches; a client's must have passed `admit`.
+        """Append batches as the leader. A client's batches must have passed `admit`.
 
-        `records` may be the receive buffer: it is not kept.
+        `records` may be the receive buffer, because it is not kept. A client's transactional batch
+        needs an open transaction of its producer in the partition, or a `verification`.
 
-        A client's transactional batch needs an open transaction of its producer in the partition,
-        or a `verification`.
+        The result depends on `acks`:
 
-        With acks 0 and 1 the result comes at once. With acks -1 it is a future, unless the high
-        watermark has already passed the batches; it fails with RequestTimedOut, NotLeaderOrFollower
-        or NotEnoughReplicasAfterAppend. With acks 1 it is a future as well if the topic's
-        `flush.messages` wants the batches on disk first. Raises NotLeaderOrFollower,
-        UnknownTopicOrPartition, NotEnoughReplicas, InvalidRequiredAcks, KafkaStorageError and what
-        `Log.append_as_leader` raises.
+        - 0: it is returned at once.
+        - 1: it is returned at once, unless `flush.messages` requires an fsync first. Then it is a
+          future.
+        - -1: it is a future, unless the high watermark has already passed the batches. The future
+          can fail with RequestTimedOut, NotLeaderOrFollower or NotEnoughReplicasAfterAppend.
+
+        Raises NotLeaderOrFollower, UnknownTopicOrPartition, NotEnoughReplicas, InvalidRequiredAcks,
+        KafkaStorageError, and the errors of `Log.append_as_leader`.
         """
         if acks not in (-1, 0, 1):
             raise InvalidRequiredAcks(f"acks must be -1, 0 or 1, not {acks}")
@@ -453,12 +458,13 @@ class ReplicaManager:
         first_sequence: int,
         transaction_version: int = 0,
     ) -> Verification | None:
-        """Return what a transactional batch needs to be appended, once the transaction coordinator
-        has confirmed the transaction.
+        """Begin to verify a producer's transaction with the transaction coordinator.
 
-        Return None if there is nothing to confirm, because the producer has an open transaction in
-        the partition. An end marker makes the result worthless: `append` then raises
-        InvalidTxnState. Raises InvalidProducerEpoch. Source: KIP-890.
+        Pass the result to `append` after the coordinator has confirmed the transaction. If an end
+        marker arrives in between, `append` raises InvalidTxnState. Return None if no verification
+        is needed, because the producer has an open transaction in the partition.
+
+        Raises InvalidProducerEpoch. Source: KIP-890.
         """
         hosted = self._hosted.find(partition)
         hosted.require_leader()
@@ -575,19 +581,17 @@ class ReplicaManager:
         epoch: int,
         connection: Connection,
     ) -> Fetched | None:
-        """As `fetch` and `sent`, for a consumer that may read this partition.
+        """Do `fetch` and `sent` in one step, for a consumer that is authorized for the partition.
 
-        Return None unless the whole response is one range of a file.
+        This is the fast path. Return None unless the whole response is one range of a file.
         """
         partition = self._hosted.by_topic(target.topic).get(target.partition)
-        fetched = (
-            None
-            if partition is None
-            else self._requests.serve_range(
-                limits, target, partition, session_id, epoch, connection
-            )
+        if partition is None:
+            return None
+        fetched = self._requests.serve_range(
+            limits, target, partition, session_id, epoch, connection
         )
-        if partition is not None and fetched is not None:
+        if fetched is not None:
             partition.bytes_out += len(fetched.records)
         return fetched
 
@@ -612,7 +616,8 @@ class ReplicaManager:
     def partitions_of(self, topic: TopicName | TopicId) -> Mapping[int, Partition]:
         """Return the hosted partitions of a topic by index.
 
-        A result that is kept may lack new ones, but a removed one never leads again.
+        A caller may keep the result. It may then lack new partitions, but a partition that was
+        removed never becomes a leader again.
         """
         return self._hosted.by_topic(topic)
 
@@ -634,8 +639,10 @@ class ReplicaManager:
 
     @property
     def offline_count(self) -> int:
-        """The number of partitions whose log directory is offline, whose log is gone or blocked, or
-        whose records can't be set aside.
+        """The number of offline partitions.
+
+        A partition is offline if its log directory has failed, if its log is gone or blocked, or if
+        its records can't be set aside.
         """
         return len(self._hosted.offline) + len(self.missing.names) + len(self.aside.waiting)
 
@@ -667,22 +674,21 @@ class ReplicaManager:
         return CommittedLog(hosted, self._hosted, self._leaders.first_loads, self._replay_failed)
 
     def _replay_failed(self, partition: Partition, error: Exception) -> KafkaStorageError:
-        """Coordinators still read for a moment after `abandon`.
+        """Return the error for a coordinator's failed read.
 
-        That is no failure of a log directory.
+        Coordinators still read for a moment after `abandon`. Such an error must not take a log
+        directory offline.
         """
-        return (
-            KafkaStorageError(str(error))
-            if self._disk_failed
-            else self.storage_failed(partition, error)
-        )
+        if self._disk_failed:
+            return KafkaStorageError(str(error))
+        return self.storage_failed(partition, error)
 
     def is_leader(self, partition: TopicPartition) -> bool:
         hosted = self._hosted.by_name.get(partition)
         return hosted is not None and hosted.leading is not None and not hosted.offline
 
     def high_watermark(self, partition: TopicPartition) -> Offset:
-        """Of a hosted partition. Raises UnknownTopicOrPartition or NotLeaderOrFollower."""
+        """Return the high watermark. Raises UnknownTopicOrPartition, NotLeaderOrFollower."""
         return self._hosted.find(partition).high_watermark
 
     def producers(self, partition: TopicPartition) -> list[tuple[ProducerId, ProducerState]]:
@@ -718,9 +724,11 @@ class ReplicaManager:
         hosted.require_leader(leader_epoch)
         try:
             if timestamp_ms in (LATEST_TIERED_TIMESTAMP_MS, EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS):
-                return await self._tiered_end(
+                return await self._archived_end(
                     hosted, is_last=timestamp_ms == LATEST_TIERED_TIMESTAMP_MS
                 )
+            # If records have left the local log and this broker has no archive, the search must
+            # fail. A search of the local log alone could return a wrong offset.
             is_remote = log.config.remote_storage_enable and (
                 self.archive is not None or log.earliest_offset < log.log_start_offset
             )
@@ -735,13 +743,14 @@ class ReplicaManager:
         except StoreError as error:
             raise KafkaStorageError(str(error)) from error
         except (StorageError, KafkaStorageError) as error:
+            # A move deletes the files of the old log. That is not a failure of the disk.
             if hosted.log is not log:
                 raise NotLeaderOrFollower(
                     f"{partition} has moved to another log directory"
                 ) from error
             raise self.storage_failed(hosted, error) from error
 
-    async def _tiered_end(self, partition: Partition, *, is_last: bool) -> TimestampedOffset:
+    async def _archived_end(self, partition: Partition, *, is_last: bool) -> TimestampedOffset:
         """Return the last offset in the archive, or the first one that is not there.
 
         Raises StoreError. Source: KIP-1005, KIP-1023.
@@ -781,9 +790,9 @@ class ReplicaManager:
         return error if isinstance(error, KafkaStorageError) else KafkaStorageError(str(error))
 
     def _directory_failed(self, directory: LogDirectory) -> None:
-        """Take the partitions in a failed directory offline.
+        """Take the partitions of a failed log directory offline.
 
-        The others continue if the node can.
+        If the node can continue without that directory, its other partitions stay online.
         """
         lost = [
             partition
@@ -794,7 +803,8 @@ class ReplicaManager:
         for partition in lost:
             self._hosted.take_offline(partition)
             self._leaders.changed(partition)
-            # It may have heard otherwise: see DirectoryMoves.
+            # During a move, the controller may already have been told the target directory. It must
+            # know that the replica is in the failed one. See `DirectoryMoves`.
             self._assignments.submit((partition.topic_id, partition.name.partition), directory.id)
         for partition in led:
             self._roles.tell_listeners(partition, Change.FOLLOWS, True)
@@ -806,7 +816,7 @@ class ReplicaManager:
             return
         self.on_directory_failure()
         if lost:
-            # Later: a fetcher may have called this.
+            # Update the fetchers in the next turn, because one of them may be the caller.
             asyncio.get_running_loop().call_soon(lambda: self._leaders.apply(self.image))
 
     async def checkpoint_high_watermarks(self) -> None:
@@ -822,7 +832,8 @@ class ReplicaManager:
 
     def _moved(self, partition: Partition) -> None:
         self._isr_settled(partition)
-        self.reports.changed()  # Another directory vouches for the log now.
+        # The trust in the log must be saved in the inventory of its new directory.
+        self.reports.changed()
 
     def _synced(self, partition: Partition) -> None:
         partition.synced(now_ms=self._clock.monotonic_ms(), brokers=self.image.brokers)
@@ -848,23 +859,19 @@ class ReplicaManager:
                     sorted(change.removed),
                 )
                 self._isr_changes.submit(partition, change)
-            partition.advance_high_watermark(
-                now_ms=now_ms, brokers=self.image.brokers
-            )  # A replica that stalled while it joined no longer holds it back.
+            # A replica that stalled while it was joining the ISR stops holding back the watermark.
+            partition.advance_high_watermark(now_ms=now_ms, brokers=self.image.brokers)
 
     def _stable_offset(self, name: TopicPartition) -> Offset | None:
-        """Return the offset up to which the log may be compacted: nothing below is truncated any
-        more.
-        """
+        """Return the offset up to which the log may be compacted: no truncation goes below it."""
         partition = self._hosted.by_name.get(name)
         return None if partition is None or partition.offline else partition.last_stable_offset
 
     def _is_everywhere(self, name: TopicPartition) -> bool:
         """True if all replicas have the committed records.
 
-        One that a move is adding counts, too: it may have copied older ones.
-
-        A broker that is cut off does not know who is in sync.
+        A replica that a reassignment is adding counts too, because it may have fetched older
+        records. Return False while this broker is cut off: it does not know the current ISR.
         """
         state = self.image.partition(name)
         return (
@@ -879,15 +886,15 @@ class ReplicaManager:
             try:
                 if self._hosted.by_name.get(partition.name) is partition:
                     await partition.log.segments.check_expired(now_ms, partition.log.check_newest)
-                if self._hosted.by_name.get(
-                    partition.name
-                ) is partition and partition.delete_old_segments(now_ms):
+                # Check again: the replica may have been removed during the await.
+                is_hosted = self._hosted.by_name.get(partition.name) is partition
+                if is_hosted and partition.delete_old_segments(now_ms):
                     self._leaders.log_start_moved(partition)
             except RecordsDamaged:
-                pass  # The repair comes first.
+                pass  # Retention waits until the damage is repaired.
             except (StorageError, KafkaStorageError) as error:
                 self.storage_failed(partition, error)
-            # One partition at a time: a thousand of them must not hold the loop.
+            # One partition at a time: a thousand of them must not block the event loop.
             await asyncio.sleep(0)
         await self.aside.expire(now_ms)
 

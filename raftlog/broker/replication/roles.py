@@ -1,5 +1,17 @@
-"""Applies the cluster image to the partitions of this broker: which it leads, which it follows,
-which it no longer hosts.
+"""Applies the cluster image: which partitions this broker leads, follows or no longer hosts.
+
+The work is done in slices. Each has a budget of logs and roles, so that thousands of partitions do
+not block the event loop. A background task runs the later slices, always with the latest image.
+
+For one partition, the steps are:
+
+1. Remove the replica if it is no longer assigned here, or belongs to a deleted topic. `SetAside`
+   decides whether its log is deleted or kept.
+2. Open or create the log. If the log is in an offline directory or is gone, the replica stays
+   offline: an empty log must not silently take the place of one that had records.
+3. Give the replica its role.
+
+At the end of a slice, the fetchers are updated if that is due, and then the listeners are called.
 """
 
 from __future__ import annotations
@@ -42,9 +54,9 @@ if TYPE_CHECKING:
     from raftlog.storage.log.log import Log
     from raftlog.storage.manager import LogManager
 
-# Logs that are created or deleted at once. One takes 0.3 ms, or 2 ms on a busy disk.
+# The logs that `apply` itself creates or deletes. One takes 0.3 ms, or 2 ms on a busy disk.
 LOGS_PER_IMAGE_MAX: Final = 8
-# The others have their turn a few at a time, so that the event loop is not held.
+# The logs that the background task creates or deletes in one turn of the event loop.
 LOGS_PER_SLICE_MAX: Final = 4
 # Partitions that get their role in one turn of the event loop. One takes up to 0.05 ms.
 ROLES_PER_SLICE_MAX: Final = 100
@@ -55,7 +67,7 @@ CONFIGS_KEPT_MAX: Final = 1_000  # Most topics have the same few configs.
 # Fetchers get new partitions in larger groups, since each group costs a request.
 SLICES_PER_FETCH: Final = 16
 
-# The last item is True if this broker led the partition before.
+# A change of role. The last item is True if this broker led the partition before.
 _Role = tuple[Partition, Change, bool]
 
 OnElected = Callable[[int, LeaderEpoch], None]
@@ -66,9 +78,7 @@ logger = logging.getLogger(__name__)
 
 
 class _Changes:
-    """The partitions that changed their role, and how many more logs and partitions may change in
-    this step.
-    """
+    """The changes of roles in one slice, and the budget that is left for more."""
 
     __slots__ = ("logs_left", "roles", "roles_left")
 
@@ -99,9 +109,14 @@ class ReplicaRoles:
         on_placed: Callable[[Replica, DirectoryId], None],
         on_unsettled: Callable[[Partition], None],
     ) -> None:
-        """`on_isr_settled` is called when a partition's high watermark may move, `on_placed` if a
-        replica is in another directory than the image says. See `Partition` for `on_unsettled`.
-        `on_applied` is called when roles or configs may have changed.
+        """Create the roles of a broker that has not seen an image yet.
+
+        The callbacks are called as follows:
+
+        - `on_applied`: when roles or configs may have changed.
+        - `on_isr_settled`: when the high watermark of a partition may move.
+        - `on_placed`: when a replica is in another directory than the image says.
+        - `on_unsettled`: see `Partition`.
         """
         self._settings = settings
         self._clock = clock
@@ -117,14 +132,15 @@ class ReplicaRoles:
         self.missing = MissingLogs(logs, hosted, on_placed=on_placed, on_accepted=self._apply_later)
         self._applied_first = False
         self._is_frozen = False
-        # Assigned to this broker, but without a log, or in a former role. A plain dict gets slower
-        # with each first key that is removed.
+        # The queue of partitions that still need a log or a new role. It is an OrderedDict because
+        # a plain dict gets slower with each first key that is removed.
         self._later: OrderedDict[TopicPartition, None] = OrderedDict()
-        # They come to `_later` in slices, because there are so many.
-        self._unlisted: deque[tuple[TopicName, Iterator[int]]] = deque()
+        # The remaining partition indexes of very large topics. They enter `_later` in slices.
+        self._unqueued: deque[tuple[TopicName, Iterator[int]]] = deque()
         # No longer hosted, but their logs are still there.
         self._to_delete: dict[TopicPartition, Partition] = {}
-        self._work: asyncio.Task[None] | None = None  # Does what is left in these three.
+        # The background task that empties `_later`, `_unqueued` and `_to_delete`.
+        self._work: asyncio.Task[None] | None = None
         self._config_of = lru_cache(CONFIGS_KEPT_MAX)(self._resolve)
         self._listeners: dict[TopicName, list[tuple[OnElected, OnResigned, OnFollows]]] = (
             defaultdict(list)
@@ -160,8 +176,8 @@ class ReplicaRoles:
     def _apply_later(self, names: Iterable[TopicPartition]) -> None:
         if not self._is_frozen:
             self._later.update(dict.fromkeys(names))
-        if (self._later or self._unlisted or self._to_delete) and self._work is None:
-            self._work = asyncio.get_running_loop().create_task(self._work_off())
+        if (self._later or self._unqueued or self._to_delete) and self._work is None:
+            self._work = asyncio.get_running_loop().create_task(self._run_deferred())
         self._on_applied()
 
     def _unblock(self) -> None:
@@ -179,7 +195,7 @@ class ReplicaRoles:
         """
         self.freeze()
         self._later.clear()
-        self._unlisted.clear()
+        self._unqueued.clear()
         self.missing.abandon()
 
     def abandon(self) -> None:
@@ -192,16 +208,16 @@ class ReplicaRoles:
         while self._work is not None:
             await asyncio.wait([self._work])
 
-    async def _work_off(self) -> None:
+    async def _run_deferred(self) -> None:
         try:
-            await lasting(self._apply_rest, "applying the metadata to partitions")
+            await lasting(self._apply_deferred, "applying the metadata to partitions")
         finally:
             self._work = None
 
-    async def _apply_rest(self) -> None:
+    async def _apply_deferred(self) -> None:
         for slice_number in count(1):
             await asyncio.sleep(0)
-            self._list_some()
+            self._queue_next_slice()
             if not self._later and not self._to_delete:
                 break
             with self._changing(
@@ -216,16 +232,16 @@ class ReplicaRoles:
         self._leaders.apply(self._hosted.image)
         self._on_applied()
 
-    def _list_some(self) -> None:
-        while self._unlisted:
-            name, indexes = self._unlisted[0]
+    def _queue_next_slice(self) -> None:
+        while self._unqueued:
+            name, indexes = self._unqueued[0]
             if some := [
                 (TopicPartition(name, index), None)
                 for index in islice(indexes, PARTITIONS_PER_SLICE_MAX)
             ]:
                 self._later.update(some)
                 return
-            self._unlisted.popleft()
+            self._unqueued.popleft()
 
     def _apply_one(self, name: TopicPartition, changes: _Changes) -> None:
         try:
@@ -239,16 +255,20 @@ class ReplicaRoles:
 
     @contextmanager
     def _changing(self, logs: int, *, follow: bool = True) -> Iterator[_Changes]:
-        """Collect changes of roles, then call the listeners, and the fetchers if `follow` is True."""
+        """Run one slice, with a budget of `logs` logs to create or delete.
+
+        Afterwards, update the fetchers if `follow` is True, and call the listeners.
+        """
         changes = _Changes(logs)
         problem: Exception | None = None
         try:
             yield changes
         except KafkaStorageError:  # No log directory is left.
             self._later.clear()
-            self._unlisted.clear()
+            self._unqueued.clear()
             return
         except Exception as error:
+            # Roles that have already changed must reach the fetchers and listeners first.
             problem = error
         if follow:
             self._leaders.apply(self._hosted.image)
@@ -262,18 +282,12 @@ class ReplicaRoles:
             for partition in self._hosted.of_topic(topic_id):
                 assert partition.name.topic == name
                 self._remove(partition, changes)
-            for partition_name in [
-                found
-                for found, offline_id in self._hosted.offline.items()
-                if offline_id == topic_id
-            ]:
+            for partition_name in _of_topic(self._hosted.offline, topic_id):
                 del self._hosted.offline[partition_name]
-            for partition_name in [
-                found for found, missing_id in self.missing.names.items() if missing_id == topic_id
-            ]:
+            for partition_name in _of_topic(self.missing.names, topic_id):
                 self.missing.forget(partition_name)
         if delta.deleted_topics:
-            # A log of those topics may have been in their way.
+            # Retry the replicas without a log: a deleted topic's log may have had their name.
             self._later.update(dict.fromkeys(self.missing.names))
         for name in sorted(delta.changed_topics):
             topic = image.topics.get(name)
@@ -291,7 +305,10 @@ class ReplicaRoles:
             self._brokers_changed(list(self._hosted))
 
     def _brokers_changed(self, partitions: Sequence[Partition]) -> None:
-        """A fenced broker does not hold back the high watermark. An unfenced one may join ISRs."""
+        """Check the high watermarks and ISRs again after brokers were fenced or unfenced.
+
+        A fenced broker does not hold back the high watermark. An unfenced one may join ISRs.
+        """
         if self._is_frozen:
             return
         if len(partitions) > PARTITIONS_PER_SLICE_MAX:
@@ -308,10 +325,11 @@ class ReplicaRoles:
     def _apply_topic(
         self, name: TopicName, image: MetadataImage, indexes: Collection[int], changes: _Changes
     ) -> None:
+        """Apply the image to these partitions of a topic. Queue those that exceed the budget."""
         if len(indexes) > PARTITIONS_PER_SLICE_MAX:
             rest = iter(indexes)
             indexes = list(islice(rest, PARTITIONS_PER_SLICE_MAX))
-            self._unlisted.append((name, rest))
+            self._unqueued.append((name, rest))
         if changes.roles_left <= 0:
             self._later.update((TopicPartition(name, index), None) for index in indexes)
             return
@@ -337,33 +355,46 @@ class ReplicaRoles:
                 self._later[partition] = None
                 continue
             if hosted is None:
-                self._delete_log(partition, changes)  # A former one may still be there.
-                if self._is_out_of_reach(partition, topic.topic_id, state):
-                    self._hosted.offline[partition] = topic.topic_id
-                    continue
-                if self._logs.get(partition) is None:
-                    if (rival := self._logs.rival_of(partition)) is not None:
-                        # Its topic may have been deleted a moment ago.
-                        self._delete_log(rival, changes)
-                    if changes.logs_left <= 0:
-                        self._later[partition] = None
-                        continue
-                    if self.missing.holds_back(partition, topic.topic_id, state):
-                        continue
-                    changes.logs_left -= 1
-                try:
-                    hosted = self._add(
-                        partition,
-                        topic.topic_id,
-                        self._config_of(frozenset(image.topic_configs(name).items())),
-                        state,
-                    )
-                except FilesHeld:
-                    # The log of another topic was in its place, and is not renamed yet.
-                    self.missing.holds_back(partition, topic.topic_id, state)
+                hosted = self._open_replica(partition, topic.topic_id, state, image, changes)
+                if hosted is None:
                     continue
             changes.roles_left -= 1
             self._become(hosted, state, changes)
+
+    def _open_replica(
+        self,
+        name: TopicPartition,
+        topic_id: TopicId,
+        state: PartitionImage,
+        image: MetadataImage,
+        changes: _Changes,
+    ) -> Partition | None:
+        """Host a replica, and create its log if needed. Return None if it is offline or queued."""
+        # The log of a removed replica with this name may still wait for its deletion.
+        self._delete_log(name, changes)
+        if self._is_in_offline_directory(name, topic_id, state):
+            self._hosted.offline[name] = topic_id
+            return None
+
+        if self._logs.get(name) is None:
+            # On a disk that ignores case, another topic's log may have the same directory name.
+            # That topic may have been deleted a moment ago.
+            if (rival := self._logs.rival_of(name)) is not None:
+                self._delete_log(rival, changes)
+            if changes.logs_left <= 0:
+                self._later[name] = None
+                return None
+            if self.missing.holds_back(name, topic_id, state):
+                return None
+            changes.logs_left -= 1
+
+        try:
+            config = self._config_of(frozenset(image.topic_configs(name.topic).items()))
+            return self._add(name, topic_id, config, state)
+        except FilesHeld:
+            # The log of another topic has this name, and can't be renamed yet.
+            self.missing.holds_back(name, topic_id, state)
+            return None
 
     def _resolve(self, overrides: frozenset[tuple[str, str]]) -> TopicConfig:
         return TopicConfig.resolve(self._settings, dict(overrides))
@@ -373,7 +404,7 @@ class ReplicaRoles:
             self._assigned_directory(state) == DIRECTORY_LOST
             and (directory := self._logs.directory_of(partition.name)) is not None
         ):
-            # It got its log while the loss was being reported.
+            # The replica got its log while the loss was being reported. Correct that report.
             self._on_placed((partition.topic_id, partition.name.partition), directory.id)
         led = partition.leading is not None
         now_ms = self._clock.monotonic_ms()
@@ -396,27 +427,25 @@ class ReplicaRoles:
     def _assigned_directory(self, state: PartitionImage) -> DirectoryId:
         return state.directory_of(self._node_id)
 
-    def _is_out_of_reach(
+    def _is_in_offline_directory(
         self, name: TopicPartition, topic_id: TopicId, state: PartitionImage
     ) -> bool:
-        """True if the replica's log is in a directory that is offline.
+        """True if the replica's log is, or may be, in a log directory that is offline.
 
         Neither an empty log nor the source of a move may take its place.
 
-        Before the controller has heard where a new replica is, it can only be found by looking. If
-        that fails, the controller is told that the replica is lost.
+        The metadata does not name the directory of a new replica until the broker has reported it.
+        If such a replica is in the ISR, and only an offline directory could have its log, it is
+        reported to the controller as lost.
         """
         directory = self._assigned_directory(state)
         if self._logs.is_offline(directory):
             return True
         if self._logs.get(name) is not None:
             return False
-        if (
-            directory.int >= RESERVED_UUIDS_MAX
-            or not self._logs.offline
-            or state.partition_epoch == 0
-            or self._node_id not in state.isr
-        ):
+        is_directory_known = directory.int >= RESERVED_UUIDS_MAX
+        may_have_records = state.partition_epoch != 0 and self._node_id in state.isr
+        if is_directory_known or not self._logs.offline or not may_have_records:
             return False
         self._on_placed((topic_id, name.partition), DIRECTORY_LOST)
         return True
@@ -465,6 +494,7 @@ class ReplicaRoles:
             self._leaders.aside.remove(partition)
 
     def _set_strays_aside(self, image: MetadataImage) -> None:
+        """Take logs out of use that the image does not assign here, and duplicates."""
         # Several disks may have a log of one name, each perhaps of another topic.
         for directory in self._logs.directories:
             for log in list(directory.logs.values()):
@@ -524,11 +554,11 @@ class ReplicaRoles:
         on_resigned: OnResigned,
         on_follows: OnFollows,
     ) -> None:
-        """Call `on_elected` and `on_resigned` when this broker begins or stops to lead a partition
-        of `topic`.
+        """Call the listeners when this broker's role in a partition of `topic` changes.
 
+        `on_elected` is called when it becomes the leader, and `on_resigned` when it stops leading.
         For a new leader epoch of a partition that it already leads, both are called. `on_follows`
-        is called for each leader epoch in which it follows. For partitions that it hosts now,
+        is called for each leader epoch in which it follows. For partitions that it already hosts,
         `on_elected` or `on_follows` is called at once.
         """
         self._listeners[topic].append((on_elected, on_resigned, on_follows))
@@ -546,3 +576,7 @@ class ReplicaRoles:
                 on_elected(partition.name.partition, partition.leader_epoch)
             elif change is Change.FOLLOWS and self._hosted.by_name.get(partition.name) is partition:
                 on_follows(partition.name.partition)
+
+
+def _of_topic(topic_ids: dict[TopicPartition, TopicId], topic_id: TopicId) -> list[TopicPartition]:
+    return [name for name, its_id in topic_ids.items() if its_id == topic_id]

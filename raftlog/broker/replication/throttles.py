@@ -1,5 +1,7 @@
-"""The replication throttles of a broker: for data sent as a leader, fetched as a follower (KIP-73),
-and moved between its disks (KIP-113).
+"""The replication throttles of a broker.
+
+They limit the data that it sends as a leader, fetches as a follower (KIP-73), and moves between its
+log directories (KIP-113).
 """
 
 from __future__ import annotations
@@ -10,9 +12,9 @@ from raftlog.environment import Clock
 
 
 class ReplicationThrottles:
-    """Each limits all throttled replicas of this broker together.
+    """Three throttles, each shared by all throttled replicas of this broker.
 
-    The topic configs say which replicas are throttled; all moves are.
+    The topic configs say which replicas are throttled. Moves between log directories always are.
     """
 
     def __init__(self, settings: Settings, clock: Clock) -> None:

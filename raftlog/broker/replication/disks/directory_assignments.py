@@ -1,9 +1,7 @@
-"""Tells the controller in which log directory each replica of this broker is (AssignReplicasToDirs
-v0).
+"""Tells the controller which log directory holds each replica of this broker.
 
-Source: KIP-858.
-
-The controller must know: when a directory fails, it moves the leaders that are in it.
+The controller needs this to elect new leaders for the partitions of a directory that fails. Source:
+KIP-858, AssignReplicasToDirs v0.
 """
 
 from __future__ import annotations
@@ -68,7 +66,7 @@ class DirectoryAssignments(OccasionalWork):
                 if answer.error_code != ErrorCode.none:
                     raise error_for(ErrorCode(answer.error_code))
             except ApiError as error:
-                # Also during an upgrade, while the controller is too old for this.
+                # This also happens during an upgrade, while the controller lacks this API.
                 logger.info(
                     "the controller did not take the directories of %d replicas: %s",
                     len(batch),
@@ -76,7 +74,8 @@ class DirectoryAssignments(OccasionalWork):
                 )
                 await asyncio.sleep(backoff.next_pause_ms() / 1000)
             else:
-                # An error of one replica means that it was removed meanwhile.
+                # An error for one replica means that it was removed meanwhile, so do not retry.
+                # A replica that was submitted again with another directory stays pending.
                 for replica, directory in batch.items():
                     if self._pending.get(replica) == directory:
                         del self._pending[replica]

@@ -1,11 +1,18 @@
 """Moves replicas between the log directories of this broker. Source: KIP-113, KIP-858.
 
-A copy of the log, in a directory with the suffix `-future`, follows the log like a replica. Once it
-has everything, the controller hears of the new directory, and the copy takes the log's place. After
-a restart, the copy continues where it was.
+The current log stays in use until its copy has every record. The steps of a move are:
 
-The copy also gets the producers whose records are gone already. A crash soon after the move forgets
-these; Kafka always does.
+1. Create the copy (Kafka's "future log") in the target, in a directory with the suffix `-future`.
+2. Let the copy follow the log like a replica until it has caught up, and flush it.
+3. Tell the controller the new directory, and wait for its answer.
+4. Copy the last records, and let the copy replace the log. Nothing is awaited between the last
+   comparison and the switch, so no append is missed.
+5. Sync the new name to disk, and only then delete the old log.
+
+After a restart, a move continues where it stopped.
+
+The copy also gets the state of producers whose records are already deleted. A crash soon after the
+move loses that state. Kafka loses it in every move.
 """
 
 from __future__ import annotations
@@ -43,11 +50,12 @@ from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
 
 COPY_BYTES_MAX: Final = 1024 * 1024  # Copied in one turn of the event loop, 1 ms.
-# Brought to disk while copying, so that little is left at the end.
+# The copy is flushed after this many bytes, so that little is left to flush at the end.
 FLUSH_BYTES: Final = 64 * 1024 * 1024
-# Each attempt closes the copy's files, and a virus scanner then needs some time for them.
+# The pause while another program has files open. Each attempt closes the copy's files, and a virus
+# scanner then needs some time for them.
 HELD_PAUSE_MS: Final = 500
-PAUSE_MS: Final = 50  # Before the next look at a move that can't go on now.
+PAUSE_MS: Final = 50  # The polling interval of a move that waits for the cleaner or the throttle.
 
 # Operators set its level by this name.
 logger = logging.getLogger("raftlog.broker.replication.moves")
@@ -55,11 +63,12 @@ logger = logging.getLogger("raftlog.broker.replication.moves")
 
 @dataclass(eq=False)
 class _Move:
-    """One request. A move that is taken back and asked for again is another one."""
+    """One request to move a replica. A move that is cancelled and repeated is a new object."""
 
     name: TopicPartition
     target: LogDirectory
-    purge_count: int = 0  # The log had it when the copy began. A log is opened with 0.
+    # The log's purge count when it was last compared with the copy. A log is opened with 0.
+    purge_count: int = 0
 
 
 class DirectoryMoves(OccasionalWork):
@@ -75,8 +84,9 @@ class DirectoryMoves(OccasionalWork):
         clock: Clock,
         on_moved: Callable[[Partition], None],
     ) -> None:
-        """`on_moved` is called when a partition has another log, of which more may have to be
-        brought to disk.
+        """Create an empty queue of moves.
+
+        `on_moved` is called after a partition has switched to its new log, which may need an fsync.
         """
         super().__init__(self._move_all, "moving replicas between log directories")
         self._logs = logs
@@ -93,7 +103,7 @@ class DirectoryMoves(OccasionalWork):
         """Continue the moves that were interrupted by the last stop."""
         for directory in self._logs.online:
             for name in list(directory.futures):
-                self._take_back(name)  # A crash has left copies in two directories.
+                self._cancel(name)  # A crash has left copies in two directories.
                 self._moves[name] = _Move(name, directory)
                 log = self._logs.get(name)
                 if log is not None:
@@ -103,12 +113,14 @@ class DirectoryMoves(OccasionalWork):
     def move(self, name: TopicPartition, path: str) -> None:
         """Move a replica to the log directory with this absolute path.
 
-        A move to where it is ends another one.
+        A move to the replica's current directory cancels the move in progress. Raises ApiError:
 
-        Raises ApiError: LOG_DIR_NOT_FOUND, KAFKA_STORAGE_ERROR if one of the directories is
-        offline, INVALID_TOPIC_EXCEPTION for the metadata log, INVALID_REPLICA_ASSIGNMENT for a
-        cordoned directory, REPLICA_NOT_AVAILABLE if this broker does not host it. It will be
-        created in that directory then.
+        - LOG_DIR_NOT_FOUND if the path is not a log directory.
+        - KAFKA_STORAGE_ERROR if the source or the target is offline.
+        - INVALID_TOPIC_EXCEPTION for the metadata log.
+        - INVALID_REPLICA_ASSIGNMENT if the target is cordoned.
+        - REPLICA_NOT_AVAILABLE if this broker does not host the replica. If it is assigned here
+          later, it is created in the target.
         """
         if name.topic == METADATA_TOPIC:
             raise error_for(ErrorCode.invalid_topic_exception, "the metadata log stays where it is")
@@ -124,22 +136,23 @@ class DirectoryMoves(OccasionalWork):
             raise error_for(ErrorCode.replica_not_available, f"{name} is not on this broker")
         if name in self._moves and self._moves[name].target is target:
             return
-        self._take_back(name)
+        self._cancel(name)
         if self._logs.directory_of(name) is not target:
             logger.info("%s: moving to %s", name, target.path)
             self._moves[name] = _Move(name, target)
             self.wake()
 
-    def _take_back(self, name: TopicPartition) -> None:
-        """End the move of a replica, if there is one.
+    def _cancel(self, name: TopicPartition) -> None:
+        """Cancel the move of a replica, if there is one.
 
-        The running one removes its copy itself: it may be using the files.
+        A running move deletes its own copy, because it may be using the files.
         """
         move = self._moves.pop(name, None)
+        if move is None:
+            return
         running = self._running
-        if move is not None and (
-            running is None or (running.name, running.target) != (name, move.target)
-        ):
+        is_running = running is not None and (running.name, running.target) == (name, move.target)
+        if not is_running:
             self._drop_copy(move)
 
     def _drop_copy(self, move: _Move) -> None:
@@ -153,57 +166,63 @@ class DirectoryMoves(OccasionalWork):
             move = self._running = next(iter(self._moves.values()))
             try:
                 await self._move(move)
-            except (_Ended, CorruptMessage) as end:
+            except (_MoveEnded, CorruptMessage) as end:
                 level = logging.ERROR if isinstance(end, CorruptMessage) else logging.INFO
                 logger.log(
                     level, "%s: the move to %s has ended: %s", move.name, move.target.path, end
                 )
                 self._drop_copy(move)
-                self._stays(move.name)
+                self._report_unmoved(move.name)
             except (StorageError, KafkaStorageError) as error:
                 move.target.fail(error)
-                self._stays(move.name)
+                self._report_unmoved(move.name)
             finally:
                 self._running = None
             if self._moves.get(move.name) is move:
                 del self._moves[move.name]
 
-    def _stays(self, name: TopicPartition) -> None:
-        """Tell the controller that a replica is still where it was: it may have heard of the move."""
+    def _report_unmoved(self, name: TopicPartition) -> None:
+        """Tell the controller the replica's directory again: it may have been told the target."""
         partition = self._hosted.by_name.get(name)
         source = self._logs.directory_of(name)
         if partition is not None and source is not None:
             self._assignments.submit((partition.topic_id, name.partition), source.id)
 
     async def _move(self, move: _Move) -> None:
-        """Raises _Ended, CorruptMessage, and StorageError or KafkaStorageError if the target fails.
+        """Run one move, in the steps that the module's docstring lists.
 
-        Errors of the source fail the source.
+        Raises _MoveEnded, CorruptMessage, and StorageError or KafkaStorageError if the target
+        fails. An error of the source takes the source offline.
         """
         name = move.name
         target = move.target
         partition = self._hosted.by_name.get(name)
         source = self._logs.directory_of(name)
         if partition is None or source is None or source is target:
-            raise _Ended("there is nothing to move")
+            raise _MoveEnded("there is nothing to move")
         log = partition.log
         log.is_copied = True
         try:
+            # Wait for a compaction of this log that is already running.
             while self._cleaner.current is log:
                 await self._clock.sleep_ms(PAUSE_MS)
-            self._require(move, partition, log)
+            self._require_active(move, partition, log)
             copy = await target.open_future(name, partition.topic_id, log.config)
-            # Only the directory in the metadata tells a start that the held log is out of date.
+            # Wait until an earlier log of this name, whose files another program has open, is gone.
+            # At startup, only the directory in the metadata shows that it is stale.
             while not self._logs.is_vacant(name):
                 await self._clock.sleep_ms(HELD_PAUSE_MS)
-                self._require(move, partition, log)
+                self._require_active(move, partition, log)
             await self._copy(move, partition, log, copy)
             await copy.flush()
-            self._require(move, partition, log)
-            # From now on, the controller moves the leader if `target` fails. See also
+            self._require_active(move, partition, log)
+
+            # From here on, the controller elects another leader if `target` fails. See also
             # `ReplicaManager._directory_failed`.
             self._assignments.submit((partition.topic_id, name.partition), target.id)
             await self._assignments.settled()
+
+            # Nothing is awaited between the end of `_complete` and the switch to the copy.
             await self._complete(move, partition, log, copy, source)
             copy.take_over(log)
             partition.log = copy
@@ -222,7 +241,7 @@ class DirectoryMoves(OccasionalWork):
     ) -> None:
         """Copy the last records, and give the copy the log's name.
 
-        While its files are held, the log stays in use.
+        While another program has the copy's files open, the old log stays in use, and this retries.
         """
         while True:
             await self._copy(move, partition, log, copy)
@@ -238,17 +257,14 @@ class DirectoryMoves(OccasionalWork):
             await self._clock.sleep_ms(HELD_PAUSE_MS)
 
     async def _copy(self, move: _Move, partition: Partition, log: Log, copy: Log) -> None:
-        """Return when `copy` has the whole log, without a pause after the last look at it."""
+        """Return when `copy` has the whole log. Nothing is awaited after the last comparison."""
         unflushed_bytes = 0
         while True:
             if (offset := _cut_offset(log, copy)) is not None:
                 await copy.prepare_cut(offset)
-            self._require(move, partition, log)
+            self._require_active(move, partition, log)
             try:
-                if log.earliest_offset < log.log_start_offset and (
-                    copy.earliest_offset > log.earliest_offset
-                    or copy.log_start_offset != log.log_start_offset
-                ):
+                if _must_skip_tiered(log, copy):
                     await self._begin_after_tiered(log, copy)
                     continue
                 _forget_replaced(move, log, copy)
@@ -259,7 +275,7 @@ class DirectoryMoves(OccasionalWork):
             if copy.log_end_offset == log.log_end_offset:
                 return
             records = await self._read(log, max(copy.log_end_offset, log.log_start_offset))
-            self._require(move, partition, log)
+            self._require_active(move, partition, log)
             if records is None:
                 continue
             # The log may start within a batch. If it starts in a gap that compaction has left, the
@@ -274,17 +290,23 @@ class DirectoryMoves(OccasionalWork):
             if unflushed_bytes >= FLUSH_BYTES:
                 await copy.flush()
                 unflushed_bytes = 0
-            self._throttle.record(len(records), now_ms=self._clock.monotonic_ms())
-            while pause_ms := self._throttle.pause_ms(now_ms=self._clock.monotonic_ms()):
-                await self._clock.sleep_ms(min(pause_ms, PAUSE_MS))
-                self._require(move, partition, log)
-            await asyncio.sleep(0)
+            await self._wait_for_throttle(move, partition, log, len(records))
+
+    async def _wait_for_throttle(
+        self, move: _Move, partition: Partition, log: Log, size_bytes: int
+    ) -> None:
+        """Count the copied bytes, and wait while the rate is exceeded. Raises _MoveEnded."""
+        self._throttle.record(size_bytes, now_ms=self._clock.monotonic_ms())
+        while pause_ms := self._throttle.pause_ms(now_ms=self._clock.monotonic_ms()):
+            await self._clock.sleep_ms(min(pause_ms, PAUSE_MS))
+            self._require_active(move, partition, log)
+        await asyncio.sleep(0)
 
     async def _begin_after_tiered(self, log: Log, copy: Log) -> None:
-        """Let the copy begin where the local records of a tiered log do, with the epochs and
-        producers of the others.
+        """Start the copy at the first local record of a tiered log.
 
-        Raises FilesHeld, _Ended.
+        The copy gets the leader epochs and the producer state of the earlier records. Raises
+        FilesHeld, _MoveEnded.
         """
         changes = log.segments.changes
         offset = log.log_start_offset
@@ -294,7 +316,7 @@ class DirectoryMoves(OccasionalWork):
             snapshot = await log.snapshot_at(offset)
         except KafkaStorageError as error:
             self._logs.log_failed(log, error)
-            raise _Ended(str(error)) from error
+            raise _MoveEnded(str(error)) from error
         if snapshot is None or not await copy.continue_at(
             offset,
             log.epochs.entries(),
@@ -304,24 +326,25 @@ class DirectoryMoves(OccasionalWork):
             raise FilesHeld(f"{log.topic_partition} has changed")
 
     async def _read(self, log: Log, start_offset: Offset) -> Buffer | None:
-        """Return the next batches of the source, or None if it was cut meanwhile or is being
-        repaired.
+        """Return the next batches of the source log.
 
-        Raises _Ended, CorruptMessage.
+        Return None if it was truncated meanwhile or is being repaired. Raises _MoveEnded,
+        CorruptMessage.
         """
         changes = log.segments.changes
-        what: dict[str, Any] = {
+        end_offset = log.log_end_offset
+        limits: dict[str, Any] = {
             "size_bytes_max": COPY_BYTES_MAX,
-            "end_offset": log.log_end_offset,
+            "end_offset": end_offset,
             "minimum_one_batch": True,
         }
         try:
-            # What was written just now is in memory. Without a pause, the copy catches up with any
-            # producer.
-            records = log.read(start_offset, **what)
+            # New records are in the page cache. Reading them without yielding to the event loop
+            # lets the copy catch up with any producer.
+            records = log.read(start_offset, **limits)
             if records is None:
-                records = await log.read_cold(start_offset, **what)
-            await log.check(records, start_offset=start_offset, end_offset=what["end_offset"])
+                records = await log.read_cold(start_offset, **limits)
+            await log.check(records, start_offset=start_offset, end_offset=end_offset)
         except OffsetOutOfRange:
             await asyncio.sleep(0)
             return None
@@ -332,27 +355,34 @@ class DirectoryMoves(OccasionalWork):
             return None
         except KafkaStorageError as error:
             self._logs.log_failed(log, error)
-            raise _Ended(str(error)) from error
+            raise _MoveEnded(str(error)) from error
         if changes != log.segments.changes:
             return None
         if not len(records):
             raise CorruptMessage(f"offset {start_offset} can't be read")
         return records
 
-    def _require(self, move: _Move, partition: Partition, log: Log) -> None:
-        """Raises _Ended if the move makes no sense any more."""
+    def _require_active(self, move: _Move, partition: Partition, log: Log) -> None:
+        """Raise _MoveEnded if the move was cancelled or can't continue."""
         if self._hosted.by_name.get(move.name) is not partition or partition.log is not log:
-            raise _Ended("the replica was removed, or its disk failed")
+            raise _MoveEnded("the replica was removed, or its disk failed")
         if self._moves.get(move.name) is not move:
-            raise _Ended("it was taken back")
+            raise _MoveEnded("it was taken back")
         if move.target.failure is not None:
-            raise _Ended("the disk failed")
+            raise _MoveEnded("the disk failed")
         if (rival := move.target.rival_of(move.name)) is not None:
-            raise _Ended(f"that disk ignores case, and has {rival}")
+            raise _MoveEnded(f"that disk ignores case, and has {rival}")
 
 
-class _Ended(Exception):
-    """A move can't go on."""
+class _MoveEnded(Exception):
+    """A move was cancelled, or can't continue."""
+
+
+def _must_skip_tiered(log: Log, copy: Log) -> bool:
+    """True if `log` has records that are only in the archive, and the copy begins elsewhere."""
+    return log.earliest_offset < log.log_start_offset and (
+        copy.earliest_offset > log.earliest_offset or copy.log_start_offset != log.log_start_offset
+    )
 
 
 def _forget_replaced(move: _Move, log: Log, copy: Log) -> None:
@@ -367,19 +397,19 @@ def _forget_replaced(move: _Move, log: Log, copy: Log) -> None:
 
 
 def _align(log: Log, copy: Log) -> None:
-    """Cut what `log` does not have any more off its copy, as a follower does. Raises FilesHeld."""
+    """Truncate the copy where it diverges from `log`, as a follower does. Raises FilesHeld."""
     if (offset := _cut_offset(log, copy)) is not None:
         copy.require_free(offset)
         copy.truncate_to(offset)
     elif (
-        _is_useless(log, copy)
+        _must_start_again(log, copy)
         and not copy.log_start_offset == copy.log_end_offset == log.log_start_offset
     ):
         copy.require_free()
         copy.truncate_fully_and_start_at(log.log_start_offset)
 
 
-def _is_useless(log: Log, copy: Log) -> bool:
+def _must_start_again(log: Log, copy: Log) -> bool:
     """True if the copy must begin again at the start of `log`."""
     return (
         log.log_start_offset == log.log_end_offset
@@ -389,8 +419,8 @@ def _is_useless(log: Log, copy: Log) -> bool:
 
 
 def _cut_offset(log: Log, copy: Log) -> Offset | None:
-    """Return where the copy must be cut, or None if it agrees with `log` or must begin again."""
-    if _is_useless(log, copy):
+    """Return where to truncate the copy, or None if it agrees with `log` or must start again."""
+    if _must_start_again(log, copy):
         return None
     last_epoch = copy.epochs.epoch_at(copy.log_end_offset - 1)
     if copy.log_start_offset == copy.log_end_offset or last_epoch == NO_LEADER_EPOCH:

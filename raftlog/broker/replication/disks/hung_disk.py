@@ -1,9 +1,8 @@
-"""What a broker does while one of its disks hangs: it resigns wherever another replica can
-continue.
+"""Gives up leadership while a disk hangs, wherever another replica can take over.
 
-It asks the controller with `want_fence` in its heartbeats; see `decide_heartbeat`. It also stops
-fetching, or its replicas would be in sync again at once. Partitions that have no other replica in
-sync stay here, and serve what they can from memory.
+The broker asks the controller with `want_fence` in its heartbeats; see `decide_heartbeat`. It also
+stops fetching, because its replicas would otherwise rejoin the ISR at once. Partitions without
+another in-sync replica stay here, and serve what they can from memory.
 """
 
 from __future__ import annotations
@@ -20,19 +19,20 @@ class Resignation:
     def __init__(self, watch: HungDiskWatch, hosted: HostedPartitions) -> None:
         self._watch = watch
         self._hosted = hosted
-        self._judged_offset = -1  # Of the image for which `_should_resign` holds.
+        # The offset of the image from which `_should_resign` was computed.
+        self._decided_offset = -1
         self._should_resign = False
 
     def is_wanted(self) -> bool:
-        """Look at the disks, and pause or resume the fetchers."""
+        """Return True if the broker should resign. Also pause or resume the fetchers."""
         self._watch.look()
         if self._watch.hang is None:
             self._hosted.may_fetch.set()
             return False
         self._hosted.may_fetch.clear()
         image = self._hosted.image
-        if image.offset != self._judged_offset:
-            self._judged_offset = image.offset
+        if image.offset != self._decided_offset:
+            self._decided_offset = image.offset
             self._should_resign = should_resign(image, self._hosted.node_id)
         return self._should_resign
 

@@ -1,8 +1,10 @@
-"""Turns what a start has found missing into damage, which the repair then heals from other
-replicas.
+"""Marks the records that are missing at startup as damage, to be repaired from other replicas.
 
-This happens before any replica gets its role. A leader that lacked segments would make its
-followers lose them, too.
+This happens before any replica gets its role. A leader that silently lacked segments would make its
+followers lose them too.
+
+To "close" offsets means to mark them as damaged, so that readers can't skip them unnoticed. To
+"doubt" offsets means to close them until the whole log has been replicated again.
 """
 
 from __future__ import annotations
@@ -24,7 +26,8 @@ from raftlog.storage.log.repairs import SegmentRepairs
 from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX
 from raftlog.storage.side_files import checkpoints
 
-FLIPPED_BITS_MAX: Final = 12  # Two characters of an id. Two random ids differ in about 60 bits.
+# The bits in two characters of an id. Two random ids differ in about 60 bits.
+FLIPPED_BITS_MAX: Final = 12
 REMOVED: Final = "segments were removed while the node was stopped"
 SHORTENED: Final = "the end of the log was lost while the node was stopped"
 FALSE_EPOCH: Final = "the last batch has a leader epoch that the partition has not had"
@@ -37,9 +40,10 @@ logger = logging.getLogger("raftlog.broker.replication.lost_segments")
 
 
 def correct_topic_id(log: Log, topic_id: TopicId) -> None:
-    """Give a log its topic's id if one of its files has that, or differs in a few bits.
+    """Correct the topic id of a log, so that it is not taken for the log of another topic.
 
-    Otherwise it would count as another topic's.
+    The id is corrected if one of the log's files has `topic_id`, or if the log's id differs from it
+    in only a few bits.
     """
     if log.overruled_topic_id != NO_UUID and topic_id == log.topic_id:
         log.restore_topic_id(topic_id)
@@ -56,9 +60,10 @@ def correct_topic_id(log: Log, topic_id: TopicId) -> None:
 
 
 def forget_layouts(log: Log) -> None:
-    """Apache Kafka or an earlier release has run, and may have compacted the segments.
+    """Forget the stored layouts of the rolled segments. Raises StorageError.
 
-    Raises StorageError.
+    Call this after Apache Kafka or an earlier release has run: it may have compacted the segments
+    without updating their layouts.
     """
     for segment, _ in log.segments.rolled():
         if segment.layout is not None:
@@ -67,9 +72,10 @@ def forget_layouts(log: Log) -> None:
 
 
 def doubt_exchanged(log: Log) -> None:
-    """Doubt the segments that are larger than their checksums say: they may be older versions.
+    """Mark segments as damaged that are larger than their checksum files say.
 
-    An inspection finds shorter ones.
+    They may be older versions, from before a compaction. Shorter segments are found by an
+    inspection.
     """
     for segment, end_offset in log.segments.rolled():
         if segment.layout is not None and segment.layout.size_bytes < segment.size_bytes:
@@ -81,13 +87,13 @@ def doubt_exchanged(log: Log) -> None:
 
 
 def close_false_epoch(log: Log, *, leader_epoch: LeaderEpoch) -> None:
-    """Let the repair correct a last batch whose epoch no leader has had.
+    """Mark the last batch as damaged if its leader epoch is newer than the partition's.
+
+    After a crash, the newest epochs are read from the batches, where no CRC covers them. With a
+    false epoch, no leader would answer this replica's fetches, and its log would count as the most
+    complete one in an election.
 
     `leader_epoch` is that of the partition. Raises StorageError.
-
-    After a crash, the newest epochs come from the batches, where no CRC covers them. With a false
-    one, no leader would answer this replica's fetches, and its log would count as the most complete
-    one.
     """
     if log.epochs.latest_epoch <= leader_epoch:
         return
@@ -110,6 +116,7 @@ def close_false_epoch(log: Log, *, leader_epoch: LeaderEpoch) -> None:
 
 
 def may_have_lost(directory: LogDirectory, log: Log) -> bool:
+    """True if the log may have lost records at its start, at its end or in between."""
     name = log.topic_partition
     return (
         name in directory.logs_missing_segments
@@ -133,7 +140,7 @@ class LostSegments:
     can_be_repaired: bool  # All other replicas can send intact batches.
 
     async def close_lost_segments(self) -> None:
-        """Close the offsets before the last segment that are gone."""
+        """Mark the missing offsets before the last segment as damaged."""
         log = self.log
         if self.config.compacts:  # The layout of each segment says where the next one begins.
             # After a crash, the stored start may be older than a deletion by the retention.
@@ -150,7 +157,7 @@ class LostSegments:
             await self._close_unexplained_start()
 
     async def _close_unexplained_start(self) -> None:
-        """No checkpoint counts the first segments, but the leader epochs say that they existed."""
+        """Mark first segments as lost that no checkpoint counts, but the leader epochs show."""
         if self.is_only_replica or self.config.remote_storage_enable:
             return
         start_offset = self.log.epochs.start_offset
@@ -158,7 +165,7 @@ class LostSegments:
             await self._close_lost_start(start_offset)
 
     def _suspect_short_segments(self) -> None:
-        """This reads the end of each segment."""
+        """Mark segments as damaged that may end before the next one. This reads the end of each."""
         for segment, end_offset in self.log.segments.rolled():
             if may_end_before(segment, end_offset):
                 self.log.damage.add(
@@ -194,11 +201,14 @@ class LostSegments:
         )
 
     async def close_lost_end(self) -> bool:
-        """Let the log end where its checkpoints say. Return True if it now says what it lacks.
+        """Fill a lost end of the log with placeholders, and mark it as damaged.
 
-        New records then do not get the lost offsets again. A log with other replicas fetches its
-        end as a follower instead, after a crash, or if some offsets were not committed: no replica
-        may send these.
+        The log then ends where its checkpoints say, so new records do not reuse the lost offsets.
+        Return False if the log was left as it is.
+
+        If there are other replicas, this needs a clean shutdown, and all lost offsets must have
+        been committed. Otherwise it is possible that no replica can send them for the repair, so
+        this replica fetches its end again as a follower.
         """
         log = self.log
         name = self.log.topic_partition
@@ -233,9 +243,9 @@ class LostSegments:
         return True
 
     def doubt_old_copy(self) -> None:
-        """Let a compacted log from an old copy of a disk be copied again.
+        """Mark a compacted log from a stale clone of a disk, so that it is replicated again.
 
-        The other replicas may have removed the tombstones and markers that it lacks.
+        It may lack tombstones and transaction markers that the other replicas have already removed.
         """
         if self.config.compacts and not self.is_only_replica:
             self.log.damage.doubt(

@@ -1,12 +1,18 @@
-"""Keeps a replica offline if its log is gone, until the log is back or the operator has accepted
-the loss.
+"""Keeps a replica offline if its log is gone, until the log is back or its loss is accepted.
 
-A log is gone if the metadata names a directory that this node does not have, if it has vanished
-from its directory, or if an old copy of the directory lacks it. An accepted log is created again,
-and is doubtful until it has caught up: see log_reports.py.
+A log that the metadata knows is never silently created again, because an empty replica could be
+elected and make the others truncate. A log is gone in three cases:
 
-A replica is also offline while it is blocked: a former log has its name, because another program
-holds a file. It has lost nothing, so it gets its log without the operator, and is not doubtful.
+- The metadata names a directory that this node does not have.
+- The log has vanished from its directory.
+- The directory is a stale clone (an "old copy" of the disk), and lacks the log.
+
+After the operator has accepted the loss, the log is created again. It is untrusted until it has
+caught up: see log_reports.py.
+
+A replica is also offline while it is blocked: an earlier log still has its name, because another
+program has one of its files open. A blocked replica has lost nothing, so it gets its log without
+the operator, and is trusted.
 """
 
 from __future__ import annotations
@@ -42,7 +48,7 @@ from raftlog.storage.manager import LogManager
 from raftlog.storage.side_files.inventory import accept_command
 
 ACCEPTANCE_POLL_MS: Final = 500
-# Then the controller hears of a blocked replica. A virus scanner takes less time.
+# A blocked replica is reported to the controller after this many polls. A virus scanner is faster.
 BLOCKED_POLLS: Final = 6
 PARTITIONS_PER_STEP: Final = 100
 NAMED_MAX: Final = 3
@@ -67,7 +73,7 @@ class MissingLogs(OccasionalWork):
     ) -> None:
         super().__init__(self._await_acceptance, "waiting for the acceptance of a new disk")
         self.names = hosted.without_log
-        # With the number of polls until the controller is told.
+        # The blocked replicas, each with the number of polls left until the controller is told.
         self.blocked: dict[TopicPartition, int] = {}
         # True if the active controller elects the most complete log.
         self.are_logs_compared: Callable[[], bool] = lambda: False
@@ -76,28 +82,30 @@ class MissingLogs(OccasionalWork):
         self._node_id = hosted.node_id
         self._on_placed = on_placed
         self._on_accepted = on_accepted
-        # The last process before this one kept the inventories and the numbers of segments up to
-        # date.
-        self._was_ours = False
-        self._kept_checksums = True  # It also kept the checksums of segments up to date.
-        # They never had a log, because another one has their directory.
+        # True if the previous process kept the inventories and the segment counts up to date.
+        self._kept_inventories = False
+        # True if it kept the checksums of segments up to date.
+        self._kept_checksums = True
+        # Replicas that never had a log, because another topic's directory name differs only in
+        # case.
         self._collided: set[TopicPartition] = set()
         self._unaccepted: dict[TopicPartition, None] = {}
 
     def note_predecessor(self, broker: Broker) -> None:
-        """Look for old copies among the directories of an earlier registration.
+        """Use this broker's previous registration to find directories that are stale clones.
 
-        Kafka and earlier releases leave no trace in them.
+        That is impossible after Apache Kafka or an earlier release, which leave no trace of their
+        registration in the directories.
         """
-        self._was_ours = LOG_REPORTS_FEATURE in broker.features
+        self._kept_inventories = LOG_REPORTS_FEATURE in broker.features
         self._kept_checksums = REPAIR_FEATURE in broker.features
-        if self._was_ours and self._log_trust.note_registration(
+        if self._kept_inventories and self._log_trust.note_registration(
             broker_epoch=broker.epoch,
             incarnation_id=broker.incarnation_id,
             directories=broker.directories,
         ):
-            # It is saved at once: after this process has registered, the next one can't notice it
-            # any more.
+            # Save the finding at once. After this process has registered, the next one could no
+            # longer detect the stale clone.
             self.wake()
 
     async def take_stock(self, image: MetadataImage, settings: Settings) -> None:
@@ -105,10 +113,10 @@ class MissingLogs(OccasionalWork):
 
         `image` has the registration of this process.
         """
-        copies = [
+        stale_clones = [
             directory for directory in self._logs.online if directory in self._log_trust.old_copies
         ]
-        for directory in copies:
+        for directory in stale_clones:
             logger.warning(
                 "log directory %s is an old copy: "
                 "its replicas do not lead before they have caught up",
@@ -118,17 +126,19 @@ class MissingLogs(OccasionalWork):
             directory.logs_missing_segments for directory in self._logs.directories
         )
         for directory in self._logs.online:
-            await self._judge_logs(directory, image, settings, is_old_copy=directory in copies)
+            await self._check_logs(
+                directory, image, settings, is_old_copy=directory in stale_clones
+            )
         gone: list[TopicPartition] = []
-        await in_slices(self._compare(image, copies, gone))
+        await in_slices(self._find_gone(image, stale_clones, gone))
         if self._log_trust.is_accepted():
             await self._log_trust.accept(gone)
-        if copies or had_missing_segments:
+        if stale_clones or had_missing_segments:
             await self._logs.checkpoint_recovery_points()
             self._log_trust.old_copies.clear()
         await self._log_trust.save()
 
-    async def _judge_logs(
+    async def _check_logs(
         self,
         directory: LogDirectory,
         image: MetadataImage,
@@ -136,9 +146,7 @@ class MissingLogs(OccasionalWork):
         *,
         is_old_copy: bool,
     ) -> None:
-        """Close the offsets to readers that the logs of a directory have lost while the node was
-        stopped.
-        """
+        """Check each log of a directory for records that were lost while the node was stopped."""
         for number, (name, log) in enumerate(list(directory.logs.items()), 1):
             if number % PARTITIONS_PER_STEP == 0:
                 await asyncio.sleep(0)
@@ -150,7 +158,7 @@ class MissingLogs(OccasionalWork):
             ):
                 continue
             try:
-                await self._judge_identity(directory, log, image.topics[name.topic].topic_id)
+                await self._check_topic_id(directory, log, image.topics[name.topic].topic_id)
                 if not self._kept_checksums:
                     lost_segments.forget_layouts(log)
                 if log.damage.is_doubtful:
@@ -161,12 +169,14 @@ class MissingLogs(OccasionalWork):
                 if log.topic_id == image.topics[name.topic].topic_id:
                     lost_segments.close_false_epoch(log, leader_epoch=state.leader_epoch)
                 if is_old_copy or lost_segments.may_have_lost(directory, log):
-                    await self._judge_log(directory, log, image, settings, is_old_copy=is_old_copy)
+                    await self._mark_lost_records(
+                        directory, log, image, settings, is_old_copy=is_old_copy
+                    )
             except (StorageError, KafkaStorageError) as error:
                 directory.fail(error)
         directory.logs_missing_segments = {}
 
-    async def _judge_identity(self, directory: LogDirectory, log: Log, topic_id: TopicId) -> None:
+    async def _check_topic_id(self, directory: LogDirectory, log: Log, topic_id: TopicId) -> None:
         found_id = log.topic_id
         lost_segments.correct_topic_id(log, topic_id)
         if log.topic_id != found_id:
@@ -175,7 +185,7 @@ class MissingLogs(OccasionalWork):
             # The checkpoint was the old one, and not the log.
             self._log_trust.untrusted.discard(log.topic_partition)
 
-    async def _judge_log(
+    async def _mark_lost_records(
         self,
         directory: LogDirectory,
         log: Log,
@@ -187,7 +197,7 @@ class MissingLogs(OccasionalWork):
         name = log.topic_partition
         topic = image.topics[name.topic]
         if log.topic_id != topic.topic_id:
-            return  # It is set aside.
+            return  # The log belongs to another topic, and will be set aside.
         others = [
             image.brokers.get(node_id)
             for node_id in topic.partitions[name.partition].replicas
@@ -203,32 +213,37 @@ class MissingLogs(OccasionalWork):
                 broker is not None and REPAIR_FEATURE in broker.features for broker in others
             ),
         )
-        if self._was_ours:  # Apache Kafka and the first releases leave the checkpoints out of date.
+        # Apache Kafka and the first releases leave the checkpoints out of date.
+        if self._kept_inventories:
             await lost.close_lost_segments()
         if await lost.close_lost_end() and not is_old_copy:
-            self._log_trust.untrusted.discard(name)  # It may lead without the operator's consent.
+            # The log records what it lacks, so it may lead without an unclean election.
+            self._log_trust.untrusted.discard(name)
         if is_old_copy:
             lost.doubt_old_copy()
         await log.save_damage()
 
-    def _compare(
-        self, image: MetadataImage, copies: Sequence[LogDirectory], gone: list[TopicPartition]
+    def _find_gone(
+        self, image: MetadataImage, stale_clones: Sequence[LogDirectory], gone: list[TopicPartition]
     ) -> Generator[None]:
+        """Add the replicas whose logs are gone to `gone`, and mark suspect logs as untrusted."""
         for number, (name, state) in enumerate(self._replicas(image), 1):
             holder = self._logs.directory_of(name)
             assigned = state.directory_of(self._node_id)
             if holder is None:
                 is_trusted = self._node_id in (*state.isr, *state.elr, *state.last_known_elr)
-                for directory in (*copies, *(self._log_trust.ahead if is_trusted else ())):
+                for directory in (*stale_clones, *(self._log_trust.ahead if is_trusted else ())):
                     if directory.id == assigned:
                         directory.vanished.setdefault(name, 0)
-                gone += [name] if self._is_gone(name, assigned) else []
+                if self._is_gone(name, assigned):
+                    gone.append(name)
             elif (
-                holder in copies
-                or self._is_unknown(assigned)
+                holder in stale_clones
+                or self._is_unknown_directory(assigned)
                 or _has_lost_its_id(holder.logs[name])
             ):
-                # The second: a disk is back whose replicas were created again on another one.
+                # If the assigned directory is unknown, an old disk is back, and its replicas were
+                # created again on another disk in the meantime.
                 self._log_trust.untrusted.add(name)
                 self._log_trust.durable.discard(name)
             if number % PARTITIONS_PER_STEP == 0:
@@ -245,9 +260,9 @@ class MissingLogs(OccasionalWork):
             }
 
     def _stays_accepted(self, image: MetadataImage, name: TopicPartition, *, is_gone: bool) -> bool:
-        """True if an accepted replica has not got its log yet.
+        """True if the loss of a replica was accepted, and it has no new log yet.
 
-        One that was blocked may still have a former log in its place.
+        A replica that was blocked may still have an earlier log in its place.
         """
         log = self._logs.get(name)
         state = image.partition(name)
@@ -265,7 +280,8 @@ class MissingLogs(OccasionalWork):
                 if self._node_id in state.replicas:
                     yield TopicPartition(topic.name, index), state
 
-    def _is_unknown(self, directory: DirectoryId) -> bool:
+    def _is_unknown_directory(self, directory: DirectoryId) -> bool:
+        """True if the id names a real directory that this node has neither online nor offline."""
         is_named = directory.int >= RESERVED_UUIDS_MAX
         return (
             is_named
@@ -275,10 +291,10 @@ class MissingLogs(OccasionalWork):
 
     def _is_gone(self, name: TopicPartition, assigned: DirectoryId) -> bool:
         has_vanished = any(name in directory.vanished for directory in self._logs.directories)
-        return has_vanished or assigned == DIRECTORY_LOST or self._is_unknown(assigned)
+        return has_vanished or assigned == DIRECTORY_LOST or self._is_unknown_directory(assigned)
 
     def holds_back(self, name: TopicPartition, topic_id: TopicId, state: PartitionImage) -> bool:
-        """True if a replica without a log must not get one now."""
+        """Return True if a replica without a log must not get one now, and record it as offline."""
         assigned = state.directory_of(self._node_id)
         rival = self._logs.rival_of(name)
         if rival is not None:
@@ -293,7 +309,8 @@ class MissingLogs(OccasionalWork):
         elif name in self.blocked:
             return self._is_blocked(name, topic_id)
         elif name in self._log_trust.accepted:
-            # Without doubt, it was only blocked.
+            # An accepted replica that is trusted was only blocked. An untrusted one must wait
+            # as long as its empty log could be elected.
             if name not in self._log_trust.untrusted or not self._would_be_elected(state):
                 return self._is_blocked(name, topic_id)
         elif name not in self._collided and self._is_gone(name, assigned):
@@ -301,14 +318,16 @@ class MissingLogs(OccasionalWork):
             self.wake()
         else:
             return self._is_blocked(name, topic_id)
-        # Otherwise the controller knows that it is offline.
-        if self.names.get(name) != topic_id and not self._is_unknown(assigned):
+
+        # Report the loss once. If the directory is unknown, the controller already treats the
+        # replica as offline.
+        if self.names.get(name) != topic_id and not self._is_unknown_directory(assigned):
             self._on_placed((topic_id, name.partition), DIRECTORY_LOST)
         self.names[name] = topic_id
         return True
 
     def _is_blocked(self, name: TopicPartition, topic_id: TopicId) -> bool:
-        """The replica may get a new log. Return True if it must wait for its name."""
+        """Return True if a replica that may get a new log must wait until its name is free."""
         if self._logs.is_vacant(name):
             self.forget(name)
             return False
@@ -318,10 +337,10 @@ class MissingLogs(OccasionalWork):
         return True
 
     async def _report_blocked(self) -> None:
-        """Let other replicas lead.
+        """Report replicas as lost that stay blocked, so that other replicas can lead.
 
-        The report is accepted on disk first: after a restart, it would look like that of a lost
-        log.
+        They are first saved as accepted. Otherwise, after a restart, they would look like lost logs
+        and wait for the operator.
         """
         due = [name for name, polls in self.blocked.items() if polls == 1]
         self.blocked = {name: max(0, polls - 1) for name, polls in self.blocked.items()}
@@ -338,7 +357,7 @@ class MissingLogs(OccasionalWork):
                 self._on_placed((self.names[name], name.partition), DIRECTORY_LOST)
 
     def forget(self, name: TopicPartition) -> None:
-        """The replica gets a new log, or this broker no longer hosts it."""
+        """Forget a replica, because it gets a new log or this broker no longer hosts it."""
         self.names.pop(name, None)
         self._unaccepted.pop(name, None)
         self.blocked.pop(name, None)
@@ -348,9 +367,7 @@ class MissingLogs(OccasionalWork):
             directory.vanished.pop(name, None)
 
     def _would_be_elected(self, state: PartitionImage) -> bool:
-        """True if the controller could take an empty log for the one that is lost, although there
-        are other copies.
-        """
+        """True if an empty log here could be elected, although there are other replicas."""
         is_eligible = self._node_id in state.elr or (
             state.leader == NO_NODE and self._node_id in state.last_known_elr
         )
@@ -359,8 +376,9 @@ class MissingLogs(OccasionalWork):
         )
 
     async def _await_acceptance(self) -> None:
+        """Poll until the operator accepts the lost logs, and report replicas that stay blocked."""
         await self._log_trust.save()
-        told = 0
+        logged_count = 0
         while (waiting := list(self._unaccepted)) or any(self.blocked.values()):
             if waiting and self._log_trust.is_accepted():
                 await self._log_trust.accept(waiting)
@@ -371,16 +389,17 @@ class MissingLogs(OccasionalWork):
                     self._unaccepted.pop(name, None)
                 self._on_accepted(waiting)
                 continue
-            if len(waiting) > told and self._logs.online:
-                told = len(waiting)
+            if len(waiting) > logged_count and self._logs.online:
+                logged_count = len(waiting)
+                shown = [str(name) for name in waiting[:NAMED_MAX]]
+                if logged_count > NAMED_MAX:
+                    shown.append("…")
                 logger.error(
                     "replicas are offline because their logs are gone (%d: %s). Stop the node, "
                     "put their disk back into log.dirs, and start it. "
                     "If they are lost, let the node copy them from other brokers: %s",
-                    told,
-                    ", ".join(
-                        [*map(str, waiting[:NAMED_MAX]), *(["…"] if told > NAMED_MAX else [])]
-                    ),
+                    logged_count,
+                    ", ".join(shown),
                     accept_command(self._logs.online[0].path),
                 )
             await asyncio.sleep(ACCEPTANCE_POLL_MS / 1000)
@@ -388,8 +407,8 @@ class MissingLogs(OccasionalWork):
 
 
 def _has_lost_its_id(log: Log) -> bool:
-    """Such a log is set aside, and a new one takes its place.
+    """True if a log that was on disk has no topic id. A crash alone can't cause that.
 
-    A crash loses only the id of a log that was never on disk.
+    Such a log is set aside, and a new one takes its place.
     """
     return log.topic_id == NO_UUID and log.flusher.recovery_point > log.log_start_offset

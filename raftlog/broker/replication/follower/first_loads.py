@@ -1,8 +1,7 @@
-"""Keeps a restarted broker out of the ISR of a coordinator's partition until it has loaded the log,
-if it is the preferred leader.
+"""Delays the fetches of a restarted preferred leader until its coordinator has loaded the log.
 
-Only a member of the ISR can be elected. So leadership does not return to a broker that would let
-its clients wait.
+A replica that does not fetch stays out of the ISR, and so is not elected. This keeps leadership
+from returning to a broker whose clients would have to wait for the load.
 """
 
 from __future__ import annotations
@@ -16,7 +15,8 @@ from raftlog.environment import Clock, Timer
 from raftlog.ids import INTERNAL_TOPICS, NO_NODE, TopicPartition
 
 DELAY_MS_MAX: Final = 10_000  # The partition has one replica fewer in sync meanwhile.
-ISR_SIZE_MIN: Final = 2  # A single copy of new records is a greater risk than a slow coordinator.
+# A single replica of new records is a greater risk than a slow coordinator.
+ISR_SIZE_MIN: Final = 2
 
 
 class FirstLoads:
@@ -39,18 +39,17 @@ class FirstLoads:
         return partition in self._delayed
 
     def note(self, partition: Partition) -> None:
-        """The replica has got a role. If it is its first one, a delay may begin."""
+        """Note that a replica has got a role. If this is its first role, a delay may begin."""
         if partition.name.topic in INTERNAL_TOPICS and partition.name not in self._seen:
             self._seen.add(partition.name)
-            if partition.log.log_start_offset < partition.high_watermark and self._may_wait(
-                partition
-            ):
+            has_records = partition.log.log_start_offset < partition.high_watermark
+            if has_records and self._may_wait(partition):
                 self._delayed[partition] = self._clock.call_later(
                     DELAY_MS_MAX, lambda: self.end(partition)
                 )
 
     def end(self, partition: Partition) -> None:
-        """The load has ended or failed, or takes too long."""
+        """End the delay, because the load has finished, has failed or takes too long."""
         if partition in self._delayed:
             self._delayed.pop(partition).cancel()
             self._on_ended(partition)
@@ -64,12 +63,14 @@ class FirstLoads:
 
     def close(self) -> None:
         while self._delayed:
-            self._delayed.popitem()[1].cancel()
+            _, timer = self._delayed.popitem()
+            timer.cancel()
 
     def _may_wait(self, partition: Partition) -> bool:
-        """During a move, two members of the ISR may share a machine and count as one.
+        """True if this replica is the preferred leader, and the ISR is large enough without it.
 
-        So no replica waits then.
+        No replica waits during a reassignment, because two members of the ISR may then share a
+        machine and count as one.
         """
         state = self._hosted.image.partition(partition.name)
         node_id = self._hosted.node_id

@@ -77,8 +77,8 @@ class FollowedLeaders:
                 and (state := image.partition(partition.name)) is not None
                 and self._hosted.node_id not in state.isr
             ):
-                # As in Kafka. The replica can't join the ISR before the restart, and the new leader
-                # has much to do.
+                # Stop fetching, as Kafka does. The replica can't join the ISR before the restart,
+                # and its fetches would only add load to the new leader.
                 continue
             following = partition.following
             if (
@@ -97,11 +97,10 @@ class FollowedLeaders:
 
     def unreachable(self) -> dict[NodeId, str]:
         """Return the leaders from which this broker can't fetch, each with the last error."""
-        fetchers = self._fetchers.items()
         return {
-            leader: each.unreachable
-            for leader, each in fetchers
-            if each.unreachable and not each.is_idle
+            leader: fetcher.unreachable
+            for leader, fetcher in self._fetchers.items()
+            if fetcher.unreachable and not fetcher.is_idle
         }
 
     def _delay_ended(self, partition: Partition) -> None:

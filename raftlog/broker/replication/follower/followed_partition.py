@@ -1,6 +1,4 @@
-"""What a follower knows: the partitions that it fetches from a leader, and its fetch session there
-(KIP-227).
-"""
+"""The state of a follower: each partition that it fetches, and its fetch session (KIP-227)."""
 
 from __future__ import annotations
 
@@ -17,7 +15,7 @@ from raftlog.storage.log.appending import UnverifiedBatch
 
 
 class StartsInBatch(Exception):
-    """The log must start again at `offset`, but it has records that may have to be set aside first."""
+    """The log must start again at `offset`, but its records may have to be set aside first."""
 
     def __init__(self, offset: Offset) -> None:
         self.offset = offset
@@ -30,7 +28,7 @@ class FollowedPartition:
     """
 
     __slots__ = (
-        "_asked",
+        "_encoded_offsets",
         "encoded",
         "failures",
         "is_repairing",
@@ -45,10 +43,12 @@ class FollowedPartition:
         self.leader_epoch = leader_epoch
         self.failures = 0
         self.paused_until = 0.0  # In the loop's time, seconds.
-        self.is_repairing = False  # The leader's range is being asked for.
+        # True while a background task aligns the log with the leader's. No fetch names it then.
+        self.is_repairing = False
         self.verified_offset: Offset = 0  # The leader has checked its batches below it.
         self.encoded = b""
-        self._asked: tuple[Offset, Offset] | None = None
+        # The log end offset and the earliest offset from which `encoded` was made.
+        self._encoded_offsets: tuple[Offset, Offset] | None = None
 
     @property
     def key(self) -> tuple[TopicId, int]:
@@ -57,8 +57,10 @@ class FollowedPartition:
     # --- The log ---
 
     def require_epoch(self) -> None:
-        """Raises NotLeaderOrFollower or UnknownLeaderEpoch if the leader epoch is over,
-        KafkaStorageError if the disk has failed.
+        """Check that the replica still follows in this leader epoch.
+
+        Raises NotLeaderOrFollower or UnknownLeaderEpoch if it does not, and KafkaStorageError if
+        its disk has failed.
         """
         partition = self.partition
         following = self.partition.following
@@ -92,6 +94,8 @@ class FollowedPartition:
                     records, verified_offset=self.verified_offset, leader_epoch=self.leader_epoch
                 )
             finally:
+                # `_start_in_batch` may have moved the log start back. Restore it, so that deleted
+                # records stay deleted.
                 if log.log_start_offset < start_offset:
                     log.advance_log_start(start_offset)
                     following.high_watermark = max(
@@ -109,17 +113,19 @@ class FollowedPartition:
             log.advance_log_start(leader_start_offset)
 
     def _start_in_batch(self, records: Buffer) -> None:
-        """Start the log again at the leader's first batch, if this log ends in the middle of that
-        batch.
+        """Start the log again at the leader's first batch, if the log ends inside that batch.
 
         This happens after DeleteRecords, which can move the log start into a batch. This log is
         then empty, or its end diverged from the leader's at an offset that the leader has deleted.
-        Kafka's followers do this with an empty log only.
+        Kafka's followers do this only with an empty log.
         """
         first = parse_header(records)
         if first.base_offset < self.partition.log.log_end_offset < first.end_offset:
-            verify(records)  # Before the log is deleted.
-            if first.end_offset > self.verified_offset:  # A damaged base offset looks the same.
+            # Check the batch before the log is deleted because of it.
+            verify(records)
+            # A damaged base offset would look the same, and no CRC covers it. The leader must check
+            # the batch first.
+            if first.end_offset > self.verified_offset:
                 raise UnverifiedBatch(
                     f"the batch at offset {first.base_offset} of {self.partition.name} begins "
                     "before the log's end"
@@ -149,9 +155,7 @@ class FollowedPartition:
         following.truncated(log.log_end_offset)
 
     def start_at(self, offset: Offset) -> None:
-        """Delete the whole log and start it again at `offset`, because the leader has nothing
-        below.
-        """
+        """Delete the whole log, and start it again at `offset`: the leader has nothing below it."""
         following = self.partition.following
         assert following is not None
         self.partition.log.require_free()
@@ -160,7 +164,7 @@ class FollowedPartition:
         following.high_watermark = offset
 
     async def continue_at(self, end: ArchivedLogEnd) -> None:
-        """Let an empty log end where a segment of the archive does.
+        """Let an empty log continue at the end of an archived segment.
 
         Raises KafkaStorageError, ValueError.
         """
@@ -184,19 +188,20 @@ class FollowedPartition:
         It is the same object until the log changes.
         """
         log = self.partition.log
-        asked = (log.log_end_offset, log.earliest_offset)
-        if asked != self._asked:
-            self._asked = asked
-            # The epoch of the last record. The newest known epoch may have no records.
-            last_epoch = (
-                log.epochs.epoch_at(asked[0] - 1) if asked[0] > asked[1] else NO_LEADER_EPOCH
-            )
+        end_offset = log.log_end_offset
+        start_offset = log.earliest_offset
+        offsets = (end_offset, start_offset)
+        if offsets != self._encoded_offsets:
+            self._encoded_offsets = offsets
+            # Send the epoch of the last record. The newest known epoch may have no records.
+            is_empty = end_offset <= start_offset
+            last_epoch = NO_LEADER_EPOCH if is_empty else log.epochs.epoch_at(end_offset - 1)
             self.encoded = encode_partition(
                 self.partition.name.partition,
                 leader_epoch=self.leader_epoch,
-                fetch_offset=asked[0],
+                fetch_offset=end_offset,
                 last_fetched_epoch=last_epoch,
-                log_start_offset=asked[1],
+                log_start_offset=start_offset,
                 size_bytes_max=size_bytes_max,
             )
         return self.encoded
@@ -207,11 +212,11 @@ class FollowedPartition:
     def is_outdated(self) -> bool:
         """True if the log has changed since `encode`."""
         log = self.partition.log
-        return self._asked != (log.log_end_offset, log.earliest_offset)
+        return self._encoded_offsets != (log.log_end_offset, log.earliest_offset)
 
     def forget(self) -> None:
         """Ignore responses to earlier requests: the log has changed."""
-        self._asked = None
+        self._encoded_offsets = None
         self.encoded = b""
 
 
@@ -223,11 +228,13 @@ class Session:
     def __init__(self, peer: PeerConnection, *, closing: Session | None) -> None:
         """`closing` is the previous session, which the leader can forget."""
         self.peer = peer
-        # Until the leader has given one.
+        # Until the leader assigns an id, use that of the previous session. A full fetch with that
+        # id closes the previous session.
         self.id: int = closing.id if closing is not None and closing.peer is peer else NO_SESSION
         self.epoch = INITIAL_EPOCH  # The session epoch of the next request.
+        # For each partition: its encoded part of a request, and that request's session epoch.
         self.reported: dict[FollowedPartition, tuple[bytes, int]] = {}
-        # The next request removes them from the session.
+        # The partitions that the next request removes from the session.
         self.forgotten: dict[tuple[TopicId, int], None] = {}
 
     def set_reported(self, followed: FollowedPartition, encoded: bytes) -> None:
@@ -240,4 +247,7 @@ class Session:
     def is_answer_to(self, followed: FollowedPartition, epoch: int) -> bool:
         """True if the log has not changed since the request with this session epoch was sent."""
         reported = self.reported.get(followed)
-        return reported is not None and reported[0] is followed.encoded and reported[1] <= epoch
+        if reported is None:
+            return False
+        encoded, reported_epoch = reported
+        return encoded is followed.encoded and reported_epoch <= epoch

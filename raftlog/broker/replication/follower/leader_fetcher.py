@@ -4,7 +4,10 @@ A fetch waits at the leader until there is data. If partitions are added meanwhi
 is sent on the same connection. The leader then answers the first one at once, so the new partitions
 do not have to wait. Fetches are incremental (KIP-227): after the first one, each names only the
 partitions that changed on this side. If there are thousands, several fetches name them, so that
-neither side holds its event loop.
+neither side blocks its event loop.
+
+The leader takes a fetch offset as proof that this replica has all records below it. So each round
+first syncs the records that `flush.messages` requires on disk, and only then sends the fetch.
 """
 
 from __future__ import annotations
@@ -43,13 +46,14 @@ from raftlog.protocol.fetch import FetchResponse, parse_fetch_response
 from raftlog.protocol.replica_fetch import FETCH_VERSION, encode_replica_fetch
 
 CONNECT_TIMEOUT_MS: Final = 5000
-# Per leader. There is more than one only while partitions are added.
+# The limit for one leader. More than one fetch is in flight only after `fetch_now`.
 FETCHES_IN_FLIGHT_MAX: Final = 4
 SIZE_BYTES_MIN: Final = 1
-# For all throttled partitions in one response. More would hold the event loops for milliseconds.
+# The limit for all throttled partitions in one response. More would block the event loops of both
+# brokers for milliseconds.
 THROTTLED_BYTES: Final = 2**19
-# When a pause is over, another fetch takes the partition along within this time. One more costs
-# both brokers CPU time.
+# After its pause, a partition waits this long to be included in a regular fetch. An extra fetch
+# costs both brokers CPU time.
 GRACE_S: Final = 0.03
 
 _SESSION_ERRORS: Final = frozenset(
@@ -96,17 +100,18 @@ class LeaderFetcher:
             on_storage_error=on_storage_error,
         )
         self._followed: dict[TopicId, dict[int, FollowedPartition]] = {}
-        # Their log end is not known to the leader's fetch session yet.
+        # Partitions whose log end the leader's fetch session does not know yet.
         self._unreported: dict[FollowedPartition, None] = {}
-        # They have records that must be on disk before the next fetch.
+        # Partitions with records that must be on disk before the next fetch.
         self._unsettled: dict[FollowedPartition, None] = {}
         self._settling = asyncio.Lock()
         self._session: Session | None = None
-        self._ended: Session | None = None  # The next full fetch closes it at the leader.
+        # The previous session. The next full fetch closes it at the leader.
+        self._ended: Session | None = None
         # The connection on which a new session was asked for.
         self._opening: PeerConnection | None = None
-        # The leader has no room for a session, so that each fetch must name all partitions.
-        self._is_refused = False
+        # True if the leader has no room for a session. Each fetch must then name all partitions.
+        self._is_session_refused = False
         self._endpoint: tuple[str, int] | None = None
         self._peer: PeerConnection | None = None
         self._main: asyncio.Task[None] | None = None
@@ -115,7 +120,8 @@ class LeaderFetcher:
         # Not a TimerHandle: uvloop returns a plain one when the time is nearly there.
         self._pause_timer: asyncio.Handle | None = None
         self._pause_ends_s = 0.0
-        self._throttled_bytes = 0  # As much data of each throttled partition may be in a response.
+        # The size limit for each throttled partition in a response.
+        self._throttled_bytes = 0
         self._in_flight = 0
         self._has_added = False
         self._is_overdue = False  # Another fetch must be sent, but too many are in flight.
@@ -161,13 +167,14 @@ class LeaderFetcher:
         self.mark_unreported(followed)
 
     def mark_unreported(self, followed: FollowedPartition) -> None:
-        """Name the partition in the next fetch, with its log end, or to remove it from the session
-        for a while.
+        """Name the partition in the next fetch.
+
+        That fetch reports its log end, or removes it from the session while it is paused.
         """
-        if self._has(followed):
+        if self._is_followed(followed):
             self._unreported[followed] = None
 
-    def _has(self, followed: FollowedPartition) -> bool:
+    def _is_followed(self, followed: FollowedPartition) -> bool:
         siblings = self._followed.get(followed.partition.topic_id)
         return siblings is not None and siblings.get(followed.partition.name.partition) is followed
 
@@ -176,7 +183,7 @@ class LeaderFetcher:
             yield from siblings.values()
 
     def run(self, endpoint: tuple[str, int] | None) -> None:
-        """Fetch from `endpoint`, or wait if it is None because the leader's address is not known."""
+        """Fetch from `endpoint`. If it is None, wait until the leader's address is known."""
         if endpoint != self._endpoint:
             self._endpoint = endpoint
             self._connect_failures = 0
@@ -249,9 +256,7 @@ class LeaderFetcher:
         return self._peer
 
     async def _pause(self, error: PeerUnreachable | None) -> None:
-        """Wait after a failed connection or request, or until there is a new address or a new
-        partition.
-        """
+        """Back off after a failed connection or request. A new partition ends the pause early."""
         self._connect_failures += 1
         if error is not None and self._connect_failures == 1 and self._followed:
             logger.info("can't fetch from node %d: %s", self._leader, error)
@@ -291,12 +296,14 @@ class LeaderFetcher:
     async def _round(self, peer: PeerConnection) -> None:
         """Send one fetch for all partitions that are due, and handle the response."""
         await self._settle()
+        # Do not fetch while a disk hangs: see hung_disk.py.
         if not self._hosted.may_fetch.is_set():
             await self._hosted.may_fetch.wait()
         self._apply_throttle()
+
         session = self._session
         if session is not None and (session.peer is not peer or session.epoch == EPOCH_MAX):
-            self._end(session)
+            self._end_session(session)
             session = None
         full = session is None
         if session is None:
@@ -306,26 +313,30 @@ class LeaderFetcher:
             body = self._encode_changed(session)
         if body is None:
             return
+
         epoch = session.epoch
         session.epoch = next_epoch(epoch)
         try:
             answer = await self._send(peer, body, opens=full and epoch == INITIAL_EPOCH)
         except BaseException:
-            self._end(session)
+            # The leader may or may not have seen the request, so its session state is unknown.
+            self._end_session(session)
             raise
         if answer.error_code in _SESSION_ERRORS:
-            self._end(session)
+            self._end_session(session)
             return
         if answer.error_code:
             raise error_for(answer.error_code)
         self._connect_failures = 0
+
+        # A fetch that asked for a session tells whether the leader had room for one.
         if epoch == INITIAL_EPOCH:
-            self._is_refused = answer.session_id == NO_SESSION
+            self._is_session_refused = answer.session_id == NO_SESSION
         if not full and answer.session_id != session.id:
-            self._end(session)
+            self._end_session(session)
         elif epoch == INITIAL_EPOCH and answer.session_id != NO_SESSION and not peer.closed:
             session.id = answer.session_id
-            self._begin(session)
+            self._begin_session(session)
         self._handle_response(session, epoch, answer)
 
     async def _settle(self) -> None:
@@ -347,7 +358,7 @@ class LeaderFetcher:
         except KafkaStorageError as error:
             self._on_storage_error(partition, error)
 
-    def _begin(self, session: Session) -> None:
+    def _begin_session(self, session: Session) -> None:
         """Continue with incremental fetches.
 
         Partitions that changed since the full fetch are named in the next one.
@@ -355,7 +366,7 @@ class LeaderFetcher:
         self._session = session
         now = asyncio.get_running_loop().time()
         for followed in list(session.reported):
-            if not self._has(followed):
+            if not self._is_followed(followed):
                 session.forget_partition(followed)
         for followed in self._all_followed():
             if (
@@ -367,7 +378,7 @@ class LeaderFetcher:
             else:
                 self._unreported[followed] = None
 
-    def _end(self, session: Session) -> None:
+    def _end_session(self, session: Session) -> None:
         """Give up the session: the next fetch is a full one."""
         if self._session is session:
             self._session = None
@@ -382,15 +393,15 @@ class LeaderFetcher:
             session.epoch = FINAL_EPOCH
         asked: dict[TopicId, list[bytes]] = {}
         now = asyncio.get_running_loop().time()
-        count_max = None if self._is_refused else PARTITIONS_PER_FETCH_MAX
+        count_max = None if self._is_session_refused else PARTITIONS_PER_FETCH_MAX
         due = (followed for followed in self._all_followed() if followed.is_due(now))
         for followed in islice(due, count_max):
             encoded = followed.encode(self._size_max(followed))
             session.set_reported(followed, encoded)
             asked.setdefault(followed.partition.topic_id, []).append(encoded)
-        return (
-            self._encode(session, asked, {}, is_complete=next(due, None) is None) if asked else None
-        )
+        if not asked:
+            return None
+        return self._encode(session, asked, {}, is_complete=next(due, None) is None)
 
     def _encode_changed(self, session: Session) -> bytes | None:
         """Encode the next fetch of a session. None if nothing is due."""
@@ -410,7 +421,7 @@ class LeaderFetcher:
             asked.setdefault(followed.partition.topic_id, []).append(encoded)
             del self._unreported[followed]
         if not session.reported:
-            self._end(session)
+            self._end_session(session)
             return None
         forgotten: dict[TopicId, list[int]] = {}
         for topic_id, index in session.forgotten:
@@ -430,8 +441,8 @@ class LeaderFetcher:
     ) -> bytes:
         """Encode a fetch.
 
-        The leader may wait for news only if the fetch is complete: otherwise the next one names
-        more partitions.
+        `is_complete` is False if more partitions remain for the next fetch. The leader must then
+        answer without waiting for data.
         """
         settings = self._settings
         return encode_replica_fetch(
@@ -482,9 +493,7 @@ class LeaderFetcher:
                         self._move_to_end(topic, fetched.partition, followed)
 
     def _move_to_end(self, topic_id: TopicId, index: int, followed: FollowedPartition) -> None:
-        """Name the partition last in the next fetch, so that one with much data does not fill every
-        response.
-        """
+        """Name the partition last in the next full fetch, so that it can't fill every response."""
         siblings = self._followed.get(topic_id)
         if siblings is not None and siblings.get(index) is followed:
             siblings[index] = siblings.pop(index)
@@ -506,23 +515,21 @@ class LeaderFetcher:
                 self._pause_partition(followed, pause_ms)
 
     def _size_max(self, followed: FollowedPartition) -> int:
-        """How much data of a partition a response may have."""
+        """Return the size limit for one partition in a response."""
         size_max = self._settings.replica_fetch_max_bytes
-        return (
-            min(size_max, self._throttled_bytes)
-            if self._throttle.is_on and self._is_throttled(followed)
-            else size_max
-        )
+        if self._throttle.is_on and self._is_throttled(followed):
+            return min(size_max, self._throttled_bytes)
+        return size_max
 
     def _is_throttled(self, followed: FollowedPartition) -> bool:
-        """False if the replica is in sync."""
+        """True if the topic's config throttles this replica, and it is not in the ISR."""
         if not followed.partition.is_throttled_follower:
             return False
         state = self._hosted.image.partition(followed.partition.name)
         return state is None or self._hosted.node_id not in state.isr
 
     def back_off(self, followed: FollowedPartition) -> None:
-        """Pause the partition after an error, longer with each one."""
+        """Pause the partition after an error. The pause grows with each consecutive error."""
         followed.failures += 1
         self._pause_partition(
             followed,
@@ -550,7 +557,7 @@ class LeaderFetcher:
         self._pause_timer = None
         loop = asyncio.get_running_loop()
         now = loop.time()
-        # All that are paused are unreported.
+        # Every paused partition is in `_unreported`, so the others need not be searched.
         paused = [
             followed.paused_until for followed in self._unreported if followed.paused_until > now
         ]

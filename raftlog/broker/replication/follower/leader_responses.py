@@ -1,5 +1,17 @@
-"""Handles a leader's response for one partition: append the records, truncate a diverging log, or
-find the leader's range again.
+"""Handles a leader's response for one partition: appends, truncates or resets the log.
+
+A follower truncates only on the leader's answer, never by its own high watermark. Records that may
+have been committed are never simply dropped. The steps of a truncation are:
+
+1. Stop fetching the partition, and ignore the responses that are still in flight.
+2. Lower the recovery point on disk if needed, so that a start after a crash does not mistake the
+   truncation for lost records.
+3. Set the records aside, if `SetAside` has a reason to keep them.
+4. Check that the leader epoch is still the same, and truncate.
+5. Flush the log, and only then fetch again.
+
+If steps 2 and 3 have nothing to do, the log can be truncated at once. Work that must wait runs in a
+background task, which this module calls a repair.
 """
 
 from __future__ import annotations
@@ -49,7 +61,7 @@ REQUEST_TIMEOUT_MS: Final = 30_000
 
 # Normal for a moment after each new topic or leader: the brokers do not learn of it at the same
 # time.
-_NOT_LEARNED_YET: Final = frozenset(
+_METADATA_LAG_ERRORS: Final = frozenset(
     {
         ErrorCode.unknown_leader_epoch,
         ErrorCode.not_leader_or_follower,
@@ -100,6 +112,7 @@ class LeaderResponses:
     def take(
         self, peer: PeerConnection, followed: FollowedPartition, fetched: FetchedPartition
     ) -> None:
+        """Apply one partition of a response. Errors of the leader or the disk are handled here."""
         partition = followed.partition
         try:
             if (
@@ -111,7 +124,7 @@ class LeaderResponses:
                 )
                 return
             if fetched.error_code:
-                self._refused(peer, followed, ErrorCode(fetched.error_code))
+                self._handle_error(peer, followed, ErrorCode(fetched.error_code))
                 return
             followed.require_epoch()
             if fetched.diverging is not None:
@@ -138,7 +151,8 @@ class LeaderResponses:
             self._begin_repair(followed, partial(self._start_at, followed, start.offset))
         except (KafkaStorageError, StorageError) as error:
             self._on_storage_error(partition, error)
-        except RecordsDamaged:  # Those of this replica. It tries again after their repair.
+        except RecordsDamaged:
+            # This replica's own records are damaged. Try again after their repair.
             self._fetcher.back_off(followed)
         except UnverifiedBatch:
             self._begin_repair(followed, partial(self._verify, followed))
@@ -163,22 +177,23 @@ class LeaderResponses:
         If they are damaged, it repairs them, or hands the partition over.
         """
         offset = followed.partition.log.log_end_offset
-        # The same request would get the same batches.
+        # Back off, because the same request would get the same batches.
         if is_damaged or offset < followed.verified_offset:
             self._fetcher.back_off(followed)
         if not self._replica_reads.can_ask(self._leader):
-            # Apache Kafka and earlier releases can't check. Their gaps count as valid.
+            # Apache Kafka and earlier releases can't check, so accept gaps in their offsets.
             followed.verified_offset = OFFSET_MAX
             return
         found = await self._replica_reads.read(
             self._leader, followed.partition, range(offset, OFFSET_MAX), is_check_only=True
         )
-        _check(found.error_code)
+        _raise_for_error(found.error_code)
         followed.verified_offset = found.next_offset
 
     def _is_unconfirmed(self, partition: Partition, leader_start_offset: Offset) -> bool:
-        """True if the leader has nothing to compare this log with, and may never have had its
-        records.
+        """True if the leader may never have had this log's records, and can't compare them.
+
+        It can't compare them if its own log starts at or after the end of this one.
         """
         return (
             partition.log.log_end_offset <= leader_start_offset
@@ -202,7 +217,8 @@ class LeaderResponses:
             log_end_offset=log.log_end_offset,
         )
         if (reason := self._aside.reason_to_keep(partition, offset)) is not None:
-            # The logs may diverge earlier, where the leader has deleted its own.
+            # The logs may diverge even earlier, in a range that the leader has deleted. In that
+            # case the whole log is set aside.
             if log.log_start_offset < offset <= leader_start_offset:
                 self._begin_repair(
                     followed, partial(self._start_at, followed, leader_start_offset, reason)
@@ -210,6 +226,7 @@ class LeaderResponses:
             else:
                 self._begin_repair(followed, partial(self._cut, followed, offset))
             return
+        # Responses that were sent with zero-copy may still refer to the bytes to be truncated.
         if _may_be_zero_copy(partition, offset):
             self._begin_repair(followed, partial(self._cut, followed, offset))
             return
@@ -233,11 +250,12 @@ class LeaderResponses:
             self._fetcher.back_off(followed)
         else:
             followed.is_repairing = True
-            self._fetcher.spawn(self._bring_cut_to_disk(followed))
+            self._fetcher.spawn(self._flush_truncation(followed))
 
-    async def _bring_cut_to_disk(self, followed: FollowedPartition) -> None:
-        """Fetch again when the truncation is on disk: otherwise a power loss could undo it below
-        newer records.
+    async def _flush_truncation(self, followed: FollowedPartition) -> None:
+        """Flush a truncation, and then fetch again.
+
+        Without the flush, a power loss could bring the truncated records back below newer ones.
         """
         try:
             await followed.partition.log.flush()
@@ -247,11 +265,13 @@ class LeaderResponses:
             followed.is_repairing = False
             self._fetcher.fetch_now()
 
-    def _refused(self, peer: PeerConnection, followed: FollowedPartition, code: ErrorCode) -> None:
+    def _handle_error(
+        self, peer: PeerConnection, followed: FollowedPartition, code: ErrorCode
+    ) -> None:
         if code == ErrorCode.offset_out_of_range:
             self._begin_repair(followed, partial(self._find_range, peer, followed))
             return
-        if code not in _NOT_LEARNED_YET:
+        if code not in _METADATA_LAG_ERRORS:
             logger.info(
                 "%s: node %d refused the fetch: %s",
                 followed.partition.name,
@@ -290,10 +310,7 @@ class LeaderResponses:
             self._fetcher.fetch_now()
 
     async def _find_range(self, peer: PeerConnection, followed: FollowedPartition) -> None:
-        """The leader does not have the next offset.
-
-        Ask it for its offsets, then truncate the log or start it again.
-        """
+        """After OFFSET_OUT_OF_RANGE, get the leader's offsets, and truncate or reset the log."""
         partition = followed.partition
         end_offset = await self._leader_offset(peer, followed, LATEST_TIMESTAMP_MS)
         start_offset = await self._leader_offset(peer, followed, EARLIEST_TIMESTAMP_MS)
@@ -320,14 +337,15 @@ class LeaderResponses:
     async def _skip_tiered(
         self, peer: PeerConnection, followed: FollowedPartition, leader_start_offset: Offset
     ) -> None:
-        """The leader's next records are only in the archive.
+        """Skip the records that the leader has only in the archive.
 
-        Continue after them, with the epochs and producers that it has.
+        The log continues after them, with the leader epochs and the producer state from the
+        archive.
         """
         partition = followed.partition
         offset = await self._leader_offset(peer, followed, EARLIEST_LOCAL_TIMESTAMP_MS)
         end = await require_archive(self._fetcher.archive, partition).end_after(
-            partition, offset, is_in_leader=partial(self._has, peer, followed)
+            partition, offset, is_in_leader=partial(self._leader_has_epoch, peer, followed)
         )
         followed.require_epoch()
         logger.info(
@@ -341,7 +359,7 @@ class LeaderResponses:
             self._fetcher.changed(followed)
             await partition.log.flush()
 
-    async def _has(
+    async def _leader_has_epoch(
         self,
         peer: PeerConnection,
         followed: FollowedPartition,
@@ -359,19 +377,15 @@ class LeaderResponses:
             "replica_id": self._own_id,
             "topics": ({"topic": name.topic, "partitions": (item,)},),
         }
-        found = (
-            (
-                await peer.request(
-                    ApiKey.OFFSET_FOR_LEADER_EPOCH, fields, timeout_ms=REQUEST_TIMEOUT_MS
-                )
-            )
-            .topics[0]
-            .partitions[0]
+        answer = await peer.request(
+            ApiKey.OFFSET_FOR_LEADER_EPOCH, fields, timeout_ms=REQUEST_TIMEOUT_MS
         )
-        _check(found.error_code)
+        found = answer.topics[0].partitions[0]
+        _raise_for_error(found.error_code)
         return bool(found.leader_epoch == epoch and found.end_offset >= end_offset)
 
     async def _cut(self, followed: FollowedPartition, offset: Offset) -> None:
+        """Truncate the log at `offset`, in the steps that the module's docstring lists."""
         log = followed.partition.log
         async with log.announced_cut(log.end_after_cut(offset)):
             await self._cut_announced(followed, offset)
@@ -382,6 +396,8 @@ class LeaderResponses:
         if not followed.is_current():
             self._fetcher.back_off(followed)
             return
+        # Setting records aside also protects zero-copy responses. If nothing is set aside, that
+        # needs a step of its own.
         is_only_zero_copy = (
             _may_be_zero_copy(partition, offset)
             and self._aside.reason_to_keep(partition, offset) is None
@@ -400,6 +416,7 @@ class LeaderResponses:
     async def _start_at(
         self, followed: FollowedPartition, offset: Offset, reason_to_keep: str | None = None
     ) -> None:
+        """Delete the whole log, and start it again at `offset`. Set it aside first if needed."""
         partition = followed.partition
         async with partition.log.announced_cut(offset):
             reason = reason_to_keep or self._aside.reason_to_keep_all(partition)
@@ -446,21 +463,20 @@ class LeaderResponses:
             timeout_ms=REQUEST_TIMEOUT_MS,
         )
         found = answer.topics[0].partitions[0]
-        _check(found.error_code)
+        _raise_for_error(found.error_code)
         offset: Offset = found.offset
         return offset
 
 
-def _check(code: int) -> None:
-    """Raise the leader's error, but never as a KafkaStorageError: that would take the log directory
-    of this broker offline.
+def _raise_for_error(code: int) -> None:
+    """Raise the leader's error as a plain RaftlogError.
+
+    A KafkaStorageError of the leader would otherwise take this broker's log directory offline.
     """
     if code:
         raise RaftlogError(f"it answered with {ErrorCode(code).name}")
 
 
 def _may_be_zero_copy(partition: Partition, offset: Offset) -> bool:
-    """Return True if this process or an earlier one may have sent the record at `offset` straight
-    from its file.
-    """
+    """True if this process or an earlier one may have sent `offset` with zero-copy."""
     return offset < max(partition.high_watermark, partition.log.zero_copy_end_offset)

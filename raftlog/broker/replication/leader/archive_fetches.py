@@ -5,8 +5,8 @@ that keeps fetching makes progress however slow the archive is, and however shor
 fetches wait. Reads begin in the order in which they were asked for, when there is memory for their
 results.
 
-A fetch that also has local records hardly waits for the archive. The exception is a consumer that
-has paused, because results that it leaves behind may be dropped before its next fetch.
+A fetch that also has local records waits only briefly for the archive. The exception is a consumer
+that has paused, because results that it leaves behind may be dropped before its next fetch.
 """
 
 from __future__ import annotations
@@ -40,22 +40,24 @@ from raftlog.slices import Turns
 from raftlog.storage.log.log import Log
 
 READS_PER_FETCH_MAX: Final = 16
-# So many reads hold memory at the same time: each takes at least this share of it.
+# At most this many reads hold memory at the same time: each reserves at least this share of it.
 READS_MAX: Final = 32
-# One turn of the event loop sends one such response. Many become ready at once.
+# Only one response of this size is sent in each turn of the event loop, because many become ready
+# at once.
 LARGE_RESPONSE_BYTES: Final = 512 * 1024
-# A fetch that has local records waits no longer for the archive, unless its consumer has paused.
+# How long a fetch that has local records waits for the archive, unless its consumer has paused.
 WAIT_WITH_LOCAL_MS: Final = 10
-PAUSE_SHARE: Final = 0.25  # Then it may wait for this share of the pause.
-# Before a response that has only errors of the archive. Some clients ask again at once.
+# If its consumer has paused, the fetch may wait for this share of the pause.
+PAUSE_SHARE: Final = 0.25
+# The delay of a response with an error of the archive and no records. Some clients retry at once.
 ERROR_PAUSE_MS: Final = 250
 KEEP_MS: Final = 60_000  # A read is dropped if no fetch has asked for it for this time.
-# The same while other reads wait for memory, and for an error, whose cause may have ended.
-KEEP_CROWDED_MS: Final = 2000
+# Replaces KEEP_MS while other reads wait for memory, and for an error, whose cause may have ended.
+KEEP_UNDER_PRESSURE_MS: Final = 2000
 
 
 class _Key(NamedTuple):
-    """What a fetch asks of one partition, and the state of the log for which the result is right."""
+    """What a fetch asks of one partition, and the state of the log that the result is valid for."""
 
     partition: Partition
     log: Log
@@ -86,10 +88,10 @@ class _Consumer:
     """What the earlier fetches of a connection mean for its next one."""
 
     asked_ms: int
-    # New reads begin at this target: after those that have just failed, which would otherwise hide
-    # the others.
+    # New reads begin at this target, which follows those that have just failed. The failing
+    # partitions would otherwise starve the others.
     first_index: int = 0
-    # These come first, before the cache drops the rest of their blocks.
+    # Partitions whose next read is in the block cache. They are read first, before it is evicted.
     cached: set[TopicPartition] = field(default_factory=set)
 
 
@@ -130,78 +132,69 @@ class ArchiveFetches:
         wanted: Mapping[int, tuple[Partition, FetchTarget]],
         connection: Connection | None,
     ) -> dict[int, ApiError | StoreError]:
-        """Put the records that are ready in time into the results of a fetch, and return the
-        errors.
+        """Put the records that are ready in time into `results`, and return the errors.
 
-        Both are by the index of the target.
+        `results`, `wanted` and the errors are all indexed by the position of the target in the
+        fetch.
 
         Results that an earlier fetch has left are answered at once, and come before local records.
-        Otherwise the order of the targets decides what fits. So local and remote partitions take
+        Otherwise the order of the targets decides what fits. So local and archived partitions take
         turns.
         """
-        is_committed, now_ms = (
-            limits.isolation is Isolation.READ_COMMITTED,
-            self._clock.monotonic_ms(),
-        )
+        now_ms = self._clock.monotonic_ms()
         keys = {
-            index: _Key(
-                each,
-                each.log,
-                each.rewind_count,
-                target.fetch_offset,
-                min(target.size_bytes_max, limits.size_bytes_max),
-                is_committed,
-            )
-            for index, (each, target) in wanted.items()
+            index: _key_of(partition, target, limits)
+            for index, (partition, target) in wanted.items()
         }
-        reads = {
-            index: read for index, key in keys.items() if (read := self._reads.get(key)) is not None
-        }
+        reads = {index: self._reads[key] for index, key in keys.items() if key in self._reads}
         for read in reads.values():
             read.asked_ms = now_ms
         consumer = self._consumer_of(connection, now_ms)
         local = [index for index, result in enumerate(results) if len(result.records)]
+
         if any(read.result is not None for read in reads.values()):
             order = [*reads, *local]
         else:
             self._add_reads(reads, keys, limits, consumer)
             pause_ms = now_ms - consumer.asked_ms
-            # After another such pause, what this fetch leaves behind may be gone.
-            has_paused = pause_ms >= KEEP_CROWDED_MS
-            wait_with_local_ms = int(pause_ms * PAUSE_SHARE) if has_paused else WAIT_WITH_LOCAL_MS
-            await self._wait(
-                reads.values(),
-                min(self._archive.fetch_wait_ms, wait_with_local_ms)
-                if local
-                else self._archive.fetch_wait_ms,
-            )
-            if has_paused:
-                self._give_way(reads.values())
+            await self._wait_for_archive(reads.values(), pause_ms, has_local=bool(local))
             order = sorted([*reads, *local])
-        if (
-            sum(
-                len(read.result.batches)
-                for read in reads.values()
-                if isinstance(read.result, ArchivedRecords)
-            )
-            >= LARGE_RESPONSE_BYTES
-        ):
+
+        if _ready_bytes(reads.values()) >= LARGE_RESPONSE_BYTES:
             await self._large_responses.wait()
-        errors = self._take(results, reads, order, limits.size_bytes_max)
-        consumer.asked_ms, consumer.first_index = (
-            self._clock.monotonic_ms(),
-            max(errors, default=-1) + 1,
-        )
-        for read in reads.values():
+        errors = self._fill_response(results, reads, order, limits.size_bytes_max)
+        self._remember_fetch(consumer, reads.values(), errors)
+
+        has_store_error = any(isinstance(error, StoreError) for error in errors.values())
+        if has_store_error and not any(len(results[index].records) for index in order):
+            await asyncio.sleep(ERROR_PAUSE_MS / 1000)
+        return errors
+
+    async def _wait_for_archive(
+        self, reads: Collection[_Read], pause_ms: int, *, has_local: bool
+    ) -> None:
+        """Wait as long as this fetch may. `pause_ms` is the time since the previous fetch."""
+        # After another pause of this length, the results that this fetch leaves may be gone.
+        has_paused = pause_ms >= KEEP_UNDER_PRESSURE_MS
+        wait_ms = self._archive.fetch_wait_ms
+        if has_local:
+            wait_with_local_ms = int(pause_ms * PAUSE_SHARE) if has_paused else WAIT_WITH_LOCAL_MS
+            wait_ms = min(wait_ms, wait_with_local_ms)
+        await self._wait(reads, wait_ms)
+        if has_paused:
+            self._expire_early(reads)
+
+    def _remember_fetch(
+        self, consumer: _Consumer, reads: Collection[_Read], failed_indexes: Collection[int]
+    ) -> None:
+        """Note which partitions the consumer's next fetch should read first."""
+        consumer.asked_ms = self._clock.monotonic_ms()
+        consumer.first_index = max(failed_indexes, default=-1) + 1
+        for read in reads:
             if isinstance(read.result, ArchivedRecords) and read.result.is_next_cached:
                 consumer.cached.add(read.key.partition.name)
             else:
                 consumer.cached.discard(read.key.partition.name)
-        if any(isinstance(error, StoreError) for error in errors.values()) and not any(
-            len(results[index].records) for index in order
-        ):
-            await asyncio.sleep(ERROR_PAUSE_MS / 1000)
-        return errors
 
     def _consumer_of(self, connection: Connection | None, now_ms: int) -> _Consumer:
         if connection is None:
@@ -223,13 +216,12 @@ class ArchiveFetches:
     ) -> None:
         """Ask for further partitions, until their records could fill a response."""
         left_bytes = limits.size_bytes_max - sum(read.key.size_bytes_max for read in reads.values())
-        for index, key in sorted(
-            keys.items(),
-            key=lambda item: (
-                item[1].partition.name not in consumer.cached,
-                item[0] < consumer.first_index,
-            ),
-        ):
+
+        def priority(index: int) -> tuple[bool, bool]:
+            return keys[index].partition.name not in consumer.cached, index < consumer.first_index
+
+        for index in sorted(keys, key=priority):
+            key = keys[index]
             if len(reads) >= READS_PER_FETCH_MAX or (reads and left_bytes <= 0) or self._is_closed:
                 break
             if key not in self._reads:  # A fetch may also name a partition twice.
@@ -246,9 +238,9 @@ class ArchiveFetches:
         self._begin_queued()
 
     async def _wait(self, reads: Collection[_Read], wait_ms: int) -> None:
-        """Wait for a result, and for the reads that are running.
+        """Wait until one read has a result, and none is running.
 
-        The others may need the memory of these results.
+        Queued reads are not awaited, because they may need the memory that these results hold.
         """
         changed = asyncio.Event()
         for read in reads:
@@ -267,17 +259,17 @@ class ArchiveFetches:
                 read.fetches.remove(changed)
                 read.asked_ms = self._clock.monotonic_ms()
 
-    def _give_way(self, reads: Collection[_Read]) -> None:
-        """Let the reads of a consumer that pauses expire at once in a crowd.
+    def _expire_early(self, reads: Collection[_Read]) -> None:
+        """Let the reads of a pausing consumer expire as soon as other reads wait for memory.
 
-        Otherwise such reads keep all memory from the fetches that wait.
+        Otherwise such reads could hold all the memory while other fetches wait.
         """
         for read in reads:
-            read.asked_ms -= KEEP_CROWDED_MS
+            read.asked_ms -= KEEP_UNDER_PRESSURE_MS
             if read in self._queue and not read.fetches:
                 self._drop(read)
 
-    def _take(
+    def _fill_response(
         self,
         results: list[Fetched],
         reads: Mapping[int, _Read],
@@ -295,25 +287,19 @@ class ArchiveFetches:
                 if size_bytes and size_bytes + len(results[index].records) > size_bytes_max:
                     results[index] = results[index]._replace(records=b"", aborted=())
             elif read.result is not None:
-                partition, log, rewind_count = read.key[:3]
-                if (
-                    partition.log is not log
-                    or partition.rewind_count != rewind_count
-                    or log.segments.is_abandoned
-                ):
+                partition = read.key.partition
+                room_bytes = min(read.key.size_bytes_max, size_bytes_max - size_bytes)
+                if _is_outdated(read.key):
                     errors[index] = NotLeaderOrFollower(
                         f"{partition.name} changed while it was read"
                     )
                 elif not isinstance(read.result, ArchivedRecords):
                     errors[index] = read.result
-                elif size_bytes and len(read.result.batches) > min(
-                    read.key.size_bytes_max, size_bytes_max - size_bytes
-                ):
+                elif size_bytes and len(read.result.batches) > room_bytes:
                     continue
                 else:
-                    results[index] = partition.fetched(read.result.batches)._replace(
-                        aborted=read.result.aborted
-                    )
+                    fetched = partition.fetched(read.result.batches)
+                    results[index] = fetched._replace(aborted=read.result.aborted)
                 self._drop(read)
             size_bytes += len(results[index].records)
         self._begin_queued()
@@ -348,12 +334,15 @@ class ArchiveFetches:
                 is_committed=key.is_committed,
             )
             if found.needed_bytes:
+                # The first batch is larger than the reserved memory. Queue the read for more.
                 self._held_bytes -= read.room_bytes
-                read.room_bytes, self._queue[read] = found.needed_bytes, None
+                read.room_bytes = found.needed_bytes
+                self._queue[read] = None
             else:
                 read.result = found
         except (ApiError, StoreError) as error:
-            # Their frames have `read`, which would be a cycle, and blocks.
+            # The frames of the tracebacks refer to `read` and to blocks of the archive. Keeping
+            # them would make a reference cycle that holds this memory.
             error.__traceback__ = error.__context__ = error.__cause__ = None
             read.result = error
         read.is_running = False
@@ -374,19 +363,45 @@ class ArchiveFetches:
     async def _expire(self) -> None:
         """Drop the reads of consumers that have left, or that continue at another offset."""
         while self._reads:
-            await asyncio.sleep(KEEP_CROWDED_MS / 4000)
-            now_ms, keep_ms = (
-                self._clock.monotonic_ms(),
-                KEEP_CROWDED_MS if self._queue else KEEP_MS,
-            )
-            for read in [
+            await asyncio.sleep(KEEP_UNDER_PRESSURE_MS / 4000)
+            now_ms = self._clock.monotonic_ms()
+            keep_ms = KEEP_UNDER_PRESSURE_MS if self._queue else KEEP_MS
+            unused = [
                 read for read in self._reads.values() if not read.fetches and not read.is_running
-            ]:
-                if now_ms - read.asked_ms > (
-                    KEEP_CROWDED_MS if isinstance(read.result, Exception) else keep_ms
-                ):
+            ]
+            for read in unused:
+                age_ms_max = (
+                    KEEP_UNDER_PRESSURE_MS if isinstance(read.result, Exception) else keep_ms
+                )
+                if now_ms - read.asked_ms > age_ms_max:
                     self._drop(read)
             self._begin_queued()
+
+
+def _key_of(partition: Partition, target: FetchTarget, limits: FetchLimits) -> _Key:
+    return _Key(
+        partition=partition,
+        log=partition.log,
+        rewind_count=partition.rewind_count,
+        offset=target.fetch_offset,
+        size_bytes_max=min(target.size_bytes_max, limits.size_bytes_max),
+        is_committed=limits.isolation is Isolation.READ_COMMITTED,
+    )
+
+
+def _is_outdated(key: _Key) -> bool:
+    """True if the log was moved, rewound or removed since the read was requested."""
+    return (
+        key.partition.log is not key.log
+        or key.partition.rewind_count != key.rewind_count
+        or key.log.segments.is_abandoned
+    )
+
+
+def _ready_bytes(reads: Collection[_Read]) -> int:
+    return sum(
+        len(read.result.batches) for read in reads if isinstance(read.result, ArchivedRecords)
+    )
 
 
 def _wake(read: _Read) -> None:

@@ -30,7 +30,7 @@ class DiskSyncs:
     def begin(self, partition: Partition) -> None:
         """Sync a partition until all its records may be acknowledged.
 
-        Does nothing if that has begun.
+        Do nothing if a task is already syncing it.
         """
         if partition not in self._partitions:
             self._partitions.add(partition)
@@ -39,8 +39,10 @@ class DiskSyncs:
     async def _sync(self, partition: Partition) -> None:
         try:
             while True:
-                # A move to another disk replaces it. Another flush may have come first.
+                # Look the log up each time: a move to another disk replaces it. It may also be
+                # settled already, by another flush.
                 log = partition.log
+                # `sync_later` returns False for a closed log. Give up, unless a move replaced it.
                 if not log.is_settled and not await log.sync_later() and log is partition.log:
                     return
                 self._on_synced(partition)

@@ -1,10 +1,14 @@
-"""Serves Fetch requests: finds out which partitions to read, lets the `FetchService` read them, and
-selects what the response has.
+"""Fetch sessions: decides which partitions a Fetch reads, and which results its response has.
 
-A full fetch names all its partitions. Within a session (KIP-227), a request names only those that
-changed for the client, and the response has only those with something new. `SessionWatch` notes the
-changed partitions, also between two fetches. If one of 333 partitions changes, a follower's fetch
-takes 0.1 ms instead of 2 ms on each side.
+`FetchService` does the reading. A full fetch names all its partitions. Within a session (KIP-227),
+a request names only those that changed for the client, and the response has only those with
+something new.
+
+`SessionWatch` marks a partition as stale when it changes, also between two fetches. Only stale
+partitions are read. If one of 333 partitions changes, a follower's fetch takes 0.1 ms instead of 2
+ms on each side.
+
+A "place" is the entry of one partition in a session, a `SessionPartition`.
 """
 
 from __future__ import annotations
@@ -57,28 +61,29 @@ class SessionWatch(Waiter):
         self.fetched_ms = fetched_ms  # When its last fetch came.
         self.fetch: SessionFetch | None = None  # The fetch that is not answered yet.
         self.connection: Connection | None = None
-        self.is_watching = True  # Unless its connection is gone.
+        self.is_watching = True  # False after its connection has closed.
 
     def attach(self, connection: Connection) -> None:
-        """Watch the partitions until the connection closes: an unused session must not slow down
-        produce requests.
+        """Watch the partitions until this connection closes.
+
+        An unused session must not slow down produce requests.
         """
         if self.connection is not connection:
             if self.connection is not None:
-                self.connection.remove_on_close(self.rest)
+                self.connection.remove_on_close(self.stop_watching)
             self.connection = connection
-            connection.on_close(self.rest)
+            connection.on_close(self.stop_watching)
 
-    def rest(self) -> None:
+    def stop_watching(self) -> None:
         """Stop watching. The next fetch of the session reads all its partitions."""
         self.is_watching = False
         for place in self.session.partitions.values():
             self.unwatch(place)
 
     def close(self) -> None:
-        self.rest()
+        self.stop_watching()
         if self.connection is not None:
-            self.connection.remove_on_close(self.rest)
+            self.connection.remove_on_close(self.stop_watching)
 
     def watch(self, place: SessionPartition[FetchTarget], partition: Partition | None) -> None:
         if place.watched is not partition:
@@ -99,8 +104,10 @@ class SessionWatch(Waiter):
     def log_grows(
         self, place: SessionPartition[FetchTarget], leading: LeaderState, log_end_offset: Offset
     ) -> None:
-        """Note that the follower had the whole log at its last fetch, although that fetch did not
-        name the partition.
+        """Note that the follower was caught up at its last fetch.
+
+        An incremental fetch does not name an idle partition, so the leader records this late: when
+        the log grows, or when the session stops watching the partition.
         """
         if place.is_at_end:
             place.is_at_end = False
@@ -148,7 +155,7 @@ class SessionFetch(Fetch):
             self._watch.watch(place, None if index in self.held_back else partition)
             place.is_at_end = (
                 self.is_follower
-                and _is_fine(result)
+                and _is_successful(result)
                 and partition is not None
                 and target.fetch_offset >= partition.log.log_end_offset
             )
@@ -233,9 +240,9 @@ class SessionFetch(Fetch):
         )
 
     def ended(self, *, is_abandoned: bool = False) -> None:
-        """Let the session forget the records.
+        """Detach this fetch from the session, so that its records can be freed.
 
-        If the connection closed before the response was sent, they are read again next time.
+        If the connection closed before the response was sent, the next fetch reads them again.
         """
         watch = self._watch
         if watch.fetch is self:
@@ -309,17 +316,19 @@ class FetchRequests:
         self._sessions.used(session, now_ms=self._clock.monotonic_ms())
         watch.attach(request.connection)
         if watch.isolation is not limits.isolation:
-            watch.rest()
+            watch.stop_watching()
             watch.isolation = limits.isolation
+        # Read all partitions if changes may have been missed, or if the follower has registered
+        # again: each partition must learn its new broker epoch.
         if not watch.is_watching or watch.replica_epoch != limits.replica_epoch:
-            # Each replica must learn the new epoch of a broker that has registered again.
             session.mark_all_stale()
         watch.is_watching = True
         watch.replica_epoch = limits.replica_epoch
         watch.fetched_ms = self._clock.monotonic_ms()
         places = session.take_stale()
         if session.stale:
-            limits = replace(limits, wait_ms_max=0)  # The next fetch reads the others.
+            # More partitions are stale than one fetch reads. Answer at once, for the next fetch.
+            limits = replace(limits, wait_ms_max=0)
         watch.fetch = fetch = SessionFetch(watch, limits, places, self._fetch_service.resume)
         response: SessionResponse | Awaitable[SessionResponse] = self._fetch_service.serve(
             fetch, waiter=watch
@@ -339,10 +348,10 @@ class FetchRequests:
         epoch: int,
         connection: Connection,
     ) -> Fetched | None:
-        """Do what `serve` does for a consumer's fetch of one partition, if the whole response is
-        one range of a file.
+        """Serve a consumer's fetch of one partition, if the whole response is one range of a file.
 
-        Otherwise return None, and leave the session as it is.
+        This is the fast path of `serve`. In any other case, return None and leave the session
+        unchanged.
         """
         self._fetch_service.purgatory.supersede(connection)
         if session_id == NO_SESSION:
@@ -365,16 +374,14 @@ class FetchRequests:
             or watch.isolation is not limits.isolation
         ):
             return None
-        # A partition that has sent records stays stale.
+        # This must be the only partition to read. It stays stale, like any that has sent records.
         if session.unsettled or len(session.stale) != 1 or place not in session.stale:
             return None
         result = self._fetch_service.read_range(partition, limits, target)
         if result is not None:
-            place.target, place.high_watermark, place.log_start_offset = (
-                target,
-                result.high_watermark,
-                result.log_start_offset,
-            )
+            place.target = target
+            place.high_watermark = result.high_watermark
+            place.log_start_offset = result.log_start_offset
             self._sessions.used(session, now_ms=self._clock.monotonic_ms())
         return result
 
@@ -429,5 +436,5 @@ class FetchRequests:
             watch.close()
 
 
-def _is_fine(result: Fetched) -> bool:
+def _is_successful(result: Fetched) -> bool:
     return result.error_code is ErrorCode.none and result.diverging is None

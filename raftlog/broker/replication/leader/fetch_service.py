@@ -1,19 +1,18 @@
-"""Serves fetches: checks and reads their partitions, notes the progress of followers, and lets
-fetches wait for data.
+"""Serves fetches: reads their partitions, records the progress of followers, and waits for data.
 
-`FetchService.serve` is the way of a fetch:
+A fetch begins in `FetchService.serve`, and takes one of these paths:
 
 - Nearly always the data is in the page cache, and the response is returned at once. Large ranges
-  stay in their files: `_read_zero_copy`.
+  are sent with zero-copy: see `_read_zero_copy`.
 - If there is too little data, the fetch is parked. This costs nothing until one of its partitions
   changes. `resume` then reads the changed partitions again.
-- Cold data is read in a thread, and so is the way past many batches without records in a compacted
-  log: `_read_cold`.
-- A `read_committed` fetch gets only checked batches: `_is_checked`. `_read_cold` checks those that
-  are too many for one turn of the event loop, or that look wrong. So does a follower that has not
-  reached the leader's epoch: `_may_change_epoch`.
-- Records that are only in the archive come last: `_read_archived`. A follower is told to continue
-  after them.
+- Data that is not in the page cache is "cold". `_read_cold` reads it in a thread. It also does
+  other slow work, such as skipping many empty batches in a compacted log.
+- Some fetches get only checked batches: those with `read_committed` (see `_is_checked`), and those
+  of a follower that has not reached the leader's epoch (see `_may_change_epoch`). `_read_cold`
+  checks the batches if they are too many for one turn of the event loop, or look wrong.
+- Records that are only in the archive are read last, in `_read_archived`. A follower does not get
+  them, but is told to continue after them.
 """
 
 from __future__ import annotations
@@ -64,7 +63,9 @@ from raftlog.storage.reads.undecided_transactions import decided_part
 OK: Final = ErrorCode.none
 READ_UNCOMMITTED: Final = Isolation.READ_UNCOMMITTED
 # Responses with these errors name the new leader (KIP-951).
-_HINTED: Final = frozenset({ErrorCode.not_leader_or_follower, ErrorCode.fenced_leader_epoch})
+_ERRORS_WITH_LEADER: Final = frozenset(
+    {ErrorCode.not_leader_or_follower, ErrorCode.fenced_leader_epoch}
+)
 _NOT_READ: Final = Fetched(OK)
 # A thread reads this much for a fetch of cold data, shared by its partitions. Near the end of what
 # is cached, Linux reads ahead at the cost of the thread that asks. If that happened in every fetch,
@@ -72,7 +73,8 @@ _NOT_READ: Final = Fetched(OK)
 READ_AHEAD_BYTES: Final = 8 * 1024 * 1024
 # Empty batches are removed from larger reads in slices.
 FILTERED_AT_ONCE_BYTES_MAX: Final = 16 * 1024
-CHECKED_AT_ONCE_MAX: Final = 2000  # So many batches of one fetch are checked in about 3 ms.
+# The batches of one fetch that are checked on the event loop. They take about 3 ms.
+CHECKED_AT_ONCE_MAX: Final = 2000
 
 
 class Fetch(Waiter):
@@ -109,9 +111,9 @@ class Fetch(Waiter):
         return cast("Connection | None", self.connection)
 
     def drop_ranges(self) -> None:
-        """Read the results that are ranges again after the wait.
+        """Drop the zero-copy ranges before a wait, and mark their targets to be read again.
 
-        It may last for days, and a range keeps a deleted segment on the disk.
+        The wait may last for days, and a range keeps a deleted segment on the disk.
         """
         for index, result in enumerate(self.results):
             if isinstance(result.records, FileRange):
@@ -151,14 +153,15 @@ class FetchService:
         `selector` is `replica.selector.class`.
         """
         self._hosted = hosted
-        self._sends_away = selector == RACK_AWARE_SELECTOR
+        self._is_rack_aware = selector == RACK_AWARE_SELECTOR
         self._clock = clock
         self._isr_changes = isr_changes
         self._throttle = throttle
         self._on_storage_error = on_storage_error
         self._background = BackgroundTasks()
         self._archive_fetches: ArchiveFetches | None = None  # None without an archive.
-        self._checks_left = 0  # So many more batches may be checked in this pass over a fetch.
+        # How many more batches may be checked in the current pass over a fetch.
+        self._checks_left = 0
         self.purgatory = FetchPurgatory()
         # True if other brokers may lead its partitions by now.
         self.is_cut_off: Callable[[], bool] = lambda: False
@@ -173,7 +176,7 @@ class FetchService:
             await self._archive_fetches.close()
         await self._background.wait()
 
-    # --- The way of a fetch ---
+    # --- A whole fetch ---
 
     def serve(self, fetch: Fetch, *, waiter: Waiter | None = None) -> Any:
         """Return the response, or a future of it.
@@ -199,20 +202,19 @@ class FetchService:
         if fetch.size_bytes:
             fetch.drop_ranges()
         future = fetch.future = asyncio.get_running_loop().create_future()
-        wait_ms_max = (
-            min(limits.wait_ms_max, self._throttle.pause_ms(now_ms=now_ms))
-            if fetch.held_back
-            else limits.wait_ms_max
-        )
+        wait_ms_max = limits.wait_ms_max
+        if fetch.held_back:
+            # New data does not wake a throttled partition, so answer when the throttle allows more.
+            wait_ms_max = min(wait_ms_max, self._throttle.pause_ms(now_ms=now_ms))
         self.purgatory.park(waiter or fetch, future, wait_ms_max=wait_ms_max)
         return future
 
     def read_range(
         self, partition: Partition, limits: FetchLimits, target: FetchTarget
     ) -> Fetched | None:
-        """Return a consumer's result if it is a range of a local file, and large enough.
+        """Return a consumer's result if it is a large enough range of a local file.
 
-        Otherwise return None: `serve` finds the reason.
+        Otherwise return None. The caller then uses `serve`, which handles every case.
         """
         if target.fetch_offset < partition.log.segments.bases[0] or _is_checked(partition, limits):
             return None
@@ -261,19 +263,17 @@ class FetchService:
         size_bytes: int = 0,
         now_ms: int | None = None,
     ) -> tuple[bool, list[int]]:
-        """Read these targets.
+        """Read the targets with these indexes, as far as that is possible without waiting.
 
-        Return True if the fetch can't wait, and the indexes of the targets with cold data.
+        Return whether the fetch must be answered at once, and the indexes of the cold targets.
 
-        The response has `size_bytes` of other targets. `now_ms` is given if the fetch has just
-        come.
+        `size_bytes` is what the response already has from other targets. `now_ms` is given only for
+        the first pass, when the fetch has just arrived.
         """
-        limits, targets, partitions, results = (
-            fetch.limits,
-            fetch.targets,
-            fetch.partitions,
-            fetch.results,
-        )
+        limits = fetch.limits
+        targets = fetch.targets
+        partitions = fetch.partitions
+        results = fetch.results
         cold: list[int] = []
         must_respond = False
         topic: TopicName | TopicId | None = None
@@ -306,9 +306,9 @@ class FetchService:
                 assert partition is not None
                 cold.append(index)
                 result = partition.fetched(b"")
-                # `ArchiveFetches` makes room for remote records when they are ready.
+                # Reserve room for cold local data, or the other partitions could fill every
+                # response. `ArchiveFetches` makes room for archived records when they are ready.
                 if target.fetch_offset >= partition.log.log_start_offset:
-                    # Else the others could fill every response.
                     size_bytes += max(
                         min(target.size_bytes_max, limits.size_bytes_max - size_bytes), 0
                     )
@@ -338,9 +338,10 @@ class FetchService:
         size_bytes: int,
         now_ms: int | None,
     ) -> Fetched | None:
-        """Check the target, note the follower's progress if the fetch has just come, and read.
+        """Check one target, record a follower's progress in the first pass, and read.
 
-        Return None if the data is cold.
+        Return None if the target needs the slow path, `_read_cold`. This is one function because it
+        runs for each partition of each fetch.
         """
         leading = partition.leading
         # Fast path: most fetches reach the leader, and `_require` would add 0.15 µs.
@@ -351,20 +352,25 @@ class FetchService:
             or not limits.reads_zstd
         ):
             leading = self._require(partition, limits, target)
-        if self._sends_away and leading is not None and limits.rack:
+        if self._is_rack_aware and leading is not None and limits.rack:
             nearest = self._nearest(leading, limits, target)
             if nearest != NO_NODE:
                 return partition.fetched(b"")._replace(preferred_read_replica=nearest)
+
+        # This comes before `_note_progress`: the offset of a log that diverges must not move the
+        # high watermark.
         diverging = partition.check_fetch(target)
         if diverging is not None:
             return partition.fetched(b"", diverging)
+        # The offset is in range, but below the local log: its records are only in the archive.
         if target.fetch_offset < partition.log.log_start_offset:
-            return _moved(partition) if limits.replica_id >= 0 else None
+            return _moved_to_archive(partition) if limits.replica_id >= 0 else None
         if limits.replica_id >= 0 and now_ms is not None:
             assert leading is not None
             self._note_progress(partition, leading, limits, target, now_ms)
         if partition.is_throttled_leader and self._is_held_back(partition, limits, target):
             return partition.fetched(b"")
+
         size_bytes_max = min(target.size_bytes_max, limits.size_bytes_max - size_bytes)
         if limits.takes_ranges and target.fetch_offset < partition.high_watermark:
             file_range = _read_zero_copy(partition, limits, target, size_bytes_max)
@@ -381,6 +387,8 @@ class FetchService:
         )
         if records is None:
             return None
+
+        # Leave the records to the slow path if they need more work than can be done here.
         if limits.replica_id >= 0:
             needs_check = len(records) and _may_change_epoch(partition, target.fetch_offset)
             if needs_check and not self._is_intact(partition, target, records, checks_gaps=False):
@@ -424,7 +432,7 @@ class FetchService:
         return True
 
     async def _read_cold(self, fetch: Fetch, cold: Sequence[int]) -> None:
-        """Read what takes longer, then answer the fetch, also after an unexpected error."""
+        """Read the cold targets, and then answer the fetch, even after an unexpected error."""
         try:
             archived = await self._read_local(fetch, cold)
             if archived:
@@ -439,9 +447,10 @@ class FetchService:
     async def _read_local(
         self, fetch: Fetch, cold: Sequence[int]
     ) -> dict[int, tuple[Partition, FetchTarget]]:
-        """Read one partition after the other.
+        """Read the cold targets from the local logs, one after the other.
 
-        Return those that are only in the archive. A segment can also go there while it is read.
+        Return the targets whose records are only in the archive. That includes those whose local
+        segment was deleted during the read.
         """
         limits = fetch.limits
         results = fetch.results
@@ -474,23 +483,23 @@ class FetchService:
                         is_first=index < first_index,
                     )
                     if len(results[index].records):
-                        size_bytes, first_index = (
-                            size_bytes + len(results[index].records),
-                            min(first_index, index),
-                        )
+                        size_bytes += len(results[index].records)
+                        first_index = min(first_index, index)
                     continue
             except (ApiError, StorageError) as error:
-                # No other variable may keep it: the cycle with this frame would keep the response.
-                if not (
+                # Do not store the error in another variable. It would form a reference cycle with
+                # this frame, and keep the response in memory.
+                is_archived = (
                     isinstance(error, OffsetOutOfRange)
                     and log.earliest_offset <= target.fetch_offset < log.log_start_offset
-                ):
+                )
+                if not is_archived:
                     results[index] = self._failed(
-                        target, self._gone(partition, log, target) or error
+                        target, self._error_if_gone(partition, log, target) or error
                     )
                     continue
             if limits.is_follower:
-                results[index] = _moved(partition)
+                results[index] = _moved_to_archive(partition)
             else:
                 archived[index] = (partition, target)
         return archived
@@ -512,13 +521,13 @@ class FetchService:
         log = partition.log
         leading = self._require(partition, limits, target)
         if limits.takes_ranges:
-            mark = min(partition.high_watermark, partition.readable_end(limits))
+            committed_end = min(partition.high_watermark, partition.readable_end(limits))
             await zero_copy.load(
                 log,
                 target.fetch_offset,
                 size_bytes_max=size_bytes_max,
                 ahead_bytes=ahead_bytes,
-                end_offset=mark,
+                end_offset=committed_end,
             )
             if (
                 self._require(partition, limits, target) is not leading
@@ -526,10 +535,11 @@ class FetchService:
                 or log.segments.is_abandoned
             ):
                 raise NotLeaderOrFollower(f"{partition.name} changed while it was read")
-            if partition.check_fetch(target) is None and (
-                file_range := _read_zero_copy(partition, limits, target, size_bytes_max)
-            ):
-                return self._fetched(partition, limits, file_range)
+            if partition.check_fetch(target) is None:
+                file_range = _read_zero_copy(partition, limits, target, size_bytes_max)
+                if file_range:
+                    return self._fetched(partition, limits, file_range)
+
         end_offset = partition.readable_end(limits)
         is_checked = _is_checked(partition, limits)
         read = log.read_checked if is_checked else log.read_cold
@@ -553,44 +563,46 @@ class FetchService:
         ):
             # What was read may have been truncated.
             raise NotLeaderOrFollower(f"{partition.name} changed while it was read")
-        # Aborted transactions are found by the size in the log.
+        # Look up the aborted transactions with the unfiltered records: that uses their size in the
+        # log.
         return self._fetched(partition, limits, records)._replace(records=sent)
 
-    def _gone(self, partition: Partition, log: Log, target: FetchTarget) -> ApiError | None:
-        """Return an error if the files of a log were deleted during a read.
+    def _error_if_gone(
+        self, partition: Partition, log: Log, target: FetchTarget
+    ) -> ApiError | None:
+        """Return an error for the client if the replica was removed or moved during a read.
 
-        Then the disk has not failed.
+        Its files were deleted in that case, so the failed read is not a failure of the disk.
         """
         if self._hosted.by_name.get(partition.name) is not partition:
             return self._hosted.missing(target.topic, target.partition)
-        return (
-            None
-            if partition.log is log
-            else NotLeaderOrFollower(f"{partition.name} has moved to another log directory")
-        )
+        if partition.log is not log:
+            return NotLeaderOrFollower(f"{partition.name} has moved to another log directory")
+        return None
 
     async def _read_archived(
         self, fetch: Fetch, wanted: Mapping[int, tuple[Partition, FetchTarget]]
     ) -> None:
-        """An error of the archive is retriable for the client, unless an object is damaged.
+        """Read the targets whose records are only in the archive.
 
-        It never takes a log directory offline.
+        An error of the archive is retriable for the client, unless an object is damaged. It never
+        takes a log directory offline.
         """
         if self._archive_fetches is None:
             for index in wanted:
                 fetch.results[index] = Fetched(KafkaStorageError.code)
             return
-        for index, error in (
-            await self._archive_fetches.fill(fetch.results, fetch.limits, wanted, fetch.origin())
-        ).items():
+        errors = await self._archive_fetches.fill(
+            fetch.results, fetch.limits, wanted, fetch.origin()
+        )
+        for index, error in errors.items():
             if isinstance(error, ApiError):
-                fetch.results[index] = self._failed(wanted[index][1], error)
+                _, target = wanted[index]
+                fetch.results[index] = self._failed(target, error)
+            elif isinstance(error, ObjectDamaged):
+                fetch.results[index] = Fetched(ErrorCode.corrupt_message)
             else:
-                fetch.results[index] = Fetched(
-                    ErrorCode.corrupt_message
-                    if isinstance(error, ObjectDamaged)
-                    else KafkaStorageError.code
-                )
+                fetch.results[index] = Fetched(KafkaStorageError.code)
 
     # --- One target ---
 
@@ -632,7 +644,7 @@ class FetchService:
         target: FetchTarget,
         now_ms: int,
     ) -> None:
-        """A follower has all records below its fetch offset.
+        """Record that a follower has all records below its fetch offset.
 
         This may move the high watermark, and the follower may join the ISR.
         """
@@ -667,10 +679,8 @@ class FetchService:
             self._isr_changes.submit(partition, change)
 
     def _is_held_back(self, partition: Partition, limits: FetchLimits, target: FetchTarget) -> bool:
-        """True if there is data, but the throttle stops this follower: it is not in sync, and the
-        rate is exceeded.
-        """
-        if not _is_copying(partition, limits):
+        """True if there is data, but this follower is out of sync and the throttle is exceeded."""
+        if not _is_catching_up(partition, limits):
             return False
         return (
             target.fetch_offset < partition.log.log_end_offset
@@ -682,7 +692,7 @@ class FetchService:
 
         With `read_committed` it names the aborted transactions among them.
         """
-        if partition.is_throttled_leader and _is_copying(partition, limits):
+        if partition.is_throttled_leader and _is_catching_up(partition, limits):
             self._throttle.record(len(records), now_ms=self._clock.monotonic_ms())
         fetched = partition.fetched(records)
         if limits.isolation is READ_UNCOMMITTED or not len(records):
@@ -691,6 +701,7 @@ class FetchService:
         return fetched._replace(aborted=aborted) if aborted else fetched
 
     def _failed(self, target: FetchTarget, error: ApiError | StorageError) -> Fetched:
+        """Return the result for an error. A disk error also takes the log directory offline."""
         if isinstance(error, StorageError | KafkaStorageError):
             partition = self._hosted.by_topic(target.topic).get(target.partition)
             if partition is not None:
@@ -701,12 +712,12 @@ class FetchService:
         if error.code == OffsetOutOfRange.code and self._may_exist_elsewhere(target):
             # After OFFSET_OUT_OF_RANGE a client would jump to the start or the end of the log.
             return Fetched(NotLeaderOrFollower.code)
-        if error.code in _HINTED:
+        if error.code in _ERRORS_WITH_LEADER:
             leader_id, leader_epoch = self._hosted.leader_of_topic(target.topic, target.partition)
         return Fetched(error.code, leader_id=leader_id, leader_epoch=leader_epoch)
 
     def _may_exist_elsewhere(self, target: FetchTarget) -> bool:
-        """True if a new leader, unknown to this broker because it is cut off, may have the offset."""
+        """True if this broker is cut off, and a new leader may have the offset."""
         partition = self._hosted.by_topic(target.topic).get(target.partition)
         return (
             partition is not None
@@ -721,13 +732,14 @@ def _is_checked(partition: Partition, limits: FetchLimits) -> bool:
 
 
 def _may_change_epoch(partition: Partition, offset: Offset) -> bool:
-    """True if a follower's read from `offset` has earlier epochs, or begins this leader's.
+    """True if a follower's read from `offset` has earlier leader epochs, or begins the current one.
 
-    The leader checks such a read. No CRC covers an epoch, and only the leader knows where its own
-    begins. The follower would believe a flipped bit that makes it begin earlier or later.
+    The leader checks such a read. No CRC covers the epoch of a batch, and only the leader knows
+    where its own epoch begins. The follower could not detect a flipped bit that moves this
+    boundary.
 
-    Gaps pass, because the follower sees them, and asks for their check in a request of its own.
-    That check reads a whole segment, and all partitions of the fetch would wait for it.
+    Gaps in the offsets are not checked here. The follower sees them, and asks for a check in a
+    separate request. That check reads a whole segment, and would delay all partitions of the fetch.
     """
     leading = partition.leading
     if leading is None or offset > leading.epoch_start_offset:
@@ -740,7 +752,7 @@ def _read_zero_copy(
 ) -> Records | None:
     """Return the records as a range of their file.
 
-    Return nothing if they must be copied, and None if they are cold.
+    Return b"" if they can't be sent with zero-copy, and None if they are cold.
     """
     offset = target.fetch_offset
     end_offset = partition.readable_end(limits)
@@ -765,7 +777,8 @@ def _read_zero_copy(
 def _may_have_empty_batches(partition: Partition, offset: Offset) -> bool:
     """True if a read from `offset` may have empty batches.
 
-    Apache Kafka and earlier releases do not note them, so all that may be compacted counts, too.
+    Apache Kafka and earlier releases do not record which segments have them. So this is also True
+    for any part of the log that may have been compacted.
     """
     log = partition.log
     leading = partition.leading
@@ -782,19 +795,19 @@ def _may_have_empty_batches(partition: Partition, offset: Offset) -> bool:
 
 
 def _may_end_in_gap(partition: Partition, limits: FetchLimits, target: FetchTarget) -> bool:
-    """True if a read without a batch may have to lead the consumer through a gap of compaction."""
+    """True if an empty read may be due to a compaction gap that the consumer must skip."""
     return partition.log.config.compacts and target.fetch_offset < partition.readable_end(limits)
 
 
-def _moved(partition: Partition) -> Fetched:
+def _moved_to_archive(partition: Partition) -> Fetched:
     """Return the result for a follower whose next records are only in the archive.
 
-    It needs the offsets, too.
+    Unlike other errors it includes the log's offsets, which the follower needs to continue.
     """
     return partition.fetched(b"")._replace(error_code=ErrorCode.offset_moved_to_tiered_storage)
 
 
-def _is_copying(partition: Partition, limits: FetchLimits) -> bool:
+def _is_catching_up(partition: Partition, limits: FetchLimits) -> bool:
     """True if the fetch comes from a follower that is not in sync."""
     return (
         limits.is_follower

@@ -1,5 +1,8 @@
-"""Sends ISR changes to the controller (AlterPartition v3): one request at a time, with all pending
-changes.
+"""Sends ISR changes to the controller (AlterPartition v3).
+
+One request is in flight at a time, and it carries the pending changes of many partitions. A change
+is retried until the controller answers it, or until it is no longer the pending change of its
+`LeaderState`.
 """
 
 from __future__ import annotations
@@ -46,7 +49,7 @@ class IsrChanges(OccasionalWork):
         self._node_id = node_id
         self._broker_epoch = broker_epoch
         self._on_settled = on_settled
-        # At most one per partition, by LeaderState's rule.
+        # `LeaderState` allows at most one pending change for each partition.
         self._pending: dict[Partition, IsrChange] = {}
 
     def submit(self, partition: Partition, change: IsrChange) -> None:
@@ -63,6 +66,7 @@ class IsrChanges(OccasionalWork):
                 retry = await self._ask(batch)
             finally:
                 for partition, change in retry.items():
+                    # A change that was submitted during the request is newer, so it stays.
                     self._pending.setdefault(partition, change)
             if retry:
                 await asyncio.sleep(RETRY_PAUSE_MS / 1000)
@@ -100,6 +104,7 @@ class IsrChanges(OccasionalWork):
         return retry
 
     def _settle(self, partition: Partition, change: IsrChange, item: Any) -> AfterRefusal | None:
+        """Apply the controller's answer for one partition. Return the next step after a refusal."""
         leading = partition.leading
         if leading is None or leading.pending is not change:
             return None  # The metadata log was faster than the response.

@@ -1,6 +1,6 @@
-"""What replication needs from tiered storage.
+"""What replication needs from the archive.
 
-`broker/archive` offers it on brokers that have an archive.
+`broker/archive` implements it on brokers that have an archive.
 """
 
 from __future__ import annotations
@@ -20,9 +20,7 @@ READ_BYTES_MAX: Final = 4 * 2**20
 
 
 class ArchivedRecords(NamedTuple):
-    """Whole batches, and the aborted transactions among them if only committed records were asked
-    for.
-    """
+    """Whole batches from the archive, with their aborted transactions for `read_committed`."""
 
     batches: Buffer
     aborted: Sequence[tuple[ProducerId, Offset]] = ()
@@ -68,24 +66,21 @@ class ArchiveInterface(Protocol):
     async def find_time(
         self, partition: Partition, timestamp_ms: int | None
     ) -> TimestampOffset | None:
-        """Return the first record of both tiers at or after a time, or with the largest one for
-        None.
+        """Return the first record at or after a time, in the archive or in the local log.
 
-        Also raises RequestTimedOut.
+        For None, return the record with the largest timestamp. Also raises RequestTimedOut.
         """
 
     async def copied_end(self, partition: Partition) -> Offset | None:
-        """Return the offset after the last record of the log that the archive has, or None if it
-        has none.
-        """
+        """Return the offset after the last archived record of the log, or None if there is none."""
 
     async def backup_head(self, partition: Partition) -> Head | None:
-        """Return the head of the copy of a partition that is not tiered, or None if it has none."""
+        """Return the head of the backup of a partition that is not tiered, or None."""
 
     async def read_backup(
         self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int
     ) -> Buffer:
-        """Return whole batches of a copy from an offset on. The first one may exceed the size."""
+        """Return whole batches of a backup from `offset`. The first may exceed the size limit."""
 
     async def end_after(
         self,
@@ -101,7 +96,7 @@ class ArchiveInterface(Protocol):
 
 
 def require_archive(archive: ArchiveInterface | None, partition: Partition) -> ArchiveInterface:
-    """Raises StoreError if this broker has no archive."""
+    """Return `archive`. Raises StoreError if this broker has none."""
     if archive is None:
         raise StoreError(
             f"{partition.name} is tiered, but this broker has no archive: set archive.url"

@@ -35,7 +35,7 @@ class HostedPartitions:
     def __init__(self, node_id: NodeId) -> None:
         self.node_id = node_id
         self.image = MetadataImage()
-        # The epoch of this process's registration. The image may have a successor's.
+        # The epoch of this process's registration. The image may have that of a newer process.
         self.own_broker_epoch: BrokerEpoch = NO_BROKER_EPOCH
         self.by_name: dict[TopicPartition, Partition] = {}
         # Partitions of this broker whose log directory is offline.
@@ -62,7 +62,7 @@ class HostedPartitions:
             del self._by_id[partition.topic_id]
 
     def take_offline(self, partition: Partition) -> None:
-        """The partition's log directory failed. Requests for it get KafkaStorageError."""
+        """Stop hosting a partition whose log directory failed. Requests get KafkaStorageError."""
         self.remove(partition)
         self.offline[partition.name] = partition.topic_id
         partition.retire(offline=True)
@@ -71,10 +71,11 @@ class HostedPartitions:
         return list(self._by_id.get(topic_id, {}).values())
 
     def find(self, name: TopicPartition) -> Partition:
-        """Raises NotLeaderOrFollower if only other brokers host the partition,
-        UnknownTopicOrPartition if it does not exist.
+        """Return a hosted partition.
 
-        Raises KafkaStorageError if its log directory is offline.
+        Raises UnknownTopicOrPartition if it does not exist, NotLeaderOrFollower if only other
+        brokers host it, and KafkaStorageError if its log is missing or its log directory is
+        offline.
         """
         partition = self.by_name.get(name)
         if partition is None:
@@ -89,9 +90,7 @@ class HostedPartitions:
         return self._by_id.get(topic, {})
 
     def missing(self, topic: TopicName | TopicId, index: int) -> ApiError:
-        """Return the error for a partition that this broker does not host, named by topic or topic
-        id.
-        """
+        """Return the error for a request about a partition that this broker does not host."""
         if isinstance(topic, str):
             return self._missing(TopicPartition(topic, index))
         name = self.image.topic_names.get(topic)
@@ -120,8 +119,6 @@ class HostedPartitions:
 
     def leader_of_topic(self, topic: TopicName | TopicId, index: int) -> tuple[NodeId, LeaderEpoch]:
         name = topic if isinstance(topic, str) else self.image.topic_names.get(topic)
-        return (
-            (NO_NODE, NO_LEADER_EPOCH)
-            if name is None
-            else self.leader_of(TopicPartition(name, index))
-        )
+        if name is None:
+            return NO_NODE, NO_LEADER_EPOCH
+        return self.leader_of(TopicPartition(name, index))

@@ -1,8 +1,12 @@
-"""One hosted partition: its log, its role in the current leader epoch, and the requests that wait
-for it.
+"""One hosted partition: its log, its role, and the requests that wait for it.
 
-Only `become` changes the role. Waiting requests are answered by `FetchPurgatory` later, so no
-method here calls back into its caller.
+Only `become` gives the replica a new role, and never for an older leader epoch. On a leader,
+`advance_high_watermark` commits records: it moves the high watermark, acknowledges the producers
+that wait for it, and then wakes the consumers. When leadership is lost, waiting producers get an
+error.
+
+Waiting fetches are answered by `FetchPurgatory` in a later turn of the event loop, so no method
+here calls back into its caller.
 """
 
 from __future__ import annotations
@@ -72,7 +76,8 @@ if TYPE_CHECKING:
 
 OK: Final = ErrorCode.none
 READ_COMMITTED: Final = Isolation.READ_COMMITTED
-NEW_LEADER_MS: Final = 300_000  # librdkafka repeats a batch for up to 5 minutes.
+# How long a leader counts as new. librdkafka retries a batch for up to 5 minutes.
+NEW_LEADER_MS: Final = 300_000
 HIGH_WATERMARK: Final[Offset] = -1  # As an offset in DeleteRecords.
 
 Search = Callable[["Partition", int | None], Awaitable[timestamps.TimestampOffset | None]]
@@ -97,8 +102,8 @@ class Partition:
 
     __slots__ = (
         "_consumer_waits",
+        "_empty_result",
         "_follower_waits",
-        "_nothing",
         "_on_unsettled",
         "_stable_waits",
         "ack_waits",
@@ -140,23 +145,26 @@ class Partition:
         purgatory: FetchPurgatory,
         on_unsettled: Callable[[Partition], None] = lambda _: None,
     ) -> None:
-        """`on_unsettled` is called while records must be brought to disk before they can be
-        acknowledged.
+        """Create a replica that follows no leader yet.
+
+        `on_unsettled` is called whenever records need an fsync before they can be acknowledged.
         """
         self._on_unsettled = on_unsettled
         self.name = name
         self.topic_id = topic_id
         self.log = log
         self.intake = Intake(log.config)  # The topic's rules for what clients send.
-        # Brokers act on it, and read it as consumers.
+        # Brokers read this topic as consumers and act on it, so its batches are always checked.
         self.is_read_checked = name.topic == REMOTE_METADATA_TOPIC
         self.min_insync_replicas = 1
-        # From producers and to consumers, since this replica was created or loaded.
+        # Counters of the traffic from producers and to consumers, since this object was created.
         self.records_in = self.bytes_in = self.bytes_out = 0
         self.is_throttled_leader = False
         self.is_throttled_follower = False
         self.offline = False
         self.purgatory = purgatory
+
+        # The checkpoint of the high watermark may lie outside the log.
         mark = min(max(high_watermark, log.log_start_offset), log.log_end_offset)
         self.leading: LeaderState | None = None
         self.following: FollowerState | None = FollowerState(
@@ -167,13 +175,16 @@ class Partition:
         self.has_successor = False  # A reassignment is adding other replicas.
         # The last leader epoch whose leader is known to have had all records of this log.
         self.agreed_epoch = NO_LEADER_EPOCH
-        # Since when, and why, records are still to be set aside.
+        # Set while records still have to be set aside: the leader epoch of the attempt, and the
+        # reason.
         self.divergence: tuple[LeaderEpoch, str] | None = None
         self.rewind_count = 0  # How often records below the high watermark were truncated.
-        # See `ReplicaManager.committed_log`. It must not use the partition at once.
+        # See `ReplicaManager.committed_log`. The callback must not use the partition before it
+        # returns.
         self.on_change: Callable[[], None] | None = None
-        self._nothing = Fetched(OK)
-        # Clients' batches that come before anything else.
+        self._empty_result = Fetched(OK)
+
+        # Batches that have already arrived. They must be appended before any other batch.
         self.gathered: PendingAppend | None = None
         self.ack_waits = AckWaits()
         self.disk_waits = AckWaits()  # With acks=1, for topics with flush.messages.
@@ -319,7 +330,7 @@ class Partition:
 
     def _follow(self, image: PartitionImage) -> None:
         mark = self.high_watermark
-        # Removes no records, but a leader epoch without any.
+        # This removes no records. It only drops a leader epoch that has none.
         self.log.truncate_to(self.log.log_end_offset)
         self.following = FollowerState(
             leader=image.leader,
@@ -350,9 +361,7 @@ class Partition:
             self.on_change()
 
     def isr_changed(self) -> None:
-        """Read the partition again in the next fetches of followers and consumers: the ISR has
-        changed.
-        """
+        """Make the next fetches read this partition again, because its ISR has changed."""
         self.purgatory.mark_stale(self._follower_waits)
         self._mark_consumers_stale()  # They may have to read from another replica.
 
@@ -376,11 +385,10 @@ class Partition:
             self.leading = None
         elif self.following is not None:
             self.following.leader = -1
-        self.fail_waits(
-            KafkaStorageError("disk failed")
-            if offline
-            else NotLeaderOrFollower(f"this broker no longer hosts {self.name}")
-        )
+        if offline:
+            self.fail_waits(KafkaStorageError("disk failed"))
+        else:
+            self.fail_waits(NotLeaderOrFollower(f"this broker no longer hosts {self.name}"))
         self.wake_everybody()
 
     # --- As the leader ---
@@ -396,10 +404,10 @@ class Partition:
         brokers: Brokers,
         verification: Verification | None,
     ) -> Appended:
-        """Append records and wake the waiting fetches. What clients have sent before comes first.
+        """Append records, after any gathered batches, and wake the waiting fetches.
 
-        Raises as Log.append_as_leader, and NotEnoughReplicas if acks is -1 and the ISR is too
-        small.
+        Raises the errors of `Log.append_as_leader`, and NotEnoughReplicas if acks is -1 and the ISR
+        is too small.
         """
         if self.gathered is not None:
             self.gathered.append()
@@ -410,18 +418,17 @@ class Partition:
                 f"{self.min_insync_replicas} members"
             )
         origin = AppendOrigin.COORDINATOR if internal else AppendOrigin.CLIENT
+        is_new_leader = now_ms - leading.elected_ms < NEW_LEADER_MS and leading.leader_epoch > 0
         appended = self.log.append_as_leader(
             records,
             leader_epoch=leading.leader_epoch,
             now_ms=now_wall_ms,
             origin=origin,
             verification=verification,
-            unknown_producers=leading.unknown_producers
-            if now_ms - leading.elected_ms < NEW_LEADER_MS and leading.leader_epoch > 0
-            else None,
+            unknown_producers=leading.unknown_producers if is_new_leader else None,
         )
         if not appended.duplicate:
-            self._grown(leading, appended, now_ms, brokers)
+            self._after_append(leading, appended, now_ms, brokers)
         return appended
 
     def append_gathered(
@@ -433,20 +440,16 @@ class Partition:
         """
         leading = self.require_leader()
         appended = self.log.append_gathered(batches, leading.leader_epoch, now_wall_ms)
-        self._grown(leading, appended, now_ms, brokers)
+        self._after_append(leading, appended, now_ms, brokers)
         return appended
 
-    def _grown(
+    def _after_append(
         self, leading: LeaderState, appended: Appended, now_ms: int, brokers: Brokers
     ) -> None:
-        """Count what was appended, wake the fetches that wait for it, and advance the high
-        watermark if possible.
-        """
-        first_offset, end_offset, size_bytes = (
-            appended.first_offset,
-            appended.last_offset + 1,
-            appended.size_bytes,
-        )
+        """Count an append, wake the followers' fetches, and try to advance the high watermark."""
+        first_offset = appended.first_offset
+        end_offset = appended.last_offset + 1
+        size_bytes = appended.size_bytes
         self.records_in += end_offset - first_offset
         self.bytes_in += size_bytes
         self.committed_bytes.appended(end_offset, size_bytes)
@@ -454,7 +457,7 @@ class Partition:
             for waiter, place in self._follower_waits:
                 waiter.log_grows(place, leading, first_offset)
             self.purgatory.data_arrived(self._follower_waits, size_bytes)
-        # Otherwise a follower's fetch moves the high watermark, not the append.
+        # With followers in the ISR, their fetches move the high watermark, not the append.
         if len(leading.maximal_isr) == 1:
             self.advance_high_watermark(now_ms=now_ms, brokers=brokers)
         elif not self.log.is_settled:
@@ -473,9 +476,7 @@ class Partition:
         )
 
     def wait_for_disk(self, appended: Appended, *, timeout_ms: int) -> asyncio.Future[Appended]:
-        """Return a future that is done when `appended` may be acknowledged by this replica alone
-        (acks=1).
-        """
+        """Return a future that is done when `appended` is on disk, for acks=1."""
         return self.disk_waits.add(
             appended,
             end_offset=appended.end_offset,
@@ -484,7 +485,7 @@ class Partition:
         )
 
     def synced(self, *, now_ms: int, brokers: Brokers) -> None:
-        """More records are on disk. Answer the requests that waited for that."""
+        """Answer the requests that waited for an fsync that has just finished."""
         self.disk_waits.release(self.log.settled_offset)
         self.advance_high_watermark(now_ms=now_ms, brokers=brokers)
 
@@ -535,6 +536,7 @@ class Partition:
         if self._consumer_waits:
             self.purgatory.data_arrived(self._consumer_waits, size_bytes)
         producers = self.log.producers
+        # For `read_committed`, only a move of the last stable offset ends the wait.
         if self._stable_waits:
             stable_before = producers.transactions.stable_offset(before)
             if producers.transactions.stable_offset(high_watermark) == stable_before:
@@ -549,9 +551,7 @@ class Partition:
             self.on_change()
 
     def rewound(self) -> None:
-        """Records below the high watermark were truncated or replaced, as after an unclean
-        election.
-        """
+        """Note that committed records were truncated or replaced, as after an unclean election."""
         self.rewind_count += 1
         if self.on_change is not None:
             self.on_change()
@@ -582,21 +582,20 @@ class Partition:
         low_watermark = leading.low_watermark(
             log_start_offset=self.log.earliest_offset, brokers=brokers
         )
-        return (
-            low_watermark
-            if low_watermark >= offset
-            else self.delete_waits.add(offset, timeout_ms=timeout_ms)
-        )
+        if low_watermark >= offset:
+            return low_watermark
+        return self.delete_waits.add(offset, timeout_ms=timeout_ms)
 
     def advance_start(self, offset: Offset) -> None:
-        """Let the log begin at `offset`, unless it begins later, and tell those who fetch it."""
+        """Move the log start up to `offset`, and let the fetches report the new start."""
         if self.log.advance_log_start(offset):
             self._mark_consumers_stale()
             self.purgatory.wake_all(self._follower_waits)
 
     def low_watermark_moved(self, brokers: Brokers) -> None:
-        """Answer DeleteRecords requests that wait for the low watermark: a follower's log start
-        moved, or a broker was fenced.
+        """Answer the DeleteRecords requests whose offset the low watermark has reached.
+
+        Call this when a follower's log start has moved, or a broker was fenced.
         """
         if self.leading is not None and len(self.delete_waits):
             self.delete_waits.release(
@@ -632,11 +631,9 @@ class Partition:
         """Return how far a fetch may read: for a follower to the log end."""
         if limits.replica_id >= 0:
             return self.log.log_end_offset
-        return (
-            self.last_stable_offset
-            if limits.isolation is READ_COMMITTED
-            else (self.leading or self.role).high_watermark
-        )
+        if limits.isolation is READ_COMMITTED:
+            return self.last_stable_offset
+        return (self.leading or self.role).high_watermark
 
     def read(
         self,
@@ -658,27 +655,26 @@ class Partition:
         )
 
     def fetched(self, records: Records, diverging: EpochEnd | None = None) -> Fetched:
+        """Return the result of a fetch with these records and the partition's current offsets."""
         log = self.log
         role = self.leading or self.following
         assert role is not None
-        mark, log_start_offset, transactions = (
-            role.high_watermark,
-            log.earliest_offset,
-            log.producers.transactions,
-        )
+        mark = role.high_watermark
+        log_start_offset = log.earliest_offset
+        transactions = log.producers.transactions
         stable_offset = (
             self.last_stable_offset if transactions.starts or transactions.steps else mark
         )
         if len(records) or diverging is not None:
             return Fetched(OK, mark, stable_offset, log_start_offset, records, diverging)
         # Reused, since most partitions of a follower's fetch have nothing new.
-        nothing = self._nothing
+        nothing = self._empty_result
         if (
             nothing.high_watermark != mark
             or nothing.log_start_offset != log_start_offset
             or nothing.last_stable_offset != stable_offset
         ):
-            nothing = self._nothing = Fetched(OK, mark, stable_offset, log_start_offset)
+            nothing = self._empty_result = Fetched(OK, mark, stable_offset, log_start_offset)
         return nothing
 
     async def list_offset(
@@ -715,6 +711,8 @@ class Partition:
             found = await timestamps.offset_for_timestamp(log, timestamp_ms)
         if self.require_leader() is not leading:
             raise NotLeaderOrFollower(f"the leader of {self.name} changed meanwhile")
+        # Consumers must not see offsets beyond their readable end. A new leader may not know that
+        # end yet, and then raises instead of answering "not found".
         if not is_follower and (found is None or found.offset >= self._end_offset(isolation)):
             self._require_end_offset(leading, isolation)
             found = None
@@ -730,9 +728,10 @@ class Partition:
         )
 
     def _require_end_offset(self, leading: LeaderState, isolation: Isolation) -> Offset:
-        """Return the end offset for clients.
+        """Return the end offset for consumers.
 
-        A new leader does not know it at once: the previous one may have shown a higher one.
+        Raises OffsetNotAvailable until the high watermark of a new leader reaches the start of its
+        epoch. Before that, the previous leader may have reported a higher offset (KIP-207).
         """
         if leading.high_watermark < leading.epoch_start_offset:
             raise OffsetNotAvailable(

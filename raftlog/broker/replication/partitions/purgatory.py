@@ -23,8 +23,14 @@ if TYPE_CHECKING:
     from raftlog.core.replication.leader import LeaderState
     from raftlog.storage.log.appending import Appended
 
-NEVER: Final = 2**62  # In bytes.
+# A size in bytes that no fetch reaches.
+NEVER: Final = 2**62
 UNCOMMITTED_SIZES_MAX: Final = 1024  # The sizes of further appends are added to the last one.
+
+# Indexes into the entries of `MarkWaits` and `CommittedBytes`. They are plain tuples for speed.
+_OFFSET: Final = 0  # In both.
+_SIZE: Final = 1  # In `CommittedBytes`.
+_FUTURE: Final = 2  # In `MarkWaits`.
 
 Result = TypeVar("Result")
 
@@ -35,6 +41,7 @@ class MarkWaits(Generic[Result]):
     __slots__ = ("_heap", "_serial")
 
     def __init__(self) -> None:
+        # The serial number after the offset keeps requests for the same offset in their order.
         self._heap: list[
             tuple[Offset, int, asyncio.Future[Result], Result, asyncio.TimerHandle]
         ] = []
@@ -55,8 +62,8 @@ class MarkWaits(Generic[Result]):
         `on_timeout` is called after `timeout_ms`.
         """
         heap = self._heap
-        # Timed out. If the watermark never moves, nothing else removes them.
-        while heap and heap[0][2].done():
+        # Drop requests that have timed out. If the watermark never moves, nothing else does.
+        while heap and heap[0][_FUTURE].done():
             heapq.heappop(heap)
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Result] = loop.create_future()
@@ -68,7 +75,7 @@ class MarkWaits(Generic[Result]):
     def release(self, mark: Offset) -> None:
         """Answer the requests whose offset the watermark has reached."""
         heap = self._heap
-        while heap and heap[0][0] <= mark:
+        while heap and heap[0][_OFFSET] <= mark:
             _, _, future, result, timer = heapq.heappop(heap)
             timer.cancel()
             if not future.done():  # Otherwise it timed out, or the connection was closed.
@@ -108,9 +115,7 @@ class AckWaits(MarkWaits["Appended"]):
 
 
 class DeleteWaits(MarkWaits[Offset]):
-    """DeleteRecords requests that wait for the low watermark, until all live replicas have deleted
-    the records.
-    """
+    """DeleteRecords requests that wait until all live replicas have deleted the records."""
 
     __slots__ = ()
 
@@ -138,8 +143,9 @@ def _time_out(
 
 
 class CommittedBytes:
-    """Counts the bytes below the high watermark, so that a fetch can wait for a minimum size
-    without reading.
+    """Counts the bytes that the high watermark passes.
+
+    With this count, a fetch can wait for its minimum size without reading the log.
     """
 
     __slots__ = ("_sizes", "total")
@@ -151,15 +157,15 @@ class CommittedBytes:
 
     def appended(self, end_offset: Offset, size_bytes: int) -> None:
         if len(self._sizes) >= UNCOMMITTED_SIZES_MAX:
-            size_bytes += self._sizes.pop()[1]
+            size_bytes += self._sizes.pop()[_SIZE]
         self._sizes.append((end_offset, size_bytes))
 
     def committed(self, high_watermark: Offset) -> int:
         """Return the number of bytes that the high watermark has passed since the last call."""
         size_bytes = 0
         sizes = self._sizes
-        while sizes and sizes[0][0] <= high_watermark:
-            size_bytes += sizes.popleft()[1]
+        while sizes and sizes[0][_OFFSET] <= high_watermark:
+            size_bytes += sizes.popleft()[_SIZE]
         self.total += size_bytes
         return size_bytes
 
@@ -191,7 +197,8 @@ class Waiter:
         self.is_follower = limits.is_follower
         self.isolation = limits.isolation
         self.replica_id = limits.replica_id
-        self.connection: Hashable | None = None  # None unless the fetch is a follower's.
+        # If this is set, the next fetch on the same connection ends the wait: see `supersede`.
+        self.connection: Hashable | None = None
         self.size_bytes = 0
         self.size_bytes_awaited = NEVER  # It is answered when there is this much data.
         self.stale: dict[Any, None] = {}
@@ -256,8 +263,9 @@ class FetchPurgatory:
             waiter.stale[place] = None
 
     def supersede(self, connection: Hashable) -> None:
-        """Answer the parked fetch of a follower: it has sent another one, whose response can't be
-        sent before.
+        """Answer the parked fetch of a connection, because another fetch has arrived on it.
+
+        Responses are sent in order, so the new fetch would otherwise wait for the parked one.
         """
         for waiter in list(self._by_connection.get(connection, ())):
             self.release(waiter)

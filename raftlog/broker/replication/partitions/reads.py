@@ -1,6 +1,4 @@
-"""What the handlers of Fetch, ListOffsets and OffsetForLeaderEpoch ask the replica manager for, and
-what it returns.
-"""
+"""The argument and result types for Fetch, ListOffsets and OffsetForLeaderEpoch."""
 
 from __future__ import annotations
 

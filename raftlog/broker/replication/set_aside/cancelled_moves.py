@@ -1,4 +1,8 @@
-"""Keeps the copies of cancelled moves until their leader confirms that it has the records."""
+"""Keeps the replica of a cancelled reassignment until the leader confirms that it has the records.
+
+The leader may be dead and not fenced yet, so this replica may be the only one left. Its log is
+renamed first. It is deleted only if the leader confirms, or if the topic was deleted.
+"""
 
 from __future__ import annotations
 
@@ -44,40 +48,37 @@ class CancelledMoves:
         self._login = login
 
     async def judge(self) -> tuple[list[str], dict[str, SetAsideInfo]]:
-        """Ask one leader, and remove its copies from `copies`.
+        """Ask one leader about its logs in `waiting`, and remove them from there.
 
-        Return those that may be deleted, and those that must be kept.
+        Return the paths of the logs that may be deleted, and the logs that must be kept.
         """
         addresses = {
             path: self._leader_address(end.name) for path, (end, _) in self.waiting.items()
         }
         address = next(iter(addresses.values()))
-        paths = list(
-            islice((path for path in addresses if addresses[path] == address), LOGS_PER_REQUEST_MAX)
-        )
-        held = (
-            await self._held_by_leader(address, [self.waiting[path][0] for path in paths])
-            if address
-            else set()
-        )
+        same_leader = (path for path in addresses if addresses[path] == address)
+        paths = list(islice(same_leader, LOGS_PER_REQUEST_MAX))
+        held: set[LogEnd] = set()
+        if address:
+            ends = [end for end, _ in (self.waiting[path] for path in paths)]
+            held = await self._held_by_leader(address, ends)
+
         needless = []
         kept = {}
         for path in paths:
-            end, found = self.waiting.pop(path)
-            if end in held or parse_uuid(found.topic_id) in self._hosted.image.deletions:
+            end, info = self.waiting.pop(path)
+            if end in held or parse_uuid(info.topic_id) in self._hosted.image.deletions:
                 needless.append(path)
             else:
-                kept[path] = found
+                kept[path] = info
         return needless, kept
 
     def _leader_address(self, name: TopicPartition) -> tuple[str, int] | None:
         state = self._hosted.image.partition(name)
-        return (
-            None
-            if state is None
-            else self._hosted.image.address_of(
-                state.leader, self._settings().inter_broker_listener_name
-            )
+        if state is None:
+            return None
+        return self._hosted.image.address_of(
+            state.leader, self._settings().inter_broker_listener_name
         )
 
     async def _held_by_leader(

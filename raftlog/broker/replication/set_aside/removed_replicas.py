@@ -36,14 +36,12 @@ class RemovedReplicas:
         self._reads = reads
 
     def must_wait(self, partition: Partition) -> bool:
-        """True if the log of this removed replica must not be deleted before `is_needed` has
-        answered.
-        """
+        """True if the log of this removed replica must be kept until `is_needed` has answered."""
         has_records = partition.high_watermark > partition.log.log_start_offset
         return has_records and not partition.has_successor and bool(self._remaining(partition))
 
     async def is_needed(self, partition: Partition) -> bool:
-        """True if a remaining replica knows of damage, and no other one has all committed records."""
+        """True if a remaining replica is damaged, and no other one has all committed records."""
         last_offset = partition.high_watermark - 1
         offsets = range(last_offset, last_offset + 1)
         is_damaged = False

@@ -1,7 +1,18 @@
-"""Sets aside the records that replication would destroy although they may have been committed, and
-deletes them by retention.
+"""Sets records aside that replication would destroy, although they may have been committed.
 
-`core/replication/set_aside_rules.py` decides which records these are, and
+Such records leave the log only after they are safe elsewhere on the same disk:
+
+- Before a follower truncates, the records are copied and synced. If there is no room for the copy,
+  the replica does not truncate, and stays offline.
+- When a whole log is removed, its directory is renamed. A background task then syncs it and writes
+  its description.
+- If only other brokers know whether a removed log is needed, it is renamed first, and deleted after
+  their answer. A crash in between leaves it set aside.
+
+Records that were set aside are deleted by an operator's command, or after the topic's
+`retention.ms`.
+
+`core/replication/set_aside_rules.py` decides which records to keep, and
 `storage/directories/set_aside_logs.py` has their format.
 """
 
@@ -90,10 +101,11 @@ class SetAside(OccasionalWork):
         self._hosted = hosted
         self._settings = settings
         self._cancelled = CancelledMoves(environment.network, hosted, settings, login)
-        self._dropped = RemovedReplicas(hosted, reads)
+        self._removed = RemovedReplicas(hosted, reads)
         self._known: dict[str, SetAsideInfo] = {}
+        # Renamed logs that still need a sync and a description, by path.
         self._incomplete: dict[str, SetAsideInfo] = {}
-        self._unfinished_search = True
+        self._must_search = True
         self._first_image = MetadataImage()  # Until the replicas have one.
         self._waiting: dict[Partition, tuple[LeaderEpoch, str]] = {}
         # One copy at a time: each one counts on the free space that it has seen.
@@ -106,7 +118,7 @@ class SetAside(OccasionalWork):
         self.wake()
 
     async def close(self) -> None:
-        """Wait a moment for the copies of cancelled moves to be judged and deleted.
+        """Wait a moment, so that the logs of cancelled reassignments can be checked and deleted.
 
         Otherwise the next start reports them as set aside.
         """
@@ -116,27 +128,30 @@ class SetAside(OccasionalWork):
         await super().close()
 
     def entries(self) -> list[Entry]:
-        """Return what is set aside now. Commands restore and delete it while the node runs."""
+        """Return what is set aside now.
+
+        This checks the disk, because commands restore and delete entries while the node runs.
+        """
         entries = []
-        for path, found in list(self._known.items()):
+        for path, info in list(self._known.items()):
             try:
                 if self._files.exists(path) or any(
                     each.deferred_renames.is_expected(path) for each in self._logs.directories
                 ):
                     entries.append(
-                        Entry(absolute_path(path), found, aside.is_restored(self._files, path))
+                        Entry(absolute_path(path), info, aside.is_restored(self._files, path))
                     )
                 else:
                     del self._known[path]
-            except StorageError:  # A disk that fails does not end the alarm.
-                entries.append(Entry(absolute_path(path), found, False))
+            except StorageError:  # Keep reporting the entry if its disk fails.
+                entries.append(Entry(absolute_path(path), info, False))
         return entries
 
     def report(self) -> AsideReport:
-        """Return what needs the operator."""
+        """Return the entries that are not restored yet, and the replicas that wait for room."""
         kept = (
-            Kept(path, found.topic, found.partition, found.size_bytes, found.reason)
-            for path, found, is_done in self.entries()
+            Kept(path, info.topic, info.partition, info.size_bytes, info.reason)
+            for path, info, is_done in self.entries()
             if not is_done
         )
         return AsideReport(
@@ -145,9 +160,7 @@ class SetAside(OccasionalWork):
 
     @property
     def waiting(self) -> dict[TopicPartition, str]:
-        """The replicas that do not follow their leader because their records can't be set aside,
-        each with the error.
-        """
+        """The replicas that are offline because their records can't be set aside, and why."""
         self._waiting = {
             partition: (epoch, error)
             for partition, (epoch, error) in self._waiting.items()
@@ -159,7 +172,7 @@ class SetAside(OccasionalWork):
     # --- A follower truncates its log ---
 
     def reason_to_keep(self, partition: Partition, offset: Offset) -> str | None:
-        """Return why the records from `offset` on must be set aside before a truncation, or None."""
+        """Return why the records from `offset` must be set aside before a truncation, or None."""
         log = partition.log
         offset = max(offset, log.log_start_offset)
         if offset >= log.log_end_offset:
@@ -174,17 +187,12 @@ class SetAside(OccasionalWork):
         )
 
     def reason_to_keep_all(self, partition: Partition) -> str | None:
-        """Return why the log must be set aside before it starts again at the leader's log start, or
-        None.
-        """
+        """Return why the whole log must be set aside before it is reset, or None."""
         log = partition.log
-        return (
-            None
-            if _is_empty(log)
-            else reason_at_restart(
-                partition.elections, agreed_epoch=max(partition.agreed_epoch, _last_epoch(log))
-            )
-        )
+        if _is_empty(log):
+            return None
+        agreed_epoch = max(partition.agreed_epoch, _last_epoch(log))
+        return reason_at_restart(partition.elections, agreed_epoch=agreed_epoch)
 
     async def copy(
         self,
@@ -202,20 +210,20 @@ class SetAside(OccasionalWork):
         `is_wanted` tells whether the partition still follows the same leader. `is_cut` is False if
         whole files will be removed. Raises KafkaStorageError if the log can't be read, FilesHeld.
         """
+        # If the replica is removed before the copy succeeds, `remove` keeps the log for this
+        # reason.
         partition.divergence = (partition.leader_epoch, reason)
         async with self._copying:
-            log, epoch, end_offset = (
-                partition.log,
-                partition.leader_epoch,
-                partition.log.log_end_offset,
-            )
+            log = partition.log
+            epoch = partition.leader_epoch
+            end_offset = log.log_end_offset
             if not is_wanted():
                 return False
             try:
                 with zero_copy.suspended(log):
                     if is_cut:
                         await zero_copy.take_back(self._files, log, offset)
-                    path, found = await aside.copy_tail(
+                    path, info = await aside.copy_tail(
                         self._files,
                         log,
                         offset,
@@ -235,9 +243,10 @@ class SetAside(OccasionalWork):
                     raise
                 return False  # The log was moved or removed meanwhile.
             self._waiting.pop(partition, None)
+            # Check again: the leader or the log may have changed during the copy.
             if is_wanted() and partition.log is log and log.log_end_offset == end_offset:
                 partition.divergence = None
-                self._report(path, found)
+                self._report(path, info)
                 return True
             # The records are still in the log, and the next leader may have them.
             if path not in self._known:
@@ -247,7 +256,10 @@ class SetAside(OccasionalWork):
     async def take_back(
         self, partition: Partition, offset: Offset, *, is_wanted: Callable[[], bool]
     ) -> bool:
-        """As `copy`, for a truncation of records that may have been lent, but need not be kept."""
+        """Prepare a truncation of records that need not be kept, but may have been sent zero-copy.
+
+        The result and `is_wanted` mean the same as in `copy`.
+        """
         async with self._copying:
             log = partition.log
             epoch = partition.leader_epoch
@@ -280,11 +292,13 @@ class SetAside(OccasionalWork):
             )
         self._waiting[partition] = (epoch, str(error))
 
-    # --- A whole log goes ---
+    # --- A whole log is removed ---
 
     def remove(self, partition: Partition) -> None:
         """Delete the log of a replica that this broker no longer hosts, or set it aside."""
         epoch, reason = partition.divergence or (NO_LEADER_EPOCH, None)
+        # A reason from an unfinished `copy` still holds, unless a later leader is known to have had
+        # all records, or the topic was deleted.
         is_due = (
             partition.agreed_epoch <= epoch
             and partition.topic_id not in self._hosted.image.deletions
@@ -294,32 +308,32 @@ class SetAside(OccasionalWork):
             directory, partition.log, partition.agreed_epoch, reason if is_due else None
         ):
             return
-        if not self._hold_cancelled(partition) and not self._hold_dropped(partition):
+        if not self._hold_cancelled(partition) and not self._hold_removed(partition):
             self._logs.delete(partition.name)
 
-    def _hold_dropped(self, partition: Partition) -> bool:
-        """Keep the log of a replica without a successor until the others have said whether they are
-        damaged.
+    def _hold_removed(self, partition: Partition) -> bool:
+        """Keep the log of a replica without a successor until the others have been asked.
+
+        They are asked whether they are damaged. Return False if the log need not wait.
         """
         directory = self._logs.directory_of(partition.name)
-        if directory is None or not self._dropped.must_wait(partition):
+        if directory is None or not self._removed.must_wait(partition):
             return False
         if renamed := self._rename(directory, partition.log, DROPPED_REASON):
-            path, found = renamed
-            self._dropped.waiting[path] = RemovedReplica(partition, found)
+            path, info = renamed
+            self._removed.waiting[path] = RemovedReplica(partition, info)
             self.wake()
         return True
 
     def _hold_cancelled(self, partition: Partition) -> bool:
-        """Keep the copy of a cancelled move until the only replica shows that it has the records.
+        """Keep the log of a cancelled reassignment until the leader has confirmed its records.
 
-        It may be dead, and not fenced yet.
+        This matters if the leader is the only in-sync replica: it may be dead, and not fenced yet.
+        Return False if the log need not wait.
         """
-        log, image, directory = (
-            partition.log,
-            self._hosted.image,
-            self._logs.directory_of(partition.name),
-        )
+        log = partition.log
+        image = self._hosted.image
+        directory = self._logs.directory_of(partition.name)
         state = None if partition.topic_id in image.deletions else image.partition(partition.name)
         if (
             not partition.is_being_added
@@ -330,25 +344,22 @@ class SetAside(OccasionalWork):
         ):
             return False
         end = LogEnd(partition.name, _last_epoch(log), log.log_end_offset)
-        if renamed := self._rename(
-            directory,
-            log,
-            (
-                "the move of this replica was cancelled, "
-                "and the only other one did not confirm that it has them"
-            ),
-        ):
-            path, found = renamed
-            self._cancelled.waiting[path] = (end, found)
-            if self._dropped.must_wait(partition):
-                self._dropped.waiting[path] = RemovedReplica(partition, found)
+        reason = (
+            "the move of this replica was cancelled, "
+            "and the only other one did not confirm that it has them"
+        )
+        if renamed := self._rename(directory, log, reason):
+            path, info = renamed
+            self._cancelled.waiting[path] = (end, info)
+            if self._removed.must_wait(partition):
+                self._removed.waiting[path] = RemovedReplica(partition, info)
             self.wake()
         return True
 
     def remove_stray(self, directory: LogDirectory, log: Log) -> None:
-        """Take a log out of use that the metadata does not assign to this broker at its start.
+        """Take a log out of use that the metadata does not assign to this broker at startup.
 
-        Its files stay in any case.
+        Its files are never deleted here.
         """
         if not self._keep_unassigned(directory, log, NO_LEADER_EPOCH):
             self._logs.set_aside(log.topic_partition, directory)
@@ -358,23 +369,21 @@ class SetAside(OccasionalWork):
 
         Without a leader, the most complete log remains: the election may need it.
         """
-        found = sorted(
+        # The first of these directories keeps its log.
+        holders = sorted(
             (each for each in self._logs.online if name in each.logs),
             key=lambda each: each.id != directory_id,
         )
         topic = self._hosted.image.topics[name.topic]
-        if len(found) > 1 and topic.partitions[name.partition].leader == NO_NODE:
-            found.sort(
+        if len(holders) > 1 and topic.partitions[name.partition].leader == NO_NODE:
+            holders.sort(
                 key=lambda each: _completeness(each.logs[name], topic.topic_id), reverse=True
             )
-            directory_id = found[0].id
-        for directory in found[1:]:
-            if not _contains(found[0].logs[name], directory.logs[name]):
-                self.keep_whole(
-                    directory,
-                    directory.logs[name],
-                    f"the replica in {found[0].path} lacks records of this second copy",
-                )
+            directory_id = holders[0].id
+        for directory in holders[1:]:
+            if not _contains(holders[0].logs[name], directory.logs[name]):
+                reason = f"the replica in {holders[0].path} lacks records of this second copy"
+                self.keep_whole(directory, directory.logs[name], reason)
         self._logs.keep_one(name, directory_id)
 
     async def check_futures(self, image: MetadataImage) -> None:
@@ -382,34 +391,30 @@ class SetAside(OccasionalWork):
 
         Call this before any log follows a leader.
         """
-        self._first_image, config = image, TopicConfig.resolve(self._settings(), {})
+        self._first_image = image
+        config = TopicConfig.resolve(self._settings(), {})
+        reason = "this copy of an interrupted move has records that the replica has lost"
         for directory in self._logs.online:
             try:
                 for name in list(directory.futures):
-                    future, log = await directory.find_future(name, config), self._logs.get(name)
-                    if (
-                        future is None
-                        or _is_empty(future)
-                        or future.topic_id == NO_UUID
-                        or (log is not None and _contains(log, future))
-                    ):
-                        continue
-                    if (
-                        log is not None and log.topic_id == future.topic_id
-                    ) or not self._is_elsewhere(image, future):
-                        self.keep_whole(
-                            directory,
-                            future,
-                            (
-                                "this copy of an interrupted move has records that the "
-                                "replica has lost"
-                            ),
-                        )
+                    future = await directory.find_future(name, config)
+                    log = self._logs.get(name)
+                    if future is not None and self._must_keep_future(image, future, log):
+                        self.keep_whole(directory, future, reason)
             except StorageError as error:
                 directory.fail(error)
 
+    def _must_keep_future(self, image: MetadataImage, future: Log, log: Log | None) -> bool:
+        """True if the copy of a move must be set aside. `log` is the replica's current log."""
+        if _is_empty(future) or future.topic_id == NO_UUID:
+            return False
+        if log is not None and _contains(log, future):
+            return False
+        is_same_topic = log is not None and log.topic_id == future.topic_id
+        return is_same_topic or not self._is_elsewhere(image, future)
+
     def _keep_orphan(self, directory: LogDirectory, future: Log) -> None:
-        """A move ends. If the disk of its source has failed, the copy may be all that is left."""
+        """Set the copy of an ended move aside, if it may be all that a failed disk has left."""
         if (
             future.topic_partition in self._hosted.offline
             and not _is_empty(future)
@@ -422,15 +427,15 @@ class SetAside(OccasionalWork):
             )
 
     def _is_elsewhere(self, image: MetadataImage, future: Log) -> bool:
-        """True if another broker certainly has the committed records of a future log, or if its
-        topic was deleted.
+        """True if a future log is not needed.
+
+        That is so if another broker certainly has its committed records, or if its topic was
+        deleted.
         """
         name = future.topic_partition
         state = image.partition(future.topic_partition)
-        if (
-            reason_at_removal(image, name, future.topic_id, agreed_epoch=_last_epoch(future))
-            is not None
-        ):
+        reason = reason_at_removal(image, name, future.topic_id, agreed_epoch=_last_epoch(future))
+        if reason is not None:
             return False
         return (
             state is None
@@ -445,6 +450,7 @@ class SetAside(OccasionalWork):
         agreed_epoch: LeaderEpoch,
         reason: str | None = None,
     ) -> bool:
+        """Set the log of a removed replica aside if there is a reason. Return True in that case."""
         name = log.topic_partition
         reason = reason or reason_at_removal(
             self._hosted.image, name, log.topic_id, agreed_epoch=max(agreed_epoch, _last_epoch(log))
@@ -463,7 +469,7 @@ class SetAside(OccasionalWork):
         self, directory: LogDirectory, log: Log, reason: str
     ) -> tuple[str, SetAsideInfo] | None:
         now_ms = self._environment.clock.wall_ms()
-        found = aside.describe(
+        info = aside.describe(
             log,
             start_offset=log.log_start_offset,
             size_bytes=log.segments.size_bytes,
@@ -476,21 +482,23 @@ class SetAside(OccasionalWork):
         except StorageError as error:
             directory.fail(error)
             return None
-        return path, found
+        return path, info
 
-    def _announce(self, path: str, found: SetAsideInfo) -> None:
-        self._incomplete[path] = found
-        self._report(path, found)
+    def _announce(self, path: str, info: SetAsideInfo) -> None:
+        self._incomplete[path] = info
+        self._report(path, info)
         self.wake()
 
     # --- What is set aside ---
 
-    def _report(self, path: str, found: SetAsideInfo) -> None:
-        self._known[path] = found
+    def _report(self, path: str, info: SetAsideInfo) -> None:
+        self._known[path] = info
         logger.error(
             "%s: %s may have been committed and were set aside, because %s. "
             "To write them to the topic again, run: %s",
-            *(found.name, found.offsets, found.reason),
+            info.name,
+            info.offsets,
+            info.reason,
             shell_command(
                 "raftlog",
                 "log",
@@ -502,53 +510,53 @@ class SetAside(OccasionalWork):
         )
 
     def _address(self) -> str:
-        """Return an address of this broker, if possible not that of the listener for other brokers."""
+        """Return an address of this broker, preferably not that of the inter-broker listener."""
         broker = (self._hosted.image.brokers or self._first_image.brokers).get(self._hosted.node_id)
-        endpoints = sorted(
-            broker.endpoints.items() if broker else (),
-            key=lambda item: item[0] == self._settings().inter_broker_listener_name,
-        )
-        if not endpoints:
+        if broker is None or not broker.endpoints:
             return ANY_ADDRESS
-        host, port, _ = endpoints[0][1]
+        inter_broker = self._settings().inter_broker_listener_name
+        listener = min(broker.endpoints, key=lambda name: name == inter_broker)
+        host, port, _ = broker.endpoints[listener]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     async def _complete_all(self) -> None:
-        if self._unfinished_search:
+        if self._must_search:
             await self._search()
-            self._unfinished_search = False
-        while self._incomplete or self._cancelled.waiting or self._dropped.waiting:
+            self._must_search = False
+        while self._incomplete or self._cancelled.waiting or self._removed.waiting:
             if not self._incomplete:
-                await (
-                    self._judge_cancelled() if self._cancelled.waiting else self._judge_dropped()
-                )
+                if self._cancelled.waiting:
+                    await self._resolve_cancelled()
+                else:
+                    await self._resolve_removed()
                 continue
-            path, found = self._incomplete.popitem()
+            path, info = self._incomplete.popitem()
             try:
                 if await self._directory_with(path).record_removal(path):
-                    await aside.complete(self._files, path, found)
+                    await aside.complete(self._files, path, info)
             except StorageError as error:
                 logger.warning(
                     "the records in %s get their description at the next start: %s", path, error
                 )
 
-    async def _judge_cancelled(self) -> None:
+    async def _resolve_cancelled(self) -> None:
         needless, kept = await self._cancelled.judge()
-        for path, found in kept.items():
-            self._dropped.waiting.pop(path, None)
-            self._announce(path, found)
-        needless = [path for path in needless if path not in self._dropped.waiting]
+        for path, info in kept.items():
+            self._removed.waiting.pop(path, None)
+            self._announce(path, info)
+        # A log that also waits for the remaining replicas is left to `_resolve_removed`.
+        needless = [path for path in needless if path not in self._removed.waiting]
         # All are renamed at once, so that a stop leaves none that looks set aside.
         await asyncio.gather(*map(self._delete, needless))
 
-    async def _judge_dropped(self) -> None:
+    async def _resolve_removed(self) -> None:
         needless = []
-        for path, (partition, found) in list(self._dropped.waiting.items()):
-            if await self._dropped.is_needed(partition):
-                self._announce(path, found)
+        for path, (partition, info) in list(self._removed.waiting.items()):
+            if await self._removed.is_needed(partition):
+                self._announce(path, info)
             else:
                 needless.append(path)
-            del self._dropped.waiting[path]
+            del self._removed.waiting[path]
         await asyncio.gather(*map(self._delete, needless))
 
     def _directory_with(self, path: str) -> LogDirectory:
@@ -565,6 +573,7 @@ class SetAside(OccasionalWork):
             logger.warning("%s stays on disk until the next start: %s", path, error)
 
     async def _search(self) -> None:
+        """Find the records that earlier runs have set aside."""
         for directory in self._logs.online:
             try:
                 paths = aside.find(self._files, directory.path)
@@ -572,43 +581,43 @@ class SetAside(OccasionalWork):
                 directory.fail(error)
                 continue
             for path in paths:
-                is_waiting = path in self._cancelled.waiting or path in self._dropped.waiting
+                is_waiting = path in self._cancelled.waiting or path in self._removed.waiting
                 if path not in self._known and not is_waiting:
                     self._adopt(path)
                 await asyncio.sleep(0)
 
     def _adopt(self, path: str) -> None:
         try:
-            found = self._known[path] = aside.read(
+            info = self._known[path] = aside.read(
                 self._files, path, now_ms=self._environment.clock.wall_ms()
             )
             if not self._files.exists(f"{path}/{aside.DESCRIPTION}"):
-                self._incomplete[path] = found
+                self._incomplete[path] = info
             if not aside.is_restored(self._files, path):
-                self._report(path, found)
+                self._report(path, info)
         except StorageError as error:
             logger.error("records that were set aside are left alone: %s", error)
 
     async def expire(self, now_ms: int) -> None:
         """Delete what was set aside more than its topic's `retention.ms` ago.
 
-        Without such a topic or retention, only a command does.
+        If the topic is gone or has no time-based retention, only an operator's command deletes it.
         """
-        for path, found in list(self._known.items()):
+        for path, info in list(self._known.items()):
             image = self._hosted.image
-            topic = image.topics.get(found.topic)
+            topic = image.topics.get(info.topic)
             if (
                 topic is None
-                or format_uuid(topic.topic_id) != found.topic_id
+                or format_uuid(topic.topic_id) != info.topic_id
                 or path in self._incomplete
             ):
                 continue
-            config = TopicConfig.resolve(self._settings(), image.topic_configs(found.topic))
-            if config.deletes and 0 <= config.retention_ms < now_ms - found.time_ms:
+            config = TopicConfig.resolve(self._settings(), image.topic_configs(info.topic))
+            if config.deletes and 0 <= config.retention_ms < now_ms - info.time_ms:
                 logger.warning(
                     "%s: deleting %s, which were set aside in %s: retention.ms is over",
-                    found.name,
-                    found.offsets,
+                    info.name,
+                    info.offsets,
                     path,
                 )
                 async with self._copying:
