@@ -1,12 +1,13 @@
-"""What a broker does.
+"""The broker role of a node.
 
-These modules carry bytes and time into `core`, and its decisions out. Each folder uses only those
-below it.
+The decisions are made in `core`, which does no I/O. These modules pass requests and the time to
+`core`, and carry out what it decides. Each folder imports only from those below it.
 
-tiering/        uploads to the archive, and reads from it
-sharing/        hands records to the members of share groups
-coordinators/   the coordinators of groups, transactions and share groups, on one runtime
-transactions/   what brokers ask of each other for transactions
-replication/    the partitions that this broker hosts: start here
-cluster/        its registration, and its copy of the metadata
+archive/        uploads records to the archive, and reads them from it
+sharing/        delivers records to the members of share groups
+coordinators/   the group, transaction and share coordinators, on one common runtime
+transactions/   the requests that brokers send to each other for transactions
+repair/         finds damaged logs, and repairs them from other replicas or from the archive
+replication/    the partitions that this broker hosts. Start here
+cluster/        the broker's registration, its heartbeats, and its view of the cluster metadata
 """

@@ -1,12 +1,13 @@
-"""The broker's place in the cluster.
+"""The broker's membership in the cluster, and its requests to the controller.
 
-lifecycle.py            registration, heartbeats, controlled shutdown: start here
+lifecycle.py            registration, heartbeats and controlled shutdown. Start here
 controller_channel.py   sends requests to the active controller
-metadata.py             the current cluster image, published to the other parts; metadata_fetcher.py
-                        reads it from the quorum
-dynamic_settings.py     settings that change while the node runs
-producer_ids.py         producer ids, taken in blocks from the controller
-auto_topics.py          creates topics on first use; internal_replicas.py adds replicas to internal
-                        topics
-own_topics.py           the internal topics, and how each is created
+broker_channels.py      sends requests to other brokers
+metadata.py             holds the current metadata image, and publishes it to the other components
+metadata_fetcher.py     fetches the metadata log from the quorum, on a broker-only node
+dynamic_settings.py     the settings that can change while the node runs
+producer_ids.py         gets producer ids from the controller, in blocks
+own_topics.py           the internal topics, and the settings with which each is created
+auto_topics.py          creates topics on first use
+internal_replicas.py    adds replicas to the internal topics when the cluster grows
 """

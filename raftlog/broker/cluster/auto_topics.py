@@ -1,11 +1,12 @@
-"""Topics that are created on first use: a client's topic by Metadata, an internal topic by the
-first client that needs it.
+"""Creates topics on first use.
 
-So are the internal topics of Kafka Streams applications, for which the group coordinator asks.
+A Metadata request creates a client's topic. An internal topic is created for the first client that
+needs it. The group coordinator asks for the internal topics of Kafka Streams applications.
 
-An internal topic gets as many replicas as its setting says, or as there are brokers. So it works on
-a laptop with one node. Brokers that start a little later still get their replicas, and so do
-brokers that are down at the moment. `internal_replicas` adds those that are missing later.
+An internal topic gets the replication factor of its setting, but at most one replica for each
+machine, so it also works on a laptop with one node. Brokers that start a little later still get
+their replicas, and so do registered brokers that are down. `internal_replicas` adds the replicas
+that are still missing when the cluster grows.
 """
 
 from __future__ import annotations
@@ -32,14 +33,14 @@ LEADERS_WAIT_MS: Final = 2_000  # Longest wait of FindCoordinator for an interna
 # Longest wait for brokers that have not registered yet, before an internal topic is created.
 BROKERS_WAIT_MS: Final = 5_000
 RETRY_PAUSE_MS: Final = 100
-# No more topics are created at the same time. Clients ask again.
+# At most this many topics are created at the same time. Clients retry for the others.
 TOPICS_IN_FLIGHT_MAX: Final = 1000
 
 logger = logging.getLogger(__name__)
 
 
 class AutoTopics:
-    """Asks the active controller to create topics, each at most once at a time."""
+    """Asks the active controller to create topics, with at most one open request for each."""
 
     def __init__(
         self,
@@ -54,7 +55,8 @@ class AutoTopics:
         self._channel = channel
         self._clock = clock
         self._in_flight: set[TopicName] = set()
-        self._refusals: dict[TopicName, str] = {}  # Why the last topics could not be created.
+        # Why the last attempt to create a topic failed.
+        self._refusals: dict[TopicName, str] = {}
         self._background = BackgroundTasks()
 
     def create(self, names: Iterable[TopicName]) -> None:
@@ -65,26 +67,26 @@ class AutoTopics:
         room = TOPICS_IN_FLIGHT_MAX - len(self._in_flight)
         wanted = [name for name in names if name not in self._in_flight][:room]
         self._in_flight.update(wanted)
-        for batch in (
-            [name for name in wanted if name not in OWN_TOPICS],
-            *([name] for name in wanted if name in OWN_TOPICS),
-        ):
+
+        # An internal topic may wait for more brokers, so each gets a request of its own.
+        client_topics = [name for name in wanted if name not in OWN_TOPICS]
+        internal_batches = [[name] for name in wanted if name in OWN_TOPICS]
+        for batch in (client_topics, *internal_batches):
             if batch:
                 self._background.spawn(self._create(batch))
 
     def create_configured(self, topics: Sequence[Mapping[str, Any]]) -> Mapping[TopicName, str]:
-        """Begin to create topics, given as in CreateTopics.
+        """Begin to create topics that are given in the format of a CreateTopics request.
 
-        Returns why some of them could not be created before.
+        Return the reason for each of these topics whose last creation failed.
         """
         refusals = {
             topic["name"]: self._refusals[topic["name"]]
             for topic in topics
             if topic["name"] in self._refusals
         }
-        wanted = [topic for topic in topics if topic["name"] not in self._in_flight][
-            : TOPICS_IN_FLIGHT_MAX - len(self._in_flight)
-        ]
+        room = TOPICS_IN_FLIGHT_MAX - len(self._in_flight)
+        wanted = [topic for topic in topics if topic["name"] not in self._in_flight][:room]
         if wanted:
             self._in_flight.update(topic["name"] for topic in wanted)
             self._background.spawn(self._request(wanted))
@@ -93,7 +95,8 @@ class AutoTopics:
     async def ensure(self, name: TopicName) -> None:
         """Create an internal topic if it does not exist, and wait for its leaders.
 
-        Raises CoordinatorNotAvailable if it takes long.
+        Raises CoordinatorNotAvailable if the creation was refused, or if the topic does not exist
+        after LEADERS_WAIT_MS.
         """
 
         def is_ready(image: MetadataImage) -> bool:
@@ -106,7 +109,7 @@ class AutoTopics:
             return
         if name not in self._metadata.image.topics:
             self.create([name])
-            # A wait would hold up all later requests of the client's connection, again and again.
+            # Fail at once. Each wait would delay all later requests on the client's connection.
             if name in self._refusals:
                 raise CoordinatorNotAvailable(
                     f"{name} could not be created: {self._refusals[name]}"
@@ -119,7 +122,7 @@ class AutoTopics:
             # Some partition has no leader, but maybe not the one that the client needs.
 
     def partition_of(self, name: TopicName, key: str) -> TopicPartition:
-        """Return the partition of an internal topic that has a key, or will have it."""
+        """Return the partition of an internal topic for a key, even before the topic exists."""
         topic = self._metadata.image.topics.get(name)
         count = (
             OWN_TOPICS[name](self._settings).partition_count
@@ -173,18 +176,14 @@ class AutoTopics:
             self._in_flight.difference_update(names)
 
     async def _topic(self, name: TopicName) -> dict[str, Any]:
-        """Return the topic as CreateTopics names it."""
-        partition_count, replication_factor = (
-            self._settings.num_partitions,
-            self._settings.default_replication_factor,
-        )
+        """Return the entry of a topic in a CreateTopics request."""
+        partition_count = self._settings.num_partitions
+        replication_factor = self._settings.default_replication_factor
         configs: dict[str, str] = {}
         if name in OWN_TOPICS:
             topic = OWN_TOPICS[name](self._settings)
-            partition_count, replication_factor = (
-                topic.partition_count,
-                await self._count_machines(topic.replication_factor),
-            )
+            partition_count = topic.partition_count
+            replication_factor = await self._count_machines(topic.replication_factor)
             configs = dict(topic.configs)
             if topic.min_isr is not None:
                 configs |= {
@@ -200,25 +199,24 @@ class AutoTopics:
         }
 
     async def _count_machines(self, wanted_count: int) -> int:
-        """Return `wanted_count`, or the number of machines with a registered broker if that is
-        smaller.
+        """Return the number of machines with a registered broker, but at most `wanted_count`.
 
-        Wait up to BROKERS_WAIT_MS until enough are live. Raises CoordinatorNotAvailable if none is.
+        Wait up to BROKERS_WAIT_MS until enough of them are live. Raises CoordinatorNotAvailable if
+        no broker is live.
         """
         settings = self._settings
         deadline_ms = self._clock.monotonic_ms() + BROKERS_WAIT_MS
         while True:
             image = self._metadata.image
-            # On combined nodes the voters tell how many machines there will be before the last has
-            # registered.
             known_count = machine_count(image.brokers.values())
+            # On combined nodes, the voters show how many machines there will be, even before the
+            # last broker has registered.
             expected_count = max(known_count, len(settings.voters) if settings.is_controller else 0)
             live_count = machine_count(
                 broker for broker in image.brokers.values() if not broker.fenced
             )
-            if live_count >= min(wanted_count, expected_count) or (
-                live_count and self._clock.monotonic_ms() >= deadline_ms
-            ):
+            are_enough_live = live_count >= min(wanted_count, expected_count)
+            if are_enough_live or (live_count and self._clock.monotonic_ms() >= deadline_ms):
                 return min(known_count, wanted_count)
             try:
                 await self._metadata.wait_for(

@@ -1,4 +1,4 @@
-"""Sends requests to other brokers: over one connection to each, at the inter-broker listener."""
+"""Sends requests to other brokers, over one connection to each one's inter-broker listener."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CONNECT_TIMEOUT_MS: Final = 5000
 class BrokerChannels:
     """The connections to other brokers.
 
-    They are opened when they are needed. Requests to one broker are pipelined.
+    A connection is opened on first use. Requests to one broker are pipelined.
     """
 
     def __init__(
@@ -46,7 +46,8 @@ class BrokerChannels:
     ) -> Fields:
         """Return the broker's response.
 
-        Raises UnsupportedVersion, and PeerUnreachable, also if the broker is fenced meanwhile.
+        Raises UnsupportedVersion and PeerUnreachable. A broker that is fenced during the request
+        counts as unreachable.
         """
         peer = await self._connected(node_id)
         return await peer.request(api_key, fields, timeout_ms=timeout_ms)
@@ -60,11 +61,11 @@ class BrokerChannels:
     async def _connected(self, node_id: NodeId) -> PeerConnection:
         opening = self._peers.get(node_id)
         if opening is None or (opening.done() and _peer_of(opening) is None):
-            opening = self._peers[node_id] = asyncio.get_running_loop().create_task(
-                self._open(node_id)
-            )
+            opening = asyncio.get_running_loop().create_task(self._open(node_id))
+            self._peers[node_id] = opening
             # Marks the error as seen, so that asyncio does not log it.
             opening.add_done_callback(_peer_of)
+        # Several requests share the task. With `wait`, a cancelled request does not cancel it.
         await asyncio.wait({opening})
         if opening.cancelled():
             raise PeerUnreachable(f"broker {node_id} is not available any more")
@@ -85,9 +86,9 @@ class BrokerChannels:
         )
 
     def _metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        """Close the connections to brokers that were fenced, removed or started again.
+        """Close the connections to brokers that were fenced, removed or restarted.
 
-        They may never answer.
+        Requests on those connections might never get a response.
         """
         for node_id in delta.changed_brokers & self._peers.keys():
             self._drop(node_id)

@@ -1,9 +1,8 @@
-"""Sends a broker's requests to the active controller, over one connection, and repeats them until
-they time out.
+"""Sends a broker's requests to the active controller, and retries them until they time out.
 
-`controller_is` tells it which node is the active controller: the local quorum knows on a combined
-node, the metadata fetcher on a broker-only node. While this is unknown, it tries one voter after
-the other.
+The caller of `controller_is` tells the channel which node is the active controller. That caller is
+the local quorum on a combined node, and the metadata fetcher on a broker-only node. While the
+active controller is unknown, the channel tries the voters in turn.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from raftlog.protocol.messages import Fields, encode_request_header
 from raftlog.protocol.principals import encode_principal
 from raftlog.quorum.membership.controllers import Controller, Controllers
 
-# After a failed try; doubles up to the maximum. A change of leadership ends it at once.
+# The exponential backoff after a failed attempt. A new active controller ends the pause at once.
 RETRY_PAUSE_MS_MIN: Final = 10
 RETRY_PAUSE_MS_MAX: Final = 100
 CONNECT_TIMEOUT_MS: Final = 1000  # Then the next controller is tried.
@@ -67,13 +66,13 @@ class ControllerChannel:
         client_id: str,
         controllers: Controllers | None = None,
     ) -> None:
-        """`controllers` says where they are. Default: as in the settings."""
+        """`controllers` has the addresses of the controllers. The default uses the settings."""
         self._environment = environment
         self._client_id = client_id
         self.login = PeerLogin(settings, settings.controller_listener_names[0])
         self._controllers = controllers or Controllers(settings)
-        self._turn = 0
-        self._known = NO_NODE
+        self._turn = 0  # Selects the voter to try while the active controller is unknown.
+        self._active_id = NO_NODE
         self._peer: PeerConnection | None = None
         self._peer_node = NO_NODE
         self._place: Controller  # The controller of the last connection.
@@ -93,9 +92,9 @@ class ControllerChannel:
 
         Open requests to another node are sent again to this one.
         """
-        if node_id == self._known:
+        if node_id == self._active_id:
             return
-        self._known = node_id
+        self._active_id = node_id
         if node_id != NO_NODE:
             if self._peer is not None and self._peer_node != node_id:
                 self._drop(self._peer)
@@ -144,11 +143,11 @@ class ControllerChannel:
                 answer = await peer.request(
                     api_key, fields, version=version, timeout_ms=min(left_ms, TRY_TIMEOUT_MS)
                 )
-                if getattr(
-                    answer, "error_code", None
-                ) == ErrorCode.inconsistent_cluster_id and not self._controllers.is_configured(
-                    self._place
-                ):
+                # Another cluster may use an address that is not in the settings. Try the next
+                # controller in that case, and do not return the error.
+                code = getattr(answer, "error_code", None)
+                is_other_cluster = code == ErrorCode.inconsistent_cluster_id
+                if is_other_cluster and not self._controllers.is_configured(self._place):
                     self._drop(peer)
                     raise PeerUnreachable(
                         f"the controller at {peer.peer} belongs to another cluster"
@@ -163,12 +162,11 @@ class ControllerChannel:
             await self._pause(min(backoff.next_pause_ms(), max(left_ms, 1)))
 
     async def forward(self, context: RequestContext, body: Buffer, *, timeout_ms: int) -> Forwarded:
-        """Forward a client's request to the active controller and return the response frame for
-        that client.
+        """Forward a client's request to the active controller, and return the response frame.
 
-        `body` is the request without its header; it is copied. Raises RequestTimedOut,
-        NotController, and UnsupportedVersion if the controller has another release, without this
-        version. Source: KIP-590.
+        `body` is the request without its header; it is copied. Raises RequestTimedOut and
+        NotController. Raises UnsupportedVersion if the controller runs a release that lacks this
+        version of the API. Source: KIP-590.
         """
         header = encode_request_header(
             context.api_key, context.api_version, context.correlation_id, context.client_id
@@ -179,6 +177,7 @@ class ControllerChannel:
             "client_host_address": host_address(context.connection.peer),
         }
         answer, is_repeat = await self._request(ApiKey.ENVELOPE, envelope, timeout_ms=timeout_ms)
+        # The default is an empty range, for an API that the controller does not know.
         low, high = self.versions.get(context.api_key, (1, 0))
         if answer.error_code != ErrorCode.none and not low <= context.api_version <= high:
             raise UnsupportedVersion(
@@ -207,6 +206,7 @@ class ControllerChannel:
             self._connecting = asyncio.ensure_future(self._connect())
             self._connecting.add_done_callback(self._connect_ended)
         connecting = self._connecting
+        # Several requests share the task. With `wait`, a cancelled request does not cancel it.
         await asyncio.wait((connecting,))
         if connecting.cancelled():
             raise PeerUnreachable("this node is stopping")
@@ -215,10 +215,12 @@ class ControllerChannel:
     def _connect_ended(self, task: asyncio.Task[PeerConnection]) -> None:
         self._connecting = None
         if not task.cancelled():
-            task.exception()  # Marks it as seen. The waiting requests got it, if there are any.
+            # Marks the error as seen, so that asyncio does not log it if no request waits.
+            task.exception()
 
     async def _connect(self) -> PeerConnection:
-        node_id, host, port = place = self._controllers.choose(self._known, self._turn)
+        place = self._controllers.choose(self._active_id, self._turn)
+        node_id, host, port = place
         peer = await PeerConnection.open(
             self._environment.network,
             host,
@@ -227,19 +229,18 @@ class ControllerChannel:
             timeout_ms=CONNECT_TIMEOUT_MS,
             login=self.login,
         )
-        if self._closed or self._known not in (node_id, NO_NODE):
+        # The channel may have closed, or the active controller changed, during the connect.
+        if self._closed or self._active_id not in (node_id, NO_NODE):
             peer.close()
             raise PeerUnreachable(
                 "this node is stopping"
                 if self._closed
                 else f"node {node_id} is not the active controller any more"
             )
-        self._peer, self._peer_node, self._place, self.versions = (
-            peer,
-            node_id,
-            place,
-            peer.versions,
-        )
+        self._peer = peer
+        self._peer_node = node_id
+        self._place = place
+        self.versions = peer.versions
         peer.on_close(lambda: self._lost(peer))
         return peer
 
@@ -248,12 +249,13 @@ class ControllerChannel:
             self._on_lost()
 
     def _not_controller(self, peer: PeerConnection) -> None:
-        """Try the next voter.
+        """Switch to the next voter after a NOT_CONTROLLER response.
 
-        A node that has just won the election is not active yet; it is asked again, unless it has
-        moved.
+        A node that has just won the election is not active yet. It is asked again, unless its
+        address has changed.
         """
-        if self._known != self._peer_node or self._controllers.get(self._known) != self._place:
+        is_elected = self._active_id == self._peer_node
+        if not is_elected or self._controllers.get(self._active_id) != self._place:
             self._turn += 1
             self._drop(peer)
 
@@ -272,16 +274,16 @@ class ControllerChannel:
 
 
 def _says_not_controller(answer: Fields) -> bool:
-    """True if the node was not the active controller, or ceased to be.
+    """True if the response says that the node is not the active controller.
 
-    CreateTopics has no error of its own, but one for each topic.
+    CreateTopics has no top-level error code, but one for each topic.
     """
     results = [answer] if hasattr(answer, "error_code") else getattr(answer, "topics", ())
     return any(result.error_code == ErrorCode.not_controller for result in results)
 
 
 def host_address(peer: str) -> bytes:
-    """Return the address of `ip:port` in the form of an Envelope request: 4 bytes, or 16 for IPv6."""
+    """Return the address of `ip:port` as an Envelope request has it: 4 bytes, or 16 for IPv6."""
     import ipaddress  # Its import costs 3 ms, and only a forwarded request needs it.
 
     host = peer.rpartition(":")[0].strip("[]").partition("%")[0]

@@ -1,5 +1,6 @@
-"""The current settings of a node: those it was started with, overridden by the configs in the
-metadata log (KIP-226).
+"""The current settings of a node.
+
+The configs in the metadata log override the settings that the node was started with (KIP-226).
 
 A component whose settings can change has a method `reconfigure(settings)` and subscribes it here.
 The method is called on the event loop each time a setting changes.
@@ -21,8 +22,8 @@ from raftlog.errors import RaftlogError
 
 Reconfigure: TypeAlias = Callable[[Settings], None]
 
-# A move sets these on a broker to recognize its own throttle later. The throttle works, so a
-# warning would mislead.
+# A partition move sets these on a broker, to recognize its own throttle later. The throttle works,
+# so a warning about ignored settings would mislead.
 THROTTLE_MARKS: Final = frozenset(
     {"leader.replication.throttled.replicas", "follower.replication.throttled.replicas"}
 )
@@ -31,21 +32,22 @@ logger = logging.getLogger(__name__)
 
 
 class DynamicSettings:
-    """`current` has the settings as of the last image that `apply_metadata` got."""
+    """The settings of a node: `static` as at its start, `current` as of the newest metadata."""
 
     def __init__(self, settings: Settings) -> None:
         self.static = settings
         self.current = settings
         self._resources = {(RESOURCE_BROKER, ""), (RESOURCE_BROKER, str(settings.node_id))}
-        self._parts: list[Reconfigure] = []
+        self._subscribers: list[Reconfigure] = []
         self._logged: set[str] = set()
         self._log_ignored(settings.ignored)
 
     def subscribe(self, reconfigure: Reconfigure) -> None:
-        """Call `reconfigure` after each change, and now if the settings already differ from those
-        at the start.
+        """Call `reconfigure` after each change.
+
+        It is also called at once if the settings already differ from those at the start.
         """
-        self._parts.append(reconfigure)
+        self._subscribers.append(reconfigure)
         if self.current != self.static:
             reconfigure(self.current)
 
@@ -53,7 +55,7 @@ class DynamicSettings:
         return BrokerConfigs.of(self.static, image, self.static.node_id)
 
     def _log_ignored(self, names: Iterable[str]) -> None:
-        """Log the names that are not raftlog's, each once."""
+        """Log the settings that have no effect in raftlog, each only once."""
         new = sorted(
             name for name in set(names) - KEYS.keys() - self._logged if listener_key(name) is None
         )
@@ -65,6 +67,7 @@ class DynamicSettings:
             self._logged.update(new)
 
     def apply_metadata(self, image: MetadataImage, delta: MetadataDelta) -> None:
+        """Update `current` if the broker's configs have changed, and tell the subscribers."""
         if self._resources.isdisjoint(delta.changed_configs):
             return
         configs = self.configs(image)
@@ -73,16 +76,20 @@ class DynamicSettings:
         self.current = configs.in_force()
         if self.current == before:
             return
+        self._log_changes(before)
+        self._notify_subscribers()
+
+    def _log_changes(self, before: Settings) -> None:
         for name, key in KEYS.items():
             old = getattr(before, key.field)
             new = getattr(self.current, key.field)
             if old != new:
-                logger.info(
-                    "%s changed from %s to %s",
-                    name,
-                    *(("[hidden]",) * 2 if key.is_sensitive else (text_of(old), text_of(new))),
-                )
-        for reconfigure in self._parts:
+                old_text = "[hidden]" if key.is_sensitive else text_of(old)
+                new_text = "[hidden]" if key.is_sensitive else text_of(new)
+                logger.info("%s changed from %s to %s", name, old_text, new_text)
+
+    def _notify_subscribers(self) -> None:
+        for reconfigure in self._subscribers:
             try:
                 reconfigure(self.current)
             except Exception as error:  # The other components still get the new settings.

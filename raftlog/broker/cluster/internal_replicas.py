@@ -1,10 +1,11 @@
-"""Gives internal topics the number of replicas that the settings ask for, once there are brokers on
-enough machines.
+"""Raises the replication factor of internal topics once there are brokers on enough machines.
 
-A topic that was created while a broker was missing, or before the cluster grew, has fewer. Then one
-dead broker could stop all transactions. The broker that leads the topic's first partition asks the
-controller for the missing replicas. It leaves a topic alone if its partitions differ in their
-number of replicas: an administrator has moved them.
+A topic that was created while a broker was missing, or before the cluster grew, has fewer replicas
+than its setting asks for. Then one dead broker could stop all transactions.
+
+The broker that leads the topic's first partition asks the controller for the missing replicas. It
+does not change a topic whose partitions differ in their number of replicas, because an
+administrator has reassigned those.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ logger = logging.getLogger(__name__)
 
 
 class InternalReplicas:
-    """Looks at the internal topics after each change of them or of the brokers."""
+    """Checks the internal topics whenever they or the brokers change."""
 
     def __init__(
         self,
@@ -70,11 +71,7 @@ class InternalReplicas:
 
     async def _add_when_settled(self) -> None:
         try:
-            while wanted := {
-                name: factor
-                for name in OWN_TOPICS
-                if (factor := self._wanted(self._metadata.image, name))
-            }:
+            while wanted := self._wanted_factors():
                 left_ms = self._changed_ms + SETTLED_MS - self._clock.monotonic_ms()
                 if left_ms > 0:
                     await asyncio.sleep(left_ms / 1000)
@@ -86,14 +83,18 @@ class InternalReplicas:
                         logger.warning(
                             "%s could not get %d replicas, trying again: %s", name, factor, error
                         )
+                # Wait again before the next round, so that the metadata can show the result.
                 self._changed_ms = self._clock.monotonic_ms()
         finally:
             self._is_waiting = False
 
+    def _wanted_factors(self) -> dict[TopicName, int]:
+        """Return the new replication factor of each topic that this broker should extend."""
+        factors = {name: self._wanted(self._metadata.image, name) for name in OWN_TOPICS}
+        return {name: factor for name, factor in factors.items() if factor}
+
     def _wanted(self, image: MetadataImage, name: TopicName) -> int | None:
-        """Return the number of replicas that a topic should get now, or None if nothing is to be
-        done here.
-        """
+        """Return a topic's new replication factor, or None if this broker has nothing to do."""
         topic = image.topics.get(name)
         if (
             topic is None
@@ -102,20 +103,23 @@ class InternalReplicas:
         ):
             return None
         factor = OWN_TOPICS[name](self._settings).replication_factor
+        # A partition that is being reassigned counts as 0, which rules out the topic.
         counts = {
             0 if partition.reassigning else len(partition.replicas)
             for partition in topic.partitions.values()
         }
         machines = machine_count(image.brokers[node_id] for node_id in _live(image))
-        return factor if len(counts) == 1 and 0 < min(counts) < factor <= machines else None
+        is_uniform = len(counts) == 1
+        return factor if is_uniform and 0 < min(counts) < factor <= machines else None
 
     async def _add(self, name: TopicName, factor: int) -> None:
-        """Raises ApiError."""
+        """Ask the controller to extend a topic to `factor` replicas. Raises ApiError."""
         image = self._metadata.image
         topic = image.topics[name]
         former = len(topic.partitions[0].replicas)
         min_isr = OWN_TOPICS[name](self._settings).min_isr
-        # It was lowered to the number of replicas when the topic was created. Raise it again.
+
+        # The minimum ISR was lowered to the number of replicas when the topic was created.
         if min_isr is not None and former < min_isr:
             change = {"name": MIN_ISR, "config_operation": 0, "value": str(min(min_isr, factor))}
             resource = {"resource_type": RESOURCE_TOPIC, "resource_name": name, "configs": [change]}
@@ -124,6 +128,7 @@ class InternalReplicas:
                 ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=REQUEST_TIMEOUT_MS
             )
             _check(*answer.responses)
+
         partitions = [
             {"partition_index": number, "replicas": replicas}
             for number, replicas in extended(image, topic, factor).items()
@@ -156,9 +161,11 @@ def _live(image: MetadataImage) -> list[NodeId]:
 
 
 def extended(image: MetadataImage, topic: Topic, factor: int) -> Mapping[int, tuple[NodeId, ...]]:
-    """Return all partitions of a topic with `factor` replicas.
+    """Return the replicas of each partition of a topic, extended to `factor` replicas.
 
-    New ones go to other machines: in other racks first, then with few of them.
+    A new replica goes to a machine that has none of its partition yet. Among those, it prefers the
+    rack with the fewest replicas of the partition, and then the broker with the fewest of the
+    topic.
     """
     live = _live(image)
     machines = {node_id: broker.machine for node_id, broker in image.brokers.items()}
@@ -168,24 +175,18 @@ def extended(image: MetadataImage, topic: Topic, factor: int) -> Mapping[int, tu
     result: dict[int, tuple[NodeId, ...]] = {}
     for number, partition in sorted(topic.partitions.items()):
         replicas = list(partition.replicas)
-        while len(replicas) < factor and (
-            free := [
-                node_id for node_id in live if machines[node_id] not in map(machines.get, replicas)
-            ]
-        ):
+        while len(replicas) < factor:
+            used_machines = [machines.get(node_id) for node_id in replicas]
+            free = [node_id for node_id in live if machines[node_id] not in used_machines]
+            if not free:
+                break
             racks = Counter(
                 image.brokers[node_id].rack for node_id in replicas if node_id in image.brokers
             )
-            replicas.append(
-                min(
-                    free,
-                    key=lambda node_id: (
-                        racks[image.brokers[node_id].rack],
-                        load[node_id],
-                        node_id,
-                    ),
-                )
+            _, _, chosen = min(
+                (racks[image.brokers[node_id].rack], load[node_id], node_id) for node_id in free
             )
-            load[replicas[-1]] += 1
+            replicas.append(chosen)
+            load[chosen] += 1
         result[number] = tuple(replicas)
     return result

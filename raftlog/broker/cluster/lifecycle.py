@@ -1,12 +1,14 @@
-"""Registers the broker with the controller and sends heartbeats.
+"""Registers the broker with the controller, sends heartbeats, and runs the controlled shutdown.
 
-Handles fencing and controlled shutdown.
+A broker first registers, and is then fenced. Its heartbeats ask to be unfenced once its replicas
+are ready. At a shutdown, they ask the controller to move its leaderships to other brokers.
 
 The heartbeats have a connection of their own. If the process dies, this connection closes, and the
 controller notices at once instead of after the session timeout.
 
-A process acts only under the epoch of its own registration. If another one has taken its id since,
-it stops.
+A process acts only under the broker epoch of its own registration. If another process has
+registered with the same id since, this one stops.
+
 Source: KIP-631, KIP-903.
 """
 
@@ -38,18 +40,18 @@ from raftlog.protocol.apis import ApiKey
 FENCED_PAUSE_MS: Final = 20
 # A shutdown waits this long for an active controller. Longer than an election takes.
 LEAVING_SILENCE_MS_MAX: Final = 2000
-# A controller that does not answer for so many intervals may have vanished.
+# A heartbeat times out after at most this many intervals, because the controller may be gone.
 HEARTBEATS_PER_TRY: Final = 3
 CUT_OFF_HEARTBEATS: Final = 2  # One late response may be a short network problem.
-# After a refused registration or heartbeat. Doubles up to the maximum.
+# The exponential backoff after a refused registration or heartbeat.
 RETRY_PAUSE_MS_MIN: Final = 50
 RETRY_PAUSE_MS_MAX: Final = 500
-# An unregistered broker that was not heard for long waits so long before it registers again.
+# After a hang, an unregistered broker waits up to this long before it registers again.
 YIELD_MS_MAX: Final = 3_000
-# The controller refuses the epoch for so long, and the metadata here does not show why.
+# The broker stops if the controller refuses its epoch this long, and the metadata shows no reason.
 UNEXPLAINED_MS_MAX: Final = 5_000
 
-# A cluster's id is fixed at formatting: no further try can succeed.
+# A retry can't fix these: the cluster id is set at formatting, and the versions by the release.
 FATAL_AT_REGISTRATION: Final = frozenset(
     {ErrorCode.inconsistent_cluster_id, ErrorCode.unsupported_version}
 )
@@ -97,7 +99,7 @@ class LogDirectory(Protocol):
 class BrokerLifecycle:
     """Keeps this broker registered.
 
-    `start`, then `ready_to_serve` once its replicas are up, then `wait_until_unfenced`.
+    Call `start`, then `ready_to_serve` once the replicas are up, then `wait_until_unfenced`.
     """
 
     def __init__(
@@ -118,14 +120,18 @@ class BrokerLifecycle:
         wants_to_resign: Callable[[], bool] = lambda: False,
         on_fatal: Callable[[str], None],
     ) -> None:
-        """`channel` must not be shared; `close` closes it. `endpoints` are the advertised ones,
-        with real ports. `closed_in` is the epoch of the registration before this start if all logs
-        were closed cleanly in it: then this broker has all records that it had.
+        """Prepare the registration. `start` begins it.
 
-        `on_predecessor` gets the earlier registrations with this id that the metadata shows.
-        `wants_to_resign` is asked before each heartbeat. It returns True if other brokers should
-        take over because a disk hangs. `on_fatal` gets the reason if the controller refuses to
-        register this broker again, or if it was replaced: the node must stop.
+        Args:
+            channel: A channel that nothing else uses. `close` closes it.
+            endpoints: The advertised endpoints, with their real ports.
+            closed_in: The epoch of the previous registration, if all logs were closed cleanly in
+                it. The broker then still has all the records that it had.
+            on_predecessor: Gets each earlier registration of this id that the metadata shows.
+            wants_to_resign: Called before each heartbeat. It returns True if other brokers should
+                take over because a disk hangs.
+            on_fatal: Gets the reason if the controller refuses to register this broker again, or
+                if another process has replaced it. The node must then stop.
         """
         self._on_fatal = on_fatal
         self._settings = settings
@@ -146,23 +152,24 @@ class BrokerLifecycle:
         self._closed_in = closed_in
         self.state = State.REGISTERING
         self._ready = False
-        self._answered_ms = 0  # When the controller answered a heartbeat last.
+        self._answered_ms = 0  # The time of the controller's last response.
         self._registered: asyncio.Future[BrokerEpoch] = asyncio.get_running_loop().create_future()
         self._unfenced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        # Done when the controller allows the shutdown.
         self._released: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._wake = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         metadata.subscribe(lambda image, _delta: self._follow(image))
 
     def start(self) -> None:
-        # Reconnect at once: the controller takes a broker without a connection for dead.
+        # Reconnect at once: the controller treats a broker without a connection as dead.
         self._channel.on_lost(self._wake.set)
         self._task = asyncio.get_running_loop().create_task(
             lasting(self._run, "the heartbeat to the controller"), name="broker-lifecycle"
         )
 
     def _follow(self, image: MetadataImage) -> None:
-        """Stop the node if the image shows a successor."""
+        """Stop the node if the image shows that a newer process has registered with its id."""
         broker = image.brokers.get(self._settings.node_id)
         if (
             broker is None
@@ -176,21 +183,22 @@ class BrokerLifecycle:
         where = ", ".join(f"{end.host}:{end.port}" for end in broker.endpoints.values())
         self._replaced(f"another process has registered as broker {broker.node_id}, at {where}")
 
-    def _replaced(self, sign: str) -> None:
+    def _replaced(self, evidence: str) -> None:
         self._move(State.STOPPED)
         self._wake.set()
         self._on_fatal(
-            f"{sign}. This process was replaced, and stops. "
+            f"{evidence}. This process was replaced, and stops. "
             "Start it again only if the other one is gone for good"
         )
 
     async def wait_until_registered(self, *, waits_for_quorum: bool = False) -> BrokerEpoch:
         """Return the epoch of the registration.
 
-        Raises RegistrationRefused; RequestTimedOut after initial.broker.registration.timeout.ms.
+        Raises RegistrationRefused, or RequestTimedOut after initial.broker.registration.timeout.ms.
 
-        After a restart of the whole cluster no controller is active before it has read the metadata
-        log. That does not count. With `waits_for_quorum`, no time counts in which no controller has
+        After a restart of the whole cluster, no controller is active before it has read the
+        metadata log. So the timeout starts again while the metadata advances and no controller has
+        answered. With `waits_for_quorum`, it starts again for as long as no controller has
         answered.
         """
         timeout_ms = self._settings.initial_broker_registration_timeout_ms
@@ -202,7 +210,7 @@ class BrokerLifecycle:
             except TimeoutError:
                 if self._is_duplicate:
                     raise RegistrationRefused(
-                        f"{self._duplicate}. Stop it first, or give this node another node.id"
+                        f"{self._duplicate_message}. Stop it first, or give this node another node.id"
                     ) from None
                 if waits_for_quorum and not self._answered_ms:
                     logger.warning(
@@ -216,7 +224,7 @@ class BrokerLifecycle:
                     ) from None
 
     @property
-    def _duplicate(self) -> str:
+    def _duplicate_message(self) -> str:
         return f"another process is running as broker {self._settings.node_id}"
 
     def ready_to_serve(self) -> None:
@@ -240,8 +248,9 @@ class BrokerLifecycle:
         await asyncio.shield(self._unfenced)
 
     def controller_is(self, node_id: int) -> None:
-        """Set the active controller and send it a heartbeat, so that it notices if this connection
-        closes.
+        """Set the active controller, and send it a heartbeat at once.
+
+        The controller must know this connection to notice when it closes.
         """
         self._channel.controller_is(node_id)
         self._wake.set()
@@ -272,9 +281,8 @@ class BrokerLifecycle:
         began_ms = self._answered_ms = clock.monotonic_ms()
         while not self._released.done():
             now_ms = clock.monotonic_ms()
-            left_ms = (
-                min(began_ms + timeout_ms, self._answered_ms + LEAVING_SILENCE_MS_MAX) - now_ms
-            )
+            silence_end_ms = self._answered_ms + LEAVING_SILENCE_MS_MAX
+            left_ms = min(began_ms + timeout_ms, silence_end_ms) - now_ms
             if left_ms <= 0:
                 logger.warning(
                     "controlled shutdown: the controller did not move all leaders away within %d "
@@ -333,7 +341,38 @@ class BrokerLifecycle:
         """Register this broker. Return the time until the first heartbeat, in ms."""
         interval_ms = min(self._settings.broker_heartbeat_interval_ms, HEARTBEAT_INTERVAL_MS_MAX)
         features = {**self._features, HEARTBEAT_FEATURE: (0, interval_ms)}
-        fields: dict[str, Any] = {
+        answer = await self._channel.request(
+            ApiKey.BROKER_REGISTRATION,
+            self._registration_fields(features),
+            timeout_ms=self._settings.broker_session_timeout_ms,
+        )
+        self._answered_ms = self._environment.clock.monotonic_ms()
+
+        code = ErrorCode(answer.error_code)
+        self._raise_if_refused_for_good(code, features)
+        if code is ErrorCode.duplicate_broker_registration and not self._is_duplicate:
+            logger.warning("%s: this one waits until it has stopped", self._duplicate_message)
+        self._is_duplicate = code is ErrorCode.duplicate_broker_registration
+        if code is not ErrorCode.none:
+            raise error_for(code)
+        # The broker may have stopped while the request was open.
+        if self.state is State.STOPPED:
+            return 0
+
+        self.broker_epoch = answer.broker_epoch
+        self._on_registered(self.broker_epoch)
+        self._move(State.FENCED)
+        logger.info(
+            "registered as broker %d with epoch %d", self._settings.node_id, self.broker_epoch
+        )
+        if not self._registered.done():
+            self._registered.set_result(self.broker_epoch)
+        # If the response was slow, the metadata may already show a newer registration of this id.
+        self._follow(self._metadata.image)
+        return 0
+
+    def _registration_fields(self, features: Mapping[str, tuple[int, int]]) -> dict[str, Any]:
+        return {
             "broker_id": self._settings.node_id,
             "cluster_id": self._cluster_id,
             "incarnation_id": self.incarnation_id,
@@ -357,24 +396,19 @@ class BrokerLifecycle:
             ],
             "previous_broker_epoch": self._closed_in,
         }
-        answer = await self._channel.request(
-            ApiKey.BROKER_REGISTRATION, fields, timeout_ms=self._settings.broker_session_timeout_ms
-        )
-        self._answered_ms = self._environment.clock.monotonic_ms()
-        code = ErrorCode(answer.error_code)
+
+    def _raise_if_refused_for_good(
+        self, code: ErrorCode, features: Mapping[str, tuple[int, int]]
+    ) -> None:
+        """Raise RegistrationRefused if a retry can't fix the error of a registration."""
         if code in FATAL_AT_REGISTRATION:
             raise RegistrationRefused(
-                (
-                    f"the controller refused to register broker {self._settings.node_id} of "
-                    f"cluster {self._cluster_id}: {code.name}"
-                )
-                + self._unsupported_levels()
+                f"the controller refused to register broker {self._settings.node_id} of "
+                f"cluster {self._cluster_id}: {code.name}{self._unsupported_levels()}"
             )
-        if (
-            code is ErrorCode.invalid_registration
-            and ARCHIVE_FEATURE not in features
-            and (name := tiered_topic(self._metadata.image))
-        ):
+        if code is not ErrorCode.invalid_registration or ARCHIVE_FEATURE in features:
+            return
+        if name := tiered_topic(self._metadata.image):
             problem = (
                 f"the topic {name} is tiered, but broker {self._settings.node_id} "
                 "has no archive.url"
@@ -383,42 +417,27 @@ class BrokerLifecycle:
                 f"{problem}. Set it; `raftlog docs archive-stores` says how to stop "
                 "using an archive"
             )
-        if code is ErrorCode.duplicate_broker_registration and not self._is_duplicate:
-            logger.warning("%s: this one waits until it has stopped", self._duplicate)
-        self._is_duplicate = code is ErrorCode.duplicate_broker_registration
-        if code is not ErrorCode.none:
-            raise error_for(code)
-        if self.state is State.STOPPED:
-            return 0
-        self.broker_epoch = answer.broker_epoch
-        self._on_registered(self.broker_epoch)
-        self._move(State.FENCED)
-        logger.info(
-            "registered as broker %d with epoch %d", self._settings.node_id, self.broker_epoch
-        )
-        if not self._registered.done():
-            self._registered.set_result(self.broker_epoch)
-        self._follow(self._metadata.image)  # This answer may have been slow.
-        return 0
 
     def _unsupported_levels(self) -> str:
         """Return a hint if the cluster was upgraded beyond this release."""
-        levels = {
-            name: level
-            for name, level in self._metadata.image.features.items()
-            if level > self._features.get(name, (0, 0))[1]
-        }
-        raised = ", ".join(f"{name} to {level}" for name, level in levels.items())
-        return (
-            f"; the cluster has raised {raised}, which needs a later release of raftlog"
-            if levels
-            else ""
-        )
+        raised = []
+        for name, level in self._metadata.image.features.items():
+            _, supported_max = self._features.get(name, (0, 0))
+            if level > supported_max:
+                raised.append(f"{name} to {level}")
+        if not raised:
+            return ""
+        levels = ", ".join(raised)
+        return f"; the cluster has raised {levels}, which needs a later release of raftlog"
 
     async def _heartbeat(self) -> int:
         """Send a heartbeat. Return the time until the next one, in ms."""
         leaving = self.state is State.LEAVING
         wants_fence = not self._ready or self._wants_to_resign()
+        # The cordoned directories are known only once the configs in the metadata log are read.
+        cordoned_ids = None
+        if self._ready:
+            cordoned_ids = [each.id for each in self._directories if each.is_cordoned]
         fields = {
             "broker_id": self._settings.node_id,
             "broker_epoch": self.broker_epoch,
@@ -430,21 +449,13 @@ class BrokerLifecycle:
                 for directory in self._directories
                 if directory.failure is not None and directory.id != NO_UUID
             ],
-            # Only once the configs in the metadata log are known.
-            "cordoned_log_dirs": [
-                directory.id for directory in self._directories if directory.is_cordoned
-            ]
-            if self._ready
-            else None,
+            "cordoned_log_dirs": cordoned_ids,
         }
-        timeout_ms = max(
-            min(
-                self._settings.broker_session_timeout_ms // 3,
-                HEARTBEATS_PER_TRY * self._settings.broker_heartbeat_interval_ms,
-            ),
-            1,
-        )
+        session_share_ms = self._settings.broker_session_timeout_ms // 3
+        intervals_ms = HEARTBEATS_PER_TRY * self._settings.broker_heartbeat_interval_ms
+        timeout_ms = max(min(session_share_ms, intervals_ms), 1)
         answer = await self._channel.request(ApiKey.BROKER_HEARTBEAT, fields, timeout_ms=timeout_ms)
+
         code = ErrorCode(answer.error_code)
         if code in LOST_REGISTRATION and self.state in (State.FENCED, State.RUNNING):
             return self._lost_registration(code)
@@ -453,6 +464,8 @@ class BrokerLifecycle:
         self._refused_ms = None
         self._answered_ms = self._environment.clock.monotonic_ms()
         if self.state is State.LEAVING:
+            # The response counts only if this heartbeat asked to shut down. The state may have
+            # changed while the request was open.
             if answer.should_shut_down and leaving and not self._released.done():
                 self._released.set_result(None)
             return (
@@ -460,30 +473,32 @@ class BrokerLifecycle:
                 if answer.should_shut_down
                 else FENCED_PAUSE_MS
             )
-        return self._fenced(answer.is_fenced, was_asked_for=wants_fence)
+        return self._update_fencing(answer.is_fenced, was_asked_for=wants_fence)
 
     def _lost_registration(self, code: ErrorCode) -> int:
-        """Register again only if the id is free: otherwise this process would take the place of its
-        successor.
+        """Handle a refused broker epoch. Return the time to wait, in ms.
 
-        Return the time to wait, in ms.
+        The broker registers again only if its id is free. Otherwise it would displace the process
+        that has replaced it.
         """
         image = self._metadata.image
         now_ms = self._environment.clock.monotonic_ms()
-        self._refused_ms = now_ms if self._refused_ms is None else self._refused_ms
-        # After a hang, the image may be too old to show a successor. If that one was unregistered,
-        # too, it must be the first to register again.
+        if self._refused_ms is None:
+            self._refused_ms = now_ms
+
+        # After a hang, the image may be too old to show a successor. If the successor was
+        # unregistered too, it must get the chance to register again first.
         hang_ms = (
             self._refused_ms
             - self._answered_ms
             - CUT_OFF_HEARTBEATS * self._settings.broker_heartbeat_interval_ms
         )
         has_waited = now_ms - self._refused_ms >= min(hang_ms, YIELD_MS_MAX)
-        if (
-            self._settings.node_id not in image.brokers
-            and image.offset > self.broker_epoch
-            and has_waited
-        ):
+        # An image from before this broker's own registration proves nothing.
+        is_id_free = (
+            self._settings.node_id not in image.brokers and image.offset > self.broker_epoch
+        )
+        if is_id_free and has_waited:
             logger.warning("this broker was unregistered (%s): registering again", code.name)
             self._refused_ms = None
             self._move(State.REGISTERING)
@@ -495,7 +510,7 @@ class BrokerLifecycle:
             )
         return RETRY_PAUSE_MS_MIN
 
-    def _fenced(self, is_fenced: bool, *, was_asked_for: bool) -> int:
+    def _update_fencing(self, is_fenced: bool, *, was_asked_for: bool) -> int:
         """Update the state from the response to a heartbeat.
 
         Return the time until the next heartbeat, in ms.

@@ -26,7 +26,7 @@ class MetadataFollower:
 
     def __init__(self, image: MetadataImage) -> None:
         self.image = image
-        # If False, the image is not published.
+        # `publish` ignores an image for which this returns False.
         self.may_follow: Callable[[MetadataImage], bool] = lambda image: True
         self._subscribers: list[Subscriber] = []
         self._waiting: list[

@@ -37,7 +37,7 @@ from raftlog.quorum.membership.controllers import FIRST_UNKNOWN_ID, Controllers
 from raftlog.quorum.voter_set import voters_in
 from raftlog.slices import in_slices
 
-OBSERVER_PREFIX: Final = "raftlog-observer-"  # The client id continues with the node id.
+OBSERVER_PREFIX: Final = "raftlog-observer-"  # The client id is this prefix and the node id.
 FETCH_WAIT_MS: Final = 500  # As Kafka's brokers do.
 FETCH_TIMEOUT_MS: Final = 2000  # Then the next controller is tried.
 FETCH_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -61,9 +61,7 @@ class WrongCluster(RaftlogError):
 
 
 class MetadataFetcher:
-    """A task that fetches the metadata log, applies its records, and publishes the images to a
-    MetadataFollower.
-    """
+    """Fetches the metadata log, applies its records, and publishes the images to `follower`."""
 
     def __init__(
         self,
@@ -85,7 +83,7 @@ class MetadataFetcher:
         self._on_leader = on_leader
         self._broker_epoch = broker_epoch
         self._controllers = controllers
-        self._turn = 0
+        self._turn = 0  # Selects the voter to try while the leader is unknown.
         self._leader = NO_NODE
         self._leader_epoch: LeaderEpoch = 0
         self._image = MetadataImage()
@@ -94,9 +92,9 @@ class MetadataFetcher:
 
     @property
     def is_up_to_date(self) -> bool:
-        """True if the image has all that was committed.
+        """True if the image has all committed records.
 
-        A new leader knows that only when it has committed an entry of its own epoch.
+        A new leader knows what is committed only once it has committed an entry of its own epoch.
         """
         return (
             0 < self.high_watermark <= self._image.offset
@@ -119,7 +117,8 @@ class MetadataFetcher:
 
     async def _run(self) -> None:
         while True:
-            node_id, host, port = place = self._controllers.choose(self._leader, self._turn)
+            place = self._controllers.choose(self._leader, self._turn)
+            node_id, host, port = place
             try:
                 peer = await PeerConnection.open(
                     self._environment.network,
@@ -135,6 +134,7 @@ class MetadataFetcher:
                 finally:
                     peer.close()
             except (PeerUnreachable, ApiError, WrongCluster) as error:
+                # Another cluster is fatal only at an address from the settings.
                 if isinstance(error, WrongCluster) and self._controllers.is_configured(place):
                     raise
                 logger.debug("metadata fetch from controller %d failed: %s", node_id, error)
@@ -170,6 +170,7 @@ class MetadataFetcher:
             "topics": [{"topic_id": METADATA_TOPIC_ID, "partitions": [asked]}],
         }
         response = await peer.request(ApiKey.FETCH, fields, timeout_ms=FETCH_TIMEOUT_MS)
+
         if response.error_code == ErrorCode.inconsistent_cluster_id:
             raise WrongCluster(
                 f"wrong cluster id: the controller at {peer.peer} does not belong to cluster "
@@ -180,6 +181,7 @@ class MetadataFetcher:
                 f"controller {node_id} refuses the fetch: {response.error_code.name}"
             )
         self._controllers.learn(response.node_endpoints)
+
         answer = response.responses[0].partitions[0]
         if answer.error_code in (
             ErrorCode.not_leader_or_follower,
@@ -189,13 +191,13 @@ class MetadataFetcher:
             return self._redirected(node_id, answer)
         if answer.error_code:
             raise PeerUnreachable(f"controller {node_id} answers {answer.error_code.name}")
+
+        # If only the address of this controller is known, its response gives its real id.
         leader_id = answer.current_leader.leader_id
-        self._set_leader(
-            leader_id if leader_id != NO_NODE and node_id <= FIRST_UNKNOWN_ID else node_id,
-            self._leader_epoch,
-        )
+        has_learned_id = leader_id != NO_NODE and node_id <= FIRST_UNKNOWN_ID
+        self._set_leader(leader_id if has_learned_id else node_id, self._leader_epoch)
         try:
-            await self._take(peer, answer)
+            await self._apply_response(peer, answer)
         except (ApiError, PeerUnreachable, DamagedMetadata):
             raise
         except Exception as error:
@@ -206,28 +208,24 @@ class MetadataFetcher:
         return True
 
     def _redirected(self, node_id: NodeId, answer: Fields) -> bool:
-        """Take over the new leader from an error response.
+        """Use the leader and the epoch that an error response names.
 
         Return True if this controller is the leader itself.
         """
-        # -1 if they are not known.
+        # Each is -1 if the controller does not know it.
         leader_id = answer.current_leader.leader_id
         epoch = answer.current_leader.leader_epoch
-        if (
-            leader_id == node_id or node_id <= FIRST_UNKNOWN_ID
-        ) and answer.error_code == ErrorCode.fenced_leader_epoch:
+        may_be_leader = leader_id == node_id or node_id <= FIRST_UNKNOWN_ID
+        if may_be_leader and answer.error_code == ErrorCode.fenced_leader_epoch:
             self._set_leader(leader_id, epoch)
             return True
-        known = (
-            leader_id
-            if self._controllers.get(leader_id) is not None and epoch >= self._leader_epoch
-            else NO_NODE
-        )
-        self._set_leader(known if known != node_id else NO_NODE, epoch)
+
+        is_usable = self._controllers.get(leader_id) is not None and epoch >= self._leader_epoch
+        self._set_leader(leader_id if is_usable and leader_id != node_id else NO_NODE, epoch)
         self._turn += 1
         return False
 
-    async def _take(self, peer: PeerConnection, answer: Fields) -> None:
+    async def _apply_response(self, peer: PeerConnection, answer: Fields) -> None:
         self.high_watermark = max(self.high_watermark, answer.high_watermark)
         if answer.snapshot_id.end_offset >= 0:
             await self._load_snapshot(peer, answer.snapshot_id.end_offset, answer.snapshot_id.epoch)
@@ -255,15 +253,16 @@ class MetadataFetcher:
                     self._image, records, offset=header.end_offset, epoch=header.leader_epoch
                 )
             )
-            restarted = self._follower.image.offset > image.offset
+            # While the log is read again from its start, the published image must not go back.
+            is_rereading = self._follower.image.offset > image.offset
             self._image = image
-            if not restarted:
-                if (
-                    self._follower.image is not image
-                    and self._follower.image.offset != header.base_offset
-                ):
-                    delta = difference(self._follower.image, image)
-                self._follower.publish(image, delta)
+            if is_rereading:
+                continue
+            published = self._follower.image
+            if published is not image and published.offset != header.base_offset:
+                # This batch does not follow the published image, so its delta does not fit.
+                delta = difference(published, image)
+            self._follower.publish(image, delta)
 
     async def _load_snapshot(
         self, peer: PeerConnection, end_offset: Offset, epoch: LeaderEpoch
@@ -314,9 +313,8 @@ class MetadataFetcher:
                 raise PeerUnreachable(
                     f"the snapshot {end_offset}-{epoch} can't be fetched: {code.name}"
                 )
-            if piece.size > SNAPSHOT_BYTES_MAX or (
-                not piece.unaligned_records and len(content) < piece.size
-            ):
+            is_cut_short = not piece.unaligned_records and len(content) < piece.size
+            if piece.size > SNAPSHOT_BYTES_MAX or is_cut_short:
                 raise DamagedMetadata(
                     f"the snapshot {end_offset}-{epoch} should have {piece.size} bytes, "
                     f"but the controller sent only {len(content)}"

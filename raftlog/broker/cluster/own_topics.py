@@ -1,6 +1,4 @@
-"""The topics that brokers create for themselves: those of the coordinators, and that of tiered
-storage.
-"""
+"""The internal topics that brokers create: those of the coordinators, and that of the archive."""
 
 from __future__ import annotations
 
@@ -16,7 +14,11 @@ REMOTE_METADATA_SEGMENT_BYTES: Final = 100 * 2**20
 
 
 def _remote_metadata(settings: Settings) -> InternalTopic:
-    """Replicas delete segments because of its records, so no power loss may take them back."""
+    """Return the settings of `__remote_log_metadata`.
+
+    The topic is durable. Replicas delete segments because of its records, so those records must
+    survive a power loss.
+    """
     counts = (
         settings.rlmm_config_remote_log_metadata_topic_num_partitions,
         settings.rlmm_config_remote_log_metadata_topic_replication_factor,

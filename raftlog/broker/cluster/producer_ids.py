@@ -23,7 +23,10 @@ logger = logging.getLogger(__name__)
 
 
 class ProducerIds:
-    """The block of this broker. As in Kafka, the rest of a block is lost when the broker stops."""
+    """The current block of ids of this broker.
+
+    As in Kafka, the rest of a block is lost when the broker stops.
+    """
 
     def __init__(
         self,
@@ -61,6 +64,7 @@ class ProducerIds:
 
     async def _wait_for_block(self) -> None:
         async with self._lock:
+            # Another producer may have got a block while this one waited for the lock.
             while self._next == self._end:
                 try:
                     await self._allocate()

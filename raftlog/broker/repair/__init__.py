@@ -1,16 +1,16 @@
 """Finds damage in the logs of this broker, and repairs it from the other replicas.
 
-While one intact copy of a record exists, readers get it, and every replica ends up intact.
-`storage/damage/__init__.py` explains the terms, such as closed, doubtful and whole.
+As long as one replica or the archive has a record intact, readers get it, and every replica ends up
+intact. `storage/damage/__init__.py` explains the terms, such as closed, doubtful and whole.
 
-service.py          puts the parts together, and reports to the tools. Start here
-scrubber.py         reads all files regularly, or on request
+service.py          connects the parts, and reports to the tools. Start here
+scrubber.py         reads all files regularly, or on request, to find damage
 epoch_starts.py     after a crash, compares the newest leader epochs with the other replicas
-healer.py           repairs each damaged log, and tries again until it is whole
-log_repair.py       the steps of one attempt
-hand_over.py        lets an intact replica lead meanwhile
-lost_markers.py     ends the transactions again whose markers are given up
+healer.py           retries the repair of each damaged log until the log is whole
+log_repair.py       the steps of one repair attempt
+hand_over.py        moves the leadership to an intact replica during the repair
+lost_markers.py     rewrites the transaction markers among offsets whose loss is accepted
 other_copies.py     gets intact batches from the other replicas and from the archive
-own_copy.py         answers such requests of the others
-history.py          what was checked and repaired in each log directory
+own_copy.py         answers such requests from other replicas
+history.py          records what was checked and repaired in each log directory
 """

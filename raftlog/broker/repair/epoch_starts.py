@@ -1,9 +1,11 @@
 """Confirms where the newest leader epochs begin, after a crash.
 
-A start reads the epochs that were not flushed from the batches, where no CRC covers them. If the
-last batch of an epoch or the first one of the next is damaged, their order may still be valid.
-Then only the other replicas can tell. With a false start of an epoch, this replica would refuse
-their copies in a repair, and would truncate its followers at the wrong offset.
+At startup, the leader epochs that were not flushed are read from the batch headers, where no CRC
+covers them. If the last batch of an epoch or the first batch of the next one is damaged, the epochs
+may still be in a valid order. Only the other replicas can then show the damage.
+
+With a wrong start offset for an epoch, this replica would refuse the batches of other replicas in a
+repair, and would truncate its followers at the wrong offset.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ class EpochStarts:
         return [partition for partition in partitions if partition.log.unconfirmed_epoch_starts]
 
     async def confirm(self, partition: Partition) -> None:
-        """Make one attempt. A batch with a false epoch is left to the repair."""
+        """Try once to confirm the starts. A batch with a wrong epoch is left to the repair."""
         starts = partition.log.unconfirmed_epoch_starts
         for start_offset in sorted(starts):
             try:
@@ -55,7 +57,10 @@ class EpochStarts:
             starts.discard(start_offset)
 
     async def _compare(self, partition: Partition, offset: Offset) -> None:
-        """Correct the epoch of one batch if all witnesses have another. Raises RaftlogError."""
+        """Correct the epoch of one batch if all witnesses agree on another epoch.
+
+        Raises RaftlogError if the comparison is not possible yet.
+        """
         log = partition.log
         rewind_count = partition.rewind_count
         witnesses = self._witnesses(partition)
@@ -78,23 +83,27 @@ class EpochStarts:
             epochs.add(await self._epoch_on(node_id, partition, own))
             if own.leader_epoch in epochs or len(epochs) > 1:
                 return
+        # The log may have been replaced or truncated while the witnesses were asked.
         if partition.log is not log or partition.rewind_count != rewind_count:
             raise RaftlogError("the log has changed")
         log.correct_epoch(own, epochs.pop())
 
     def _witnesses(self, partition: Partition) -> list[NodeId]:
-        """Return the replicas that can overrule this one together. Raises RaftlogError."""
+        """Return the witnesses: the replicas that can overrule this one if they all agree.
+
+        Raises RaftlogError if a replica is not in sync.
+        """
         state = self._hosted.image.partition(partition.name)
         if state is None:
             return []
         others = [node_id for node_id in state.replicas if node_id != self._hosted.node_id]
         if not others:
             return []
-        # A replica that is not in sync may have the same batch from an attempt in another epoch.
+        # A replica that is not in sync may have the same batch from a retry in another epoch.
         may_diverge = partition.leading is None and partition.agreed_epoch != state.leader_epoch
         if may_diverge or not set(state.replicas) <= set(state.isr):
             raise RaftlogError("some replica is not in sync")
-        # Two replicas that have both crashed must not exchange their epochs, so the leader wins.
+        # Two replicas that have both crashed must not swap their epochs, so the leader wins.
         if partition.leading is not None and len(others) == 1:
             return []
         return others if all(map(self._reads.can_ask, others)) else []

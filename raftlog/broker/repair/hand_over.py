@@ -1,5 +1,6 @@
-"""Lets an intact member of the ISR lead in the place of a damaged one, so that readers need not
-wait for the repair.
+"""Moves the leadership from a damaged replica to an intact member of the ISR.
+
+Readers then need not wait for the repair.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ logger = logging.getLogger(__name__)
 
 @dataclass
 class HandOver:
-    """One try.
+    """One attempt to move the leadership.
 
-    The damaged replica stays in the ISR: it has all other records, and takes new ones.
+    The damaged replica stays in the ISR, because it has all other records and accepts new ones.
     """
 
     partition: Partition
@@ -36,16 +37,17 @@ class HandOver:
     is_tried: bool = False
 
     async def once(self) -> None:
+        """Move the leadership if this broker leads. Further calls after an attempt do nothing."""
         leading = self.partition.leading
         if leading is None or self.is_tried:
             return
         self.is_tried = True
         for node_id in sorted(leading.isr - {self.hosted.node_id}):
-            # The repair works without it, for example under an older controller.
+            # Errors are ignored, such as that of an older controller. The repair works anyway.
             with contextlib.suppress(RaftlogError):
-                if await self._is_whole(node_id) and await self._ask_controller(
-                    node_id, leading.leader_epoch
-                ):
+                if not await self._is_whole(node_id):
+                    continue
+                if await self._ask_controller(node_id, leading.leader_epoch):
                     logger.warning(
                         "%s: broker %d takes over the leadership, because this replica is damaged",
                         self.partition.name,
@@ -54,9 +56,9 @@ class HandOver:
                     return
 
     async def _is_whole(self, node_id: NodeId) -> bool:
-        """True unless the replica knows of damage.
+        """True unless the other replica knows that it has damage.
 
-        Otherwise two damaged replicas would hand over to each other for ever.
+        Without this check, two damaged replicas would pass the leadership back and forth forever.
         """
         if not self.reads.can_ask(node_id):
             return True

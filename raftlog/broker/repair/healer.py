@@ -1,8 +1,8 @@
-"""Repairs the damaged logs of this broker, and tries again with exponential backoff until they are
-whole.
+"""Repairs the damaged logs of this broker, and retries with exponential backoff.
 
-The repair never stops by itself, and never gives records up. `has_no_copy` changes only the error
-that readers get and the advice of `doctor`: a copy that appears later is still used.
+A repair continues until the log is whole, and gives up records only if the operator has accepted
+their loss. `has_no_copy` changes only the error that readers get and the advice of `doctor`. If
+intact records appear later, the repair still uses them.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ BACKOFF_S_MIN: Final = 0.5
 BACKOFF_S_MAX: Final = 30.0
 CLEANER_POLL_S: Final = 0.05
 REPAIRS_AT_ONCE_MAX: Final = 2  # Each writes a whole segment.
-# Two replicas that are both damaged need some attempts until each has opened what the other needs.
+# Two damaged replicas need a few attempts until each has opened the offsets that the other needs.
 ATTEMPTS_UNTIL_NO_COPY: Final = 4
 
 logger = logging.getLogger(__name__)
@@ -48,7 +48,7 @@ class Healing:
     """The repair of one replica."""
 
     obstacle: str = ""  # Why the last attempt has left damage.
-    failure_count: int = 0  # Attempts in a row that have changed nothing.
+    failure_count: int = 0  # Consecutive attempts that have changed nothing.
     accepted: tuple[range, ...] = ()  # The offsets whose loss the operator has accepted, in order.
     due: asyncio.Event = field(default_factory=asyncio.Event)  # The next attempt begins at once.
     # This is set after an attempt that has begun since the last `wake`, and when the repair ends.
@@ -56,7 +56,7 @@ class Healing:
 
 
 class Healer:
-    """One task for each damaged replica. Without damage it costs nothing."""
+    """Runs one task for each damaged replica, and none while there is no damage."""
 
     def __init__(
         self,
@@ -84,8 +84,8 @@ class Healer:
     def wake(self, name: TopicPartition, *, accepted: Sequence[range] = ()) -> None:
         """Make an attempt now, if this replica has damage.
 
-        The `accepted` offsets may be given up if they are closed now, but not if they are found
-        later.
+        The `accepted` offsets may be given up only if they are closed at this moment. The
+        acceptance does not cover damage that is found later.
         """
         partition = self._hosted.by_name.get(name)
         if partition is None or not partition.log.damage or self._is_closed:
@@ -106,14 +106,13 @@ class Healer:
             partition = self._hosted.by_name.get(name)
             while partition is not None and (healing := self.healings.get(partition)) is not None:
                 await healing.attempted.wait()
-                if (
-                    healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY
-                    or partition.log.damage.has_no_copy
-                ):
+                has_tried_enough = healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY
+                if has_tried_enough or partition.log.damage.has_no_copy:
                     break
                 healing.attempted.clear()
 
     def abandon(self) -> None:
+        """Cancel all repairs without waiting for them."""
         self._is_closed = True
         self._background.cancel()
 
@@ -139,7 +138,7 @@ class Healer:
             await self._history.save()
             if not partition.log.damage and partition.log.damage.is_saved:
                 return
-            # Otherwise a caller waits for an attempt after its `wake`.
+            # If `wake` was called during this attempt, its caller must wait for the next one.
             if not healing.due.is_set():
                 healing.attempted.set()
             backoff_s = min(BACKOFF_S_MIN * 2 ** min(healing.failure_count, 10), BACKOFF_S_MAX)
@@ -157,7 +156,7 @@ class Healer:
         if directory is None or state is None or directory.logs[partition.name] is not log:
             return  # The replica was removed, or has moved to another disk.
         if partition.leading is not None and len(state.isr) == 1:
-            # It was elected although it is old, so its records are the partition's now.
+            # This replica was elected although it is outdated, so its records define the partition.
             log.damage.end_outdated()
 
         before = log.damage.ranges
@@ -179,8 +178,9 @@ class Healer:
         obstacles += sources.obstacles.values()
         has_changed = log.damage.ranges != before
         self._note_result(partition, healing, obstacles, has_changed=has_changed)
-        # A request to accept a loss ends when it has succeeded, or when `settled` reports a
-        # failure.
+
+        # The operator's acceptance of a loss ends when it has been carried out, or when `settled`
+        # reports the failure.
         is_over = is_complete or healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY
         if is_over and healing.accepted is accepted:  # A newer request gets its own attempt.
             healing.accepted = ()

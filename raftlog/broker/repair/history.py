@@ -1,8 +1,10 @@
-"""`raftlog-scrub.json`: when a log directory was checked, how far the running scrub is, and what
-was repaired.
+"""The history of scrubs and repairs, which each log directory keeps in `raftlog-scrub.json`.
 
-No record depends on the file. If it is missing or damaged, a scrub begins soon. A kept file then
-expires by its own age, and not by the last repair of its log.
+The file says when the directory was last checked, how far the running scrub is, and what was
+repaired.
+
+No record depends on the file. If it is missing or damaged, a scrub begins soon. A damaged file that
+a repair has kept then expires by its own age, and not by the last repair of its log.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ logger = logging.getLogger(__name__)
 
 
 class ScrubPosition(msgspec.Struct, frozen=True, order=True):
-    """A scrub takes the logs in the order of their names. All before this position is checked."""
+    """How far a scrub has come. It checks the logs in the order of their names."""
 
     topic: str = ""
     partition: int = 0
@@ -49,11 +51,9 @@ def read_history(files: Files, directory: str) -> StoredHistory:
     """Return what a log directory has stored, or an empty history."""
     path = f"{directory}/{SCRUB_FILE}"
     try:
-        return (
-            checked_json.decode(files.read(path), StoredHistory)
-            if files.exists(path)
-            else StoredHistory()
-        )
+        if not files.exists(path):
+            return StoredHistory()
+        return checked_json.decode(files.read(path), StoredHistory)
     except (ValueError, StorageError) as error:
         logger.warning("%s is begun again: %s", path, error)
         return StoredHistory()
@@ -85,9 +85,7 @@ class ScrubHistory:
         )
 
     def last_repair_ms(self, directory: LogDirectory, name: TopicPartition) -> int:
-        """Return when records of this partition were last repaired or given up, or -1 if that is
-        not known.
-        """
+        """Return when records of a partition were last repaired or given up, or -1 if unknown."""
         repairs = (
             repair
             for repair in self.of(directory).repairs
@@ -139,7 +137,7 @@ class ScrubHistory:
     async def save(self) -> None:
         """Write the files that have changed.
 
-        A disk that refuses this is not taken offline for it.
+        A failed write is only logged. It does not take the log directory offline.
         """
         async with self._saving:
             while self._unsaved:

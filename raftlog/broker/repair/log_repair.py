@@ -1,14 +1,17 @@
 """One attempt to repair one log.
 
-1. Each suspected segment is inspected. An intact one is opened again.
-2. A damaged one is written again with its intact batches. The others come from other copies.
-3. A compacted log takes no single ranges: replicas compact differently, so a mix could bring back a
-   deleted key. It is copied whole, from one replica that has no damage. So is a doubtful log.
-4. What is still closed is given up, if the operator has accepted the loss of exactly those offsets.
+1. Each suspected segment is inspected. An intact one is opened to readers again.
+2. A damaged segment is rewritten with its intact batches. The missing batches come from other
+   replicas or from the archive.
+3. A compacted log is copied whole, from one replica that has no damage. Replicas compact
+   differently, so a mix of their batches could bring back a deleted key. A doubtful log is also
+   copied whole.
+4. Offsets that are still closed are given up, if the operator has accepted the loss of exactly
+   those offsets.
 
-If the producers and aborted transactions may be wrong, offsets are opened only after a replay. A
-replay is final only if no batch is missing, so it is repeated after the last repair. For a segment
-that still lacks batches, the replay builds only its index of aborted transactions.
+If the producer state and the aborted transactions may be wrong, offsets are opened only after a
+replay. A replay is final only if no batch is missing, so it is repeated after the last repair. For
+a segment that still lacks batches, the replay builds only its index of aborted transactions.
 
 An attempt may end at any `await`, by an error or a crash. That is safe because offsets are opened
 only after their segment is on disk. The next attempt begins again with step 1.
@@ -49,7 +52,10 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, kw_only=True)
 class LogRepair:
-    """Use it once. Each method raises RepairPostponed, StorageError and KafkaStorageError."""
+    """One repair attempt. Create a new object for each attempt.
+
+    Its methods raise RepairPostponed, StorageError and KafkaStorageError.
+    """
 
     partition: Partition
     log: Log
@@ -64,6 +70,7 @@ class LogRepair:
     _waiting_for_replay: list[range] = field(default_factory=list)  # Repaired, and still closed.
 
     async def run(self) -> None:
+        """Run the steps that the module's docstring lists."""
         log = self.log
         for segment in log.segments.from_offset(0):
             if log.damage.needs_inspection(log.offsets_of(segment)) and not segment.is_removed:
@@ -99,14 +106,16 @@ class LogRepair:
     # --- single segments ---
 
     async def _repair_segment(self, segment: Segment) -> None:
+        """Inspect a segment, rewrite it if it is damaged, and open its intact offsets."""
         log = self.log
-        offsets = log.offsets_of(segment)  # Before the inspection: it does not see later appends.
+        # Take the offsets first, because the inspection does not see later appends.
+        offsets = log.offsets_of(segment)
         found = await self._inspect(segment)
         # An earlier attempt may have found the damage, and have left only placeholders.
         reason = found.problem or log.damage.confirmed_reason(offsets)
 
         if found.is_layout_wrong:
-            # Some batch has a wrong offset, and nothing says which. Only a whole copy repairs that.
+            # Some batch has a wrong offset, but it is unknown which. Only step 3 can repair that.
             log.damage.doubt(offsets, found.reason)
             log.damage.replace(offsets, ())
             return
@@ -119,14 +128,16 @@ class LogRepair:
             log.damage.confirm(offsets, found.problem)
         if found.problem is not None or missing:
             await self.hand_over()
-        # A segment that only has placeholders is not written again while nothing can replace them.
+
+        # If placeholders are the only damage, a rewrite helps only once some can be replaced.
         is_rewritten = found.problem is not None or await self._can_replace_any(missing)
         if is_rewritten:
             await self.segments.close_segment(segment)
-            # With the records that have come since the inspection.
+            # Include the records that were appended since the inspection.
             offsets = log.offsets_of(segment)
             missing = await self._rewrite(segment, found)
-        # An inspection that has ended early says nothing about other files.
+
+        # An inspection that stopped at damage says nothing about the files derived from batches.
         if found.problem is None:
             await self._rebuild_derived(segment, found)
         if is_rewritten and not self._needs_replay(offsets):
@@ -150,7 +161,7 @@ class LogRepair:
         """Open the offsets of a segment, except the missing ones, now or after the replay."""
         log = self.log
         if self._needs_replay(offsets) and not missing:
-            # Its index of aborted transactions may be wrong.
+            # The segment's index of aborted transactions may be wrong until the replay.
             self._waiting_for_replay.append(offsets)
         else:
             log.damage.replace(offsets, missing)
@@ -169,14 +180,14 @@ class LogRepair:
         )
 
     async def _can_replace_any(self, missing: list[range]) -> bool:
-        """True if another copy has some of these offsets, or if a range was deleted meanwhile."""
+        """True if a source has some of these offsets, or if a range has been deleted since."""
         if self._needs_whole_copy:
             return False
         for offsets in missing:
             start_offset = max(offsets.start, self.log.log_start_offset)
-            if start_offset >= offsets.stop or await self.sources.has_any(
-                range(start_offset, offsets.stop)
-            ):
+            if start_offset >= offsets.stop:
+                return True
+            if await self.sources.has_any(range(start_offset, offsets.stop)):
                 return True
         return False
 
@@ -186,8 +197,8 @@ class LogRepair:
         how = Replacement(
             copies=_no_copies if self._needs_whole_copy else self.sources.pieces,
             keeps_original=found.problem is not None,
-            # A read error may pass. The only replica keeps such a file in use until the operator
-            # gives it up.
+            # A read error may be temporary. Without other replicas, the file stays in use until
+            # the operator accepts its loss.
             must_be_complete=found.is_unreadable and not self.sources.node_ids and not is_accepted,
         )
         return await self.segments.replace(segment, how)
@@ -213,7 +224,7 @@ class LogRepair:
     async def _check_aborted(self, offsets: range) -> None:
         """Compare the index of aborted transactions with a segment that was just written.
 
-        The first inspection has not seen the batches behind the damage, or those of other copies.
+        The first inspection saw neither the batches after the damage nor those from other sources.
         """
         segment = self.log.segments.holding(offsets.start)
         found = await self._inspect(segment)
@@ -236,9 +247,10 @@ class LogRepair:
         if source_id is None:
             return
 
-        # New records go to a new segment, which is not replaced.
+        # The log may have changed while the source was chosen.
         self._require_damage()
         reason = log.damage.ranges[0].reason
+        # New records go to a new segment, which is not replaced.
         log.roll()
         offsets = range(log.log_start_offset, log.segments.active.base_offset)
         await self._wait_until_committed(offsets.stop)  # The source sends only committed records.
@@ -251,9 +263,11 @@ class LogRepair:
         log.damage.replace(offsets, ())
         log.damage.end_doubt()
         self._forget_replay_if_whole()
-        log.purge_count += 1  # Readers that have a part of the old log begin again.
-        self.partition.rewound()  # A standby has all of the old log, and must load the new one.
-        # The source may be compacted less.
+        # Readers that have read a part of the old log must begin again. So must a coordinator's
+        # standby, which has replayed the old log.
+        log.purge_count += 1
+        self.partition.rewound()
+        # The source may be less compacted, so the cleaner must begin again too.
         await self.directory.forget_cleaned(self.partition.name)
         self._report("repaired", offsets, f"{reason}; the log was copied from broker {source_id}")
 
@@ -282,7 +296,7 @@ class LogRepair:
             segment = log.segments.holding(offset)
             await self.segments.close_segment(segment)
             await self.segments.replace(segment, how)
-            # The new one may end earlier.
+            # The new segment may end earlier than the one that it replaces.
             offset = log.offsets_of(log.segments.holding(offset)).stop
 
     def _require_damage(self) -> None:
@@ -300,9 +314,9 @@ class LogRepair:
     # --- accepting a loss ---
 
     async def _give_up_rest(self) -> None:
-        """Open what no copy has repaired.
+        """Open the offsets that no source could repair.
 
-        Missing offsets stay without records, and doubtful ones keep theirs.
+        Missing offsets stay without records, and doubtful offsets keep their records.
         """
         log = self.log
         given_up = log.damage.ranges
@@ -316,6 +330,7 @@ class LogRepair:
                 continue
             found = await self._inspect(segment)
             destroyed = [offsets] if found.problem is not None else found.missing
+            # The inspection may have found damage that the operator has not seen.
             if not all(map(self._is_accepted, destroyed)):
                 log.suspect(segment.base_offset, found.reason)
                 raise RepairPostponed(MORE_DAMAGE)
@@ -354,8 +369,9 @@ class LogRepair:
         self._forget_replay_if_whole()
 
     def _forget_replay_if_whole(self) -> None:
-        """A replay is final only if the log is whole: a missing batch may be the marker of a
-        transaction.
+        """Mark the replay as final if no offsets are closed.
+
+        Until then it must be repeated, because a missing batch may be a transaction marker.
         """
         if not self.log.damage.ranges:
             self.log.damage.replay_offset = None

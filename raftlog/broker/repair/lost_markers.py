@@ -1,8 +1,10 @@
-"""Writes the transaction markers again that lay among offsets whose loss is accepted.
+"""Rewrites the transaction markers that were among offsets whose loss is accepted.
 
-Without its marker, a transaction merges with the producer's next one, or stays open for ever. After
-a lost abort marker, consumers drop the producer's later transactions, too. The log still knows the
-outcomes: its index has the aborted transactions, and its producers have the open ones.
+Without its marker, a transaction merges with the producer's next one, or stays open forever. After
+a lost abort marker, consumers also drop the producer's later transactions.
+
+The log still knows the outcomes. Its index lists the aborted transactions, and its producer state
+lists the open ones. Any other transaction was committed.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ class _Marker(NamedTuple):
 
 
 class LostMarkers:
-    """Use it for one log, in the order of the offsets."""
+    """Rebuilds the lost markers of one log. Call `pieces` in ascending order of offsets."""
 
     def __init__(self, log: Log) -> None:
         self._log = log
@@ -46,9 +48,8 @@ class LostMarkers:
         if await self._replay_to(lost.start):
             # The true offset of a commit marker is unknown. An early one has the same effect.
             free_offsets = (offset for offset in lost if offset not in markers)
-            for producer_id, offset in zip(
-                await self._lacking_commit(lost), free_offsets, strict=False
-            ):
+            producer_ids = await self._lacking_commit(lost)
+            for producer_id, offset in zip(producer_ids, free_offsets, strict=False):
                 markers[offset] = _Marker(producer_id, committed=True)
 
         next_offset = lost.start
@@ -68,10 +69,10 @@ class LostMarkers:
         return {each.last_offset: _Marker(each.producer_id, committed=False) for each in ending}
 
     async def _replay_to(self, end_offset: Offset) -> bool:
-        """Bring the producers up to an offset. Return False if a batch before it can't be read.
+        """Replay the producer state up to an offset. Return False if a batch can't be read.
 
-        After the first range, the batches come before a snapshot. The snapshot has the original
-        markers, and those that were written again may have ended the transactions in another order.
+        After the first lost range, this prefers batches to a snapshot. A snapshot reflects the
+        original markers, and the rewritten ones may have ended the transactions in another order.
         """
         if self._next_offset:
             await self._replay_batches(end_offset)
@@ -99,9 +100,12 @@ class LostMarkers:
         Those that need their marker soonest come first.
         """
         if self._log.damage.replay_offset is not None:
-            return []  # The outcomes were read from the damaged log, so they prove no commit.
+            # The outcomes were read from the damaged log, so they do not prove a commit.
+            return []
+
         unended = set(self._committed())
         deadlines = self._next_uncommitted(unended, lost.start)
+        # The producer's first transactional batch after the loss decides if it needs a marker.
         undecided = set(unended)
         async with aclosing(self._batches(range(lost.stop, self._log.log_end_offset))) as batches:
             while undecided and (found := await anext(batches, None)) is not None:
@@ -119,14 +123,19 @@ class LostMarkers:
     def _next_uncommitted(
         self, producer_ids: set[ProducerId], offset: Offset
     ) -> dict[ProducerId, Offset]:
-        """Return where each producer's next aborted or open transaction begins, or the log's end."""
+        """Return where each producer's next aborted or open transaction begins.
+
+        For a producer without one, this is the log end offset.
+        """
         log = self._log
         starts = dict.fromkeys(producer_ids, log.log_end_offset)
         for producer_id in producer_ids:
             state = log.producers.get(producer_id)
             if state is not None and state.transaction_start is not None:
                 starts[producer_id] = state.transaction_start
-        for aborted in log.segments.aborted_between(offset, log.log_end_offset) if starts else ():
+        if not starts:
+            return starts
+        for aborted in log.segments.aborted_between(offset, log.log_end_offset):
             if aborted.producer_id in starts:
                 starts[aborted.producer_id] = min(starts[aborted.producer_id], aborted.first_offset)
         return starts
@@ -138,12 +147,9 @@ class LostMarkers:
             if state.transaction_start is None:
                 continue
             offset = state.batches[-1].last_offset if state.batches else state.transaction_start
-            now = log.producers.get(producer_id)
-            is_open = (
-                now is not None
-                and now.transaction_start is not None
-                and now.transaction_start <= offset
-            )
+            current = log.producers.get(producer_id)
+            open_start = None if current is None else current.transaction_start
+            is_open = open_start is not None and open_start <= offset
             is_aborted = any(
                 each.producer_id == producer_id
                 for each in log.segments.aborted_between(offset, offset + 1)

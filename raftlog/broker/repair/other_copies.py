@@ -1,8 +1,8 @@
 """Gets intact, committed batches of one partition from its other replicas and from the archive.
 
-A copy counts only if it has the same topic id, and the same leader epoch at the last offset that it
-sends, or at a later one. Logs that agree in the epoch of an offset
-have had the same records up to there.
+Another replica's batches are used only if it has the same topic id, and the same leader epoch at
+the last offset that it sends or at a later one. Two logs that agree in the epoch of an offset have
+had the same records up to that offset.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from raftlog.storage.log.repairs import Piece, RepairPostponed
 
 ARCHIVE_READ_BYTES: Final = 256 * 1024
 
-# With these errors, a replica says that it does not have the offsets. With others, it may still
-# have them.
-_LACKS: Final = frozenset(
+# With these errors, a replica says that it does not have the offsets. After any other error, it may
+# still have them.
+_LACKS_OFFSETS: Final = frozenset(
     {ErrorCode.corrupt_message, ErrorCode.kafka_storage_error, ErrorCode.offset_out_of_range}
 )
 
@@ -37,14 +37,15 @@ class RepairSources:
     """The sources of one attempt to repair a log."""
 
     def __init__(self, partition: Partition, hosted: HostedPartitions, reads: ReplicaReads) -> None:
-        # Why a replica, or the archive (None), may still have a copy.
+        # Why a replica, or the archive (key None), could not say whether it has the records.
         self.obstacles: dict[NodeId | None, str] = {}
         self._partition = partition
         self._hosted = hosted
         self._reads = reads
-        # A topic that is not tiered has a copy in the archive. This is the head of that copy.
+        # The head of the partition's backup in the archive, if its topic is not tiered.
         self._head: Head | None = None
         state = hosted.image.partition(partition.name)
+        # The members of the ISR are asked first.
         replicas = (
             ()
             if state is None
@@ -55,12 +56,10 @@ class RepairSources:
     # --- ranges of a log that is not compacted ---
 
     async def pieces(self, offsets: range) -> AsyncIterator[Piece]:
-        """Yield the batches of these offsets from whichever copy has them, and the offsets that
-        none has.
-        """
+        """Yield the batches of these offsets from any source, and the ranges that no source has."""
         offset: Offset = offsets.start
         while offset < offsets.stop:
-            batches, next_offset = await self._first_copy(range(offset, offsets.stop))
+            batches, next_offset = await self._first_batches(range(offset, offsets.stop))
             if batches is None:
                 yield range(offset, next_offset)
             for batch in batches or ():
@@ -73,21 +72,21 @@ class RepairSources:
                 return True
         return False
 
-    async def _first_copy(self, offsets: range) -> tuple[list[Salvaged] | None, Offset]:
-        """Return the first batches and the offset after them; or None and the next offset that a
-        copy may have.
+    async def _first_batches(self, offsets: range) -> tuple[list[Salvaged] | None, Offset]:
+        """Return the first batches that a source has, and the offset after them.
+
+        If no source has the first offset, return None and the next offset that a source may have.
         """
         next_offset = offsets.stop
         for node_id in self.node_ids:
             found = await self._ask(node_id, offsets)
             if found is None:
                 continue
-            if (
-                found.error_code == ErrorCode.none
-                and (batches := await self._batches_of(node_id, found)) is not None
-            ):
-                return batches, found.next_offset
-            if found.error_code in _LACKS and found.next_offset > offsets.start:
+            if found.error_code == ErrorCode.none:
+                batches = await self._batches_of(node_id, found)
+                if batches is not None:
+                    return batches, found.next_offset
+            if found.error_code in _LACKS_OFFSETS and found.next_offset > offsets.start:
                 next_offset = min(next_offset, found.next_offset)
         if archived := await self._from_archive(offsets):
             return archived, archived[-1].header.end_offset
@@ -136,11 +135,8 @@ class RepairSources:
         """
         for batch in _verified(batches):
             header = batch.header
-            if (
-                header.base_offset > offset
-                or stands_for_damage(header)
-                or not has_known_epoch(header, self._partition.log.epochs)
-            ):
+            is_gap = header.base_offset > offset or stands_for_damage(header)
+            if is_gap or not has_known_epoch(header, self._partition.log.epochs):
                 return
             offset = header.end_offset
             yield batch
@@ -150,8 +146,8 @@ class RepairSources:
     async def whole_replica(self, offsets: range) -> NodeId | None:
         """Return a replica without damage that has just sent all these offsets, or None.
 
-        The batches are dropped. A copy closes the whole log, so it must not begin unless it can
-        end.
+        This is a trial run, and drops the batches. The real copy closes the whole log to readers,
+        so it must begin only if it can finish.
         """
         for node_id in self.node_ids:
             if await self._can_copy_from(node_id, offsets):
@@ -170,7 +166,7 @@ class RepairSources:
         return True
 
     async def has_nothing_at(self, offsets: range) -> bool:
-        """True if this replica neither has records at these offsets nor looks for them."""
+        """True if the local replica has no records at these offsets, and none marked as missing."""
         log = self._partition.log
         offset: Offset = offsets.start
         while offset < offsets.stop:
@@ -182,7 +178,7 @@ class RepairSources:
                     minimum_one_batch=True,
                     passes_damage=True,
                 )
-            except OffsetOutOfRange:  # The log was cut meanwhile.
+            except OffsetOutOfRange:  # The log was truncated meanwhile.
                 return False
             if not len(batches):
                 return False
@@ -195,7 +191,10 @@ class RepairSources:
     async def _ask(
         self, node_id: NodeId, offsets: range, *, is_check_only: bool = False
     ) -> ReplicaRead | None:
-        """Return None if the replica can't answer. It is not asked again in this attempt."""
+        """Read from a replica, or return None if it can't answer.
+
+        Such a replica is not asked again in this attempt.
+        """
         if node_id in self.obstacles:
             return None
         if not self._reads.can_ask(node_id):
@@ -210,7 +209,7 @@ class RepairSources:
         except RaftlogError as error:
             self.obstacles[node_id] = f"broker {node_id} does not answer: {error}"
             return None
-        if found.error_code != ErrorCode.none and found.error_code not in _LACKS:
+        if found.error_code != ErrorCode.none and found.error_code not in _LACKS_OFFSETS:
             self.obstacles[node_id] = (
                 f"broker {node_id} does not have offset {offsets.start} yet "
                 f"({found.error_code.name})"
@@ -219,7 +218,7 @@ class RepairSources:
         return found
 
     async def _batches_of(self, node_id: NodeId, found: ReplicaRead) -> list[Salvaged] | None:
-        """Return None if the response is no copy of this log's records."""
+        """Return the batches of a response, or None if they are damaged or of a diverged log."""
         try:
             batches = list(_verified(found.records))
         except CorruptMessage as error:
@@ -243,16 +242,21 @@ class RepairSources:
         return None
 
     async def _agrees_after(self, node_id: NodeId, offset: Offset) -> bool:
-        """True if a replica has the next epoch of this log at the same place, and so the same past."""
+        """True if a replica has this log's next epoch at the same offset.
+
+        The two logs then have the same history up to there.
+        """
         log = self._partition.log
         if not len(log.epochs):
-            return True  # This log has no epoch that the copy could contradict.
+            return True  # This log has no epoch that the other replica could contradict.
         starts = log.epochs.starts_between(offset, log.log_end_offset)
         if not starts:
             return False
-        later = await self._ask(node_id, range(starts[0], starts[0] + 1), is_check_only=True)
-        if later is None or later.error_code != ErrorCode.none or later.next_offset <= starts[0]:
+        epoch_start = starts[0]
+        later = await self._ask(node_id, range(epoch_start, epoch_start + 1), is_check_only=True)
+        if later is None or later.error_code != ErrorCode.none or later.next_offset <= epoch_start:
             return False
+        # The log may have been replaced or truncated during the request.
         is_still_here = self._partition.log is log and later.next_offset <= log.log_end_offset
         return is_still_here and later.last_epoch == log.epochs.epoch_at(later.next_offset - 1)
 
@@ -266,11 +270,9 @@ class RepairSources:
         found = await self._ask(node_id, offsets)
         if found is not None and found.is_given_up:
             return [], found
-        batches = (
-            await self._batches_of(node_id, found)
-            if found is not None and found.error_code == ErrorCode.none
-            else None
-        )
+        batches = None
+        if found is not None and found.error_code == ErrorCode.none:
+            batches = await self._batches_of(node_id, found)
         if found is None or batches is None:
             raise RepairPostponed(
                 self.obstacles.get(node_id, f"broker {node_id} lacks offset {offsets.start}")
@@ -279,7 +281,7 @@ class RepairSources:
 
 
 class WholeLogReader:
-    """Reads a compacted log from one replica, from its start on."""
+    """Reads a whole log from one replica, beginning at its start."""
 
     def __init__(self, sources: RepairSources, node_id: NodeId) -> None:
         self._sources = sources
@@ -298,12 +300,14 @@ class WholeLogReader:
             )
             if response.is_given_up:
                 lost = range(offset, min(response.next_offset, offsets.stop))
+                # The source's loss is accepted only if this replica loses nothing more by it.
                 if not await self._sources.has_nothing_at(lost):
                     raise RepairPostponed(f"broker {self._node_id} has lost offset {offset}")
                 yield lost
                 offset = lost.stop
                 continue
-            # A value may be copied already, while the tombstone after it is gone now.
+            # If the source has removed tombstones, a value that was already copied may lack the
+            # tombstone that deletes it.
             if self._purge_count not in (None, response.purge_count):
                 obstacle = f"broker {self._node_id} has removed tombstones during the copy"
                 self._sources.obstacles[self._node_id] = obstacle
@@ -315,7 +319,7 @@ class WholeLogReader:
 
 
 def _verified(batches: Buffer) -> Iterator[Salvaged]:
-    """Raises CorruptMessage."""
+    """Yield the batches after checking them. Raises CorruptMessage."""
     view = memoryview(batches)
     position = 0
     while position < len(view):

@@ -1,11 +1,10 @@
-"""Answers another replica that wants intact batches of this one, or wants them checked
-(RaftlogReadReplica).
+"""Answers RaftlogReadReplica, with which another replica reads or checks batches of this one.
 
-The error code tells the other replica whether a copy may still exist here:
+The error code tells the other replica whether the records may still exist here:
 
 offset_out_of_range     This replica does not have the offsets.
-kafka_storage_error     They are closed here, and this replica still looks for a copy itself.
-corrupt_message         They have no copy. If this log is whole, the operator has given them up.
+kafka_storage_error     They are closed here, and this replica is still trying to repair them.
+corrupt_message         No source has them. If this log is whole, the operator has given them up.
 offset_not_available    They are not known to be committed, or the log has changed. Ask again.
 
 With an error, `next_offset` is the first offset that this replica may have again.
@@ -23,7 +22,7 @@ from raftlog.ids import Offset
 from raftlog.protocol.batches import iterate_headers
 from raftlog.storage.log.log import Log
 
-READ_BYTES: Final = 256 * 1024  # The headers of the smallest batches take 3 ms.
+READ_BYTES: Final = 256 * 1024  # With the smallest batches, parsing the headers takes 3 ms.
 
 
 async def answer(
@@ -33,12 +32,12 @@ async def answer(
 
     Raises KafkaStorageError.
 
-    `high_watermark` is that of the other replica. It takes batches only if they have its own leader
-    epoch. Then they are the committed ones, even if this replica has not learned that yet.
+    `high_watermark` is that of the other replica, which accepts batches only if their leader epoch
+    matches its own log. Such batches are committed, even if this replica has not learned that yet.
     """
     log = partition.log
     purge_count = log.purge_count
-    # For example a follower that is stuck at this very damage.
+    # This happens, for example, on a follower that is stuck at the leader's damage.
     if offsets.start >= log.log_end_offset:
         return _refusal(log, ErrorCode.offset_out_of_range, offsets.stop)
     try:
@@ -56,7 +55,9 @@ async def answer(
     except OffsetOutOfRange as error:
         next_offset = log.log_start_offset if offsets.start < log.log_start_offset else offsets.stop
         return _refusal(log, error.code, next_offset)
-    if next_offset <= offsets.start or partition.log is not log or log.purge_count != purge_count:
+
+    has_log_changed = partition.log is not log or log.purge_count != purge_count
+    if next_offset <= offsets.start or has_log_changed:
         return _refusal(log, ErrorCode.offset_not_available, offsets.stop)
     return ReplicaRead(
         error_code=ErrorCode.none,
@@ -84,18 +85,15 @@ def _end_of_damage(log: Log, offset: Offset) -> Offset:
 async def _check(log: Log, offset: Offset) -> Offset:
     """Check the batches from `offset` on, and return how far they are intact."""
     segment = log.segments.holding(offset)
-    # The other replica has just met a gap, so an earlier inspection proves nothing.
+    # The other replica has just found a gap, so an earlier inspection must not be trusted.
     segment.gaps_checked_ms = None
     batches = await log.read_checked(
         offset, size_bytes_max=READ_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True
     )
     next_offset = max((header.end_offset for _, header in iterate_headers(batches)), default=offset)
-    if (
-        segment.gaps_checked_ms is not None
-        and segment is not log.segments.active
-        and not segment.is_removed
-    ):
-        # The read has inspected the whole segment.
+    is_inspected = segment.gaps_checked_ms is not None
+    if is_inspected and segment is not log.segments.active and not segment.is_removed:
+        # The read has inspected the whole segment, so all its offsets are intact.
         return max(next_offset, log.offsets_of(segment).stop)
     return next_offset
 
@@ -121,7 +119,7 @@ async def _read(
         if stands_for_damage(header):
             if header.base_offset <= offsets.start:
                 raise _Lost(header.end_offset)
-            next_offset = header.base_offset  # A gap before it is no loss.
+            next_offset = header.base_offset  # A gap before the placeholder is not a loss.
             break
         next_offset = header.end_offset
         size_bytes = position + header.size_bytes

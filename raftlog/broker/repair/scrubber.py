@@ -1,7 +1,7 @@
 """Reads all files of this broker, to find damage before a reader needs them.
 
-A regular scrub reads at a limited rate, and continues where it was after a restart. One that the
-operator asks for interrupts it, and reads at full speed.
+A regular scrub reads at a limited rate, and resumes at its saved position after a restart. A scrub
+that the operator requests interrupts the regular one, and reads at full speed.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from raftlog.storage.segments.segment import Segment
 from raftlog.storage.side_files.checkpoints import RebuiltFile
 from raftlog.storage.side_files.file_damage import DamagedFile
 
-# Between two looks whether a scrub is due. So none begins while a node warms up.
+# How often to check whether a scrub is due. The first check waits too, while the node warms up.
 LOOK_INTERVAL_MS: Final = 600_000
 SAVE_INTERVAL_MS: Final = 10_000  # A restart repeats at most this much of a scrub, and one segment.
 KEPT_MS: Final = 7 * 86_400_000  # Damaged files are deleted this long after their repair.
-LOG_COST_BYTES: Final = 64 * 1024  # What the small files of a log count as, for the rate.
+LOG_COST_BYTES: Final = 64 * 1024  # The rate limit counts the small files of a log as this size.
 # A regular scrub checks a little, and then sleeps. At the default rate, a slice takes about 0.1 ms.
 # With slices of 1 MiB, a producer's p99 was eleven times as high as without a scrub.
 SLICES_PER_S: Final = 128
@@ -48,7 +48,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Selection:
-    """The partitions of a request."""
+    """The partitions that a request selects."""
 
     topic: str = ""  # Empty: all.
     partition: int = -1  # -1: all.
@@ -62,7 +62,7 @@ class _Interrupted(Exception):
 
 
 class Scrubber:
-    """One task for all log directories."""
+    """Scrubs all log directories in one task."""
 
     def __init__(
         self,
@@ -80,9 +80,10 @@ class Scrubber:
         self.read_bytes = 0  # Since this process started.
         self.is_running = False
         self.finished_number = 0  # How many requested scrubs are done.
-        # The metadata log and the identity files.
+        # Checks the metadata log and the identity files, and returns the damaged ones.
         self.check_node_files: Callable[[], Awaitable[Iterable[DamagedFile]]] | None = None
-        self.unrepaired_files: tuple[DamagedFile, ...] = ()  # Of these, in the last scrub.
+        # The node's files that the last scrub could not repair.
+        self.unrepaired_files: tuple[DamagedFile, ...] = ()
         self._files = environment.files
         self._clock = environment.clock
         self._settings = settings
@@ -102,8 +103,11 @@ class Scrubber:
         self._task = asyncio.get_running_loop().create_task(lasting(self._run, "the scrub"))
 
     def request(self, selection: Selection) -> int:
-        """Scrub these partitions next. Return the `finished_number` from which on that is done."""
-        # The first one may have begun, and may have passed new damage.
+        """Queue a scrub of these partitions.
+
+        Return a number. The scrub is done when `finished_number` has reached it.
+        """
+        # The first request may be running and already be past new damage, so it does not count.
         waiting = list(self._requests)[1:]
         if selection not in waiting:
             self._requests.append(selection)
@@ -195,9 +199,9 @@ class Scrubber:
         size_bytes = 0
         for directory, in_directory in names.items():
             for number, name in enumerate(in_directory, 1):
-                size_bytes += (
-                    directory.logs[name].segments.size_bytes if name in directory.logs else 0
-                )
+                # A log may have been removed during a pause.
+                if name in directory.logs:
+                    size_bytes += directory.logs[name].segments.size_bytes
                 if number % 500 == 0:
                     await asyncio.sleep(0)
         return size_bytes
@@ -206,15 +210,16 @@ class Scrubber:
         position = ScrubPosition()
         if self._is_regular:  # It continues where it was interrupted.
             position = self._history.of(directory).position or position
+        resume_name = (position.topic, position.partition)
         for name in names:
             partition = self._hosted.by_name.get(name)
             if partition is None or directory.logs.get(name) is not partition.log:
                 continue
             log = partition.log
-            if name < (position.topic, position.partition):
+            if name < resume_name:
                 self.checked_bytes += log.segments.size_bytes
                 continue
-            start_offset = position.offset if name == (position.topic, position.partition) else 0
+            start_offset = position.offset if name == resume_name else 0
             try:
                 await self._scrub_log(directory, partition, start_offset)
             except (StorageError, KafkaStorageError) as error:
@@ -226,8 +231,9 @@ class Scrubber:
         log = partition.log
         name = partition.name
         await self._pace(LOG_COST_BYTES, is_read=False)
-        # Segments come and go meanwhile, so this follows the offsets. It ends where the log ended
-        # at its start.
+
+        # Segments are added and removed during the scrub, so the loop follows offsets. It stops at
+        # the offset where the log ended when the scrub of this log began.
         end_offset = log.log_end_offset
         repeated_offset: Offset | None = None
         while not log.segments.is_abandoned:
@@ -236,14 +242,16 @@ class Scrubber:
             is_last = segment is log.segments.active or next_offset >= end_offset
             is_checked = await self._scrub_segment(directory, log, segment)
             # The cleaner may replace a segment more often than a regular scrub can read it. It
-            # checks each segment that it replaces, so the scrub goes on after a second attempt.
-            if not is_checked and not (self._is_regular and offset == repeated_offset):
+            # checks each segment that it replaces, so the scrub continues after a second attempt.
+            has_tried_enough = self._is_regular and offset == repeated_offset
+            if not is_checked and not has_tried_enough:
                 repeated_offset = offset
                 continue
             offset = next_offset
             await self._note_position(directory, ScrubPosition(name.topic, name.partition, offset))
             if is_last:
                 break
+
         if not log.segments.is_abandoned:
             rebuilt = await log.rebuild_log_files()
             self._note_rebuilt(directory, rebuilt, name)
@@ -253,9 +261,7 @@ class Scrubber:
         self._healer.wake(name)
 
     async def _scrub_segment(self, directory: LogDirectory, log: Log, segment: Segment) -> bool:
-        """Return False if the segment was replaced meanwhile: the one in its place is not checked
-        yet.
-        """
+        """Check one segment. Return False if it was replaced, so its successor is unchecked."""
         pace = self._regular_pace() if self._is_regular else Pace(self._pace)
         found = await log.inspect(segment, pace=pace)
         if found is None:
@@ -267,7 +273,7 @@ class Scrubber:
             rebuilt = [file async for file in log.rebuild_segment_files(segment, found)]
         except StorageError:
             if segment.is_removed:
-                return False  # Its files are gone, which is no error of the disk.
+                return False  # Its files were deleted, which is not a disk failure.
             raise
         self._note_rebuilt(directory, rebuilt, log.topic_partition)
         if found.are_epochs_wrong:
@@ -284,9 +290,9 @@ class Scrubber:
         found = [] if self.check_node_files is None else list(await self.check_node_files())
         self.unrepaired_files = tuple(file for file in found if not file.is_repaired)
         for file in found:
-            holders = [
-                directory for directory in self._logs.online if file.path.startswith(directory.path)
-            ] or self._logs.online
+            online = self._logs.online
+            # A file outside the log directories is recorded in the history of the first one.
+            holders = [each for each in online if file.path.startswith(each.path)] or online
             if file.is_repaired and holders:
                 self._history.note_repair(holders[0], "rebuilt", path=file.path, reason=file.reason)
 
@@ -317,7 +323,10 @@ class Scrubber:
         return Pace(self._pace, slice_bytes=slice_bytes, slice_batches=slice_batches)
 
     async def _pace(self, size_bytes: int, batch_count: int = 0, *, is_read: bool = True) -> None:
-        """Count checked bytes. A regular scrub waits for its rate, and raises _Interrupted."""
+        """Count checked bytes, and keep a regular scrub at its rate.
+
+        Raises _Interrupted in a regular scrub if a scrub is requested, or scrubs are turned off.
+        """
         if is_read:
             self.read_bytes += size_bytes
             self.checked_bytes = min(self.checked_bytes + size_bytes, self.total_bytes)
@@ -341,7 +350,7 @@ class Scrubber:
     async def _delete_kept_files(self) -> None:
         """Delete the damaged files whose log was last repaired more than `KEPT_MS` ago.
 
-        They stay as long as their log is not whole: they may have the last bytes of its records.
+        They stay while their log is not whole, because they may hold the only remains of records.
         """
         before_ms = self._clock.trusted_wall_ms() - KEPT_MS
         for directory in self._logs.online:

@@ -62,7 +62,7 @@ class RepairService:
         )
 
     def start(self) -> None:
-        """Report what the start has rebuilt, and repair what it has found."""
+        """Record what was rebuilt or lost at startup, and begin to repair the damage found then."""
         for directory in self._logs.online:
             directory.on_damage = self.healer.wake
             for file in directory.take_rebuilt():
@@ -88,9 +88,7 @@ class RepairService:
         self.scrubber.start()
 
     async def accept_loss(self, selection: Selection, shown: Sequence[range] = ALL_OFFSETS) -> None:
-        """Look for a copy once more, and let readers pass the `shown` offsets that are still
-        missing.
-        """
+        """Retry the repair, and let readers skip the `shown` offsets that are still missing."""
         names = [
             partition.name for partition in self.healer.healings if selection.has(partition.name)
         ]
@@ -120,6 +118,7 @@ class RepairService:
         )
 
     def open_damage(self) -> list[OpenDamage]:
+        """Return the offsets that are closed to readers, with the state of their repair."""
         return [
             OpenDamage(
                 topic=partition.name.topic,
@@ -136,7 +135,7 @@ class RepairService:
         ]
 
     def abandon(self) -> None:
-        """Stop like a crash."""
+        """Cancel all work without saving anything, as in a crash."""
         self.scrubber.abandon()
         self._confirming.abandon()
         self.healer.abandon()

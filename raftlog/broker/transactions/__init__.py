@@ -1,6 +1,10 @@
-"""What brokers ask of each other for transactions: to add or verify partitions, and to write the
-markers that end a transaction.
+"""The requests that brokers send to each other for transactions.
 
-Start with markers.py (from the coordinator to the partitions) or verification.py (from a partition
-to the coordinator). commit_pause.py holds commits back while the archive records a moment.
+markers.py          a coordinator sends the markers that end a transaction. Start here
+marker_writer.py    a partition leader appends those markers
+verification.py     a partition leader asks the coordinator to add or verify a partition
+shared_requests.py  combines the markers or verifications for one broker into one request
+commit_pause.py     delays commits while the archive records a moment
+
+The transaction coordinator itself is in `broker/coordinators/transactions.py`.
 """

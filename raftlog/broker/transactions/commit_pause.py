@@ -1,5 +1,7 @@
-"""Holds back the commits of transactions while the archive records a moment, so that none has its
-markers in only some partitions.
+"""Delays the commits of transactions while the archive records a moment.
+
+A moment is a state to which a restore can return. In it, no transaction may have its commit markers
+in only some of its partitions.
 """
 
 from __future__ import annotations
@@ -14,7 +16,10 @@ PAUSE_MS_MAX: Final = 2000
 
 
 class CommitPause:
-    """`passing_count` is the number of commits that have passed, and are not decided yet."""
+    """A gate that each commit must pass.
+
+    `passing_count` is the number of commits that have passed the gate and are not decided yet.
+    """
 
     def __init__(self) -> None:
         self.passing_count = 0
@@ -38,7 +43,7 @@ class CommitPause:
 
     @asynccontextmanager
     async def passing(self) -> AsyncIterator[None]:
-        """Wait for the end of a pause. The body decides the commit."""
+        """Wait until no pause is on. The caller decides the commit in the `async with` block."""
         await self._ended.wait()
         self.passing_count += 1
         try:

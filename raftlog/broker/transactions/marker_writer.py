@@ -1,4 +1,4 @@
-"""Writes markers to the partitions that this broker leads, on request of a transaction coordinator."""
+"""Appends transaction markers to the partitions that this broker leads."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from raftlog.core.log.producers import EndMarker
 from raftlog.errors import ApiError, ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, ProducerEpoch, ProducerId, TopicPartition
 
-# The coordinator repeats a marker that is not committed after this time. Other markers may wait for
-# the same response.
+# The coordinator retries a marker that is not committed after this time. The wait is short because
+# other markers may share the response.
 COMMIT_WAIT_MS_MAX: Final = 1000
 
 # Kafka's transaction coordinators expect only errors of partition leaders.
@@ -30,9 +30,7 @@ _AS_LEADER: Final = {
 
 
 class GroupTransactions(Protocol):
-    """The part of the group coordinators that ends transactions: the offsets of a committed one
-    become valid.
-    """
+    """The part of the group coordinators that commits or aborts the offsets of a transaction."""
 
     async def end_transaction(
         self,
@@ -51,7 +49,7 @@ class MarkerWriter:
     def __init__(self, replicas: ReplicaManager, groups: GroupTransactions) -> None:
         self._replicas = replicas
         self._groups = groups
-        # By what ends, and where.
+        # The open writes, by partition, producer id, producer epoch and marker.
         self._uncommitted: dict[tuple[Any, ...], asyncio.Future[Any]] = {}
 
     async def write(self, end: TransactionEnd) -> PartitionErrors:
@@ -59,7 +57,7 @@ class MarkerWriter:
 
         It is REQUEST_TIMED_OUT if the marker is not committed yet.
         """
-        # A request may name one twice.
+        # A request may name a partition twice.
         writes = {partition: self._begin(partition, end) for partition in end.partitions}
         if writes:
             await asyncio.wait(writes.values(), timeout=COMMIT_WAIT_MS_MAX / 1000)
@@ -77,7 +75,7 @@ class MarkerWriter:
             def ended(write: asyncio.Future[Any]) -> None:
                 del self._uncommitted[key]
                 if not write.cancelled():
-                    # Marks it as seen. The coordinator may not have waited so long.
+                    # Marks the error as seen, because the request may have stopped waiting.
                     write.exception()
 
             write = self._uncommitted[key] = asyncio.ensure_future(self._write(partition, end))
@@ -85,6 +83,7 @@ class MarkerWriter:
         return write
 
     def _write(self, partition: TopicPartition, end: TransactionEnd) -> Awaitable[Any]:
+        # The group coordinator writes its markers itself, because it must apply them to its state.
         is_of_groups = partition.topic == GROUP_METADATA_TOPIC
         append: Callable[..., Awaitable[Any]] = (
             partial(self._groups.end_transaction, partition.partition)

@@ -1,8 +1,7 @@
-"""Writes the markers that end a transaction: a control batch in each of its partitions, through the
-partitions' leaders.
+"""Sends the markers that end a transaction to the leaders of its partitions.
 
-Until a partition has its marker, `read_committed` consumers do not get past the transaction. So the
-sender repeats a marker until the partition has it or is deleted.
+A marker is a control batch. Until a partition has it, `read_committed` consumers can't read past
+the transaction. So the sender retries until the partition has the marker or is deleted.
 """
 
 from __future__ import annotations
@@ -28,12 +27,12 @@ from raftlog.ids import NO_NODE, NodeId, ProducerEpoch, ProducerId, TopicPartiti
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
 
-# After a marker could not be written. Doubles up to the maximum. A new leader ends it at once.
+# The exponential backoff after a failed write. A new leader ends the pause at once.
 RETRY_PAUSE_MS_MIN: Final = 20
 RETRY_PAUSE_MS_MAX: Final = 1000
 
-# The partition does not need the marker any more: it has it, the producer has gone on with a newer
-# epoch, or a later coordinator ends the transaction.
+# With these codes, the partition needs no retry: it has the marker, the producer already uses a
+# newer epoch, or a later coordinator ends the transaction.
 _DONE: Final = frozenset(
     {ErrorCode.none, ErrorCode.invalid_producer_epoch, ErrorCode.transaction_coordinator_fenced}
 )
@@ -76,21 +75,17 @@ class MarkerSender:
 
     async def _write(self, end: TransactionEnd, tasks: asyncio.TaskGroup) -> None:
         backoff = Backoff(first_ms=RETRY_PAUSE_MS_MIN, max_ms=RETRY_PAUSE_MS_MAX)
-        while led := _by_leader(self._metadata.image, end.partitions):
-            (leader, partitions), *others = led.items()
-            # In tasks of their own, because one leader may take long to answer.
-            for _, theirs in others:
-                tasks.create_task(self._write(end._replace(partitions=theirs), tasks))
-            errors = (
-                {}
-                if leader == NO_NODE
-                else await self._requests.send(leader, end._replace(partitions=partitions))
-            )
-            end = end._replace(
-                partitions=[
-                    partition for partition in partitions if errors.get(partition) not in _DONE
-                ]
-            )
+        while by_leader := _by_leader(self._metadata.image, end.partitions):
+            (leader, partitions), *others = by_leader.items()
+            # One leader may be slow to answer, so each of the others gets a task of its own.
+            for _, other_partitions in others:
+                tasks.create_task(self._write(end._replace(partitions=other_partitions), tasks))
+
+            errors: PartitionErrors = {}
+            if leader != NO_NODE:
+                errors = await self._requests.send(leader, end._replace(partitions=partitions))
+            pending = [partition for partition in partitions if errors.get(partition) not in _DONE]
+            end = end._replace(partitions=pending)
             if end.partitions:
                 pause_ms = backoff.next_pause_ms()
                 if pause_ms == RETRY_PAUSE_MS_MIN:
@@ -102,11 +97,11 @@ class MarkerSender:
                 await self._pause(end.partitions, pause_ms)
 
     async def _pause(self, partitions: Collection[TopicPartition], pause_ms: int) -> None:
-        """Wait, but not longer than until one of the partitions has another leader."""
-        led = _by_leader(self._metadata.image, partitions)
+        """Wait for `pause_ms`, or until one of the partitions has another leader."""
+        by_leader = _by_leader(self._metadata.image, partitions)
         try:
             await self._metadata.wait_for(
-                lambda image: _by_leader(image, partitions) != led, timeout_ms=pause_ms
+                lambda image: _by_leader(image, partitions) != by_leader, timeout_ms=pause_ms
             )
         except RequestTimedOut:
             return
@@ -117,14 +112,14 @@ def _by_leader(
 ) -> dict[NodeId, list[TopicPartition]]:
     """Return the partitions of each leader, without deleted ones.
 
-    NO_NODE has those without a leader.
+    The partitions without a leader are listed under NO_NODE.
     """
-    led: dict[NodeId, list[TopicPartition]] = {}
+    by_leader: dict[NodeId, list[TopicPartition]] = {}
     for partition in partitions:
         found = image.partition(partition)
         if found is not None:
-            led.setdefault(found.leader, []).append(partition)
-    return led
+            by_leader.setdefault(found.leader, []).append(partition)
+    return by_leader
 
 
 def _describe(partitions: Collection[TopicPartition], errors: PartitionErrors) -> str:
@@ -155,14 +150,12 @@ def _encode(ends: Sequence[TransactionEnd]) -> dict[str, Any]:
 
 def _decode(response: Fields) -> Iterator[tuple[ProducerId, PartitionErrors]]:
     for marker in response.markers:
-        yield (
-            marker.producer_id,
-            {
-                TopicPartition(topic.name, item.partition_index): item.error_code
-                for topic in marker.topics
-                for item in topic.partitions
-            },
-        )
+        errors = {
+            TopicPartition(topic.name, item.partition_index): item.error_code
+            for topic in marker.topics
+            for item in topic.partitions
+        }
+        yield marker.producer_id, errors
 
 
 WRITE_TXN_MARKERS: Final = ItemApi(

@@ -1,6 +1,6 @@
-"""Sends items to other brokers, such as markers of transactions.
+"""Sends items, such as transaction markers, to other brokers.
 
-Items for one broker share a request.
+The items that wait for the same broker are combined into one request.
 """
 
 from __future__ import annotations
@@ -55,8 +55,8 @@ class ItemApi(Struct, Generic[Item], frozen=True, kw_only=True):
     decode: Callable[[Fields], Iterable[tuple[Hashable, PartitionErrors]]]
 
 
-class _Line(Struct, Generic[Item]):
-    """The items for one broker that are not sent yet. Each has a task that waits for it."""
+class _BrokerQueue(Struct, Generic[Item]):
+    """The unsent items for one broker, each with the future that gets its result."""
 
     due: deque[_Waiting[Item]] = field(default_factory=deque)
     in_flight_count: int = 0
@@ -74,7 +74,7 @@ class GatheredRequests(Generic[Item]):
         *,
         handle: Callable[[Item], Awaitable[PartitionErrors]],
     ) -> None:
-        """`handle` does what the API does, for the items that are for this broker."""
+        """`handle` processes the items for this broker itself, which need no request."""
         self._api = api
         self._name = api_name(api.api_key)
         self._node_id = settings.node_id
@@ -83,7 +83,7 @@ class GatheredRequests(Generic[Item]):
         )
         self.login = self._channels.login
         self._handle = handle
-        self._lines: dict[NodeId, _Line[Item]] = {}
+        self._queues: dict[NodeId, _BrokerQueue[Item]] = {}
         self._background = BackgroundTasks()
 
     async def send(self, node_id: NodeId, item: Item) -> PartitionErrors:
@@ -94,11 +94,12 @@ class GatheredRequests(Generic[Item]):
         if node_id == self._node_id:
             return await self._handle(item)
         loop = asyncio.get_running_loop()
-        line = self._lines.setdefault(node_id, _Line())
-        if not line.due:
-            loop.call_soon(self._flush, node_id, line)
+        queue = self._queues.setdefault(node_id, _BrokerQueue())
+        # Send in the next iteration of the event loop, so that more items can join the request.
+        if not queue.due:
+            loop.call_soon(self._flush, node_id, queue)
         answer: asyncio.Future[PartitionErrors] = loop.create_future()
-        line.due.append((item, answer))
+        queue.due.append((item, answer))
         return await answer
 
     async def close(self) -> None:
@@ -106,28 +107,29 @@ class GatheredRequests(Generic[Item]):
         self._channels.close()
         await self._background.wait()
 
-    def _flush(self, node_id: NodeId, line: _Line[Item]) -> None:
-        while line.due and line.in_flight_count < REQUESTS_IN_FLIGHT_MAX:
-            line.in_flight_count += 1
+    def _flush(self, node_id: NodeId, queue: _BrokerQueue[Item]) -> None:
+        while queue.due and queue.in_flight_count < REQUESTS_IN_FLIGHT_MAX:
+            queue.in_flight_count += 1
             self._background.spawn(
-                self._exchange(node_id, line, self._take(line.due)), name=self._name
+                self._exchange(node_id, queue, self._take(queue.due)), name=self._name
             )
 
     def _take(self, due: deque[_Waiting[Item]]) -> dict[Hashable, _Waiting[Item]]:
-        """Remove and return the items of the next request: all that are due, or those before the
-        second one of the same key.
+        """Remove and return the items of the next request.
+
+        The request ends before the first item whose key it has already.
         """
         taken: dict[Hashable, _Waiting[Item]] = {}
-        while (
-            due
-            and len(taken) < ITEMS_PER_REQUEST_MAX
-            and (key := self._api.key(due[0][0])) not in taken
-        ):
+        while due and len(taken) < ITEMS_PER_REQUEST_MAX:
+            item, _ = due[0]
+            key = self._api.key(item)
+            if key in taken:
+                break
             taken[key] = due.popleft()
         return taken
 
     async def _exchange(
-        self, node_id: NodeId, line: _Line[Item], items: Mapping[Hashable, _Waiting[Item]]
+        self, node_id: NodeId, queue: _BrokerQueue[Item], items: Mapping[Hashable, _Waiting[Item]]
     ) -> None:
         results: Mapping[Hashable, PartitionErrors] = {}
         try:
@@ -139,6 +141,7 @@ class GatheredRequests(Generic[Item]):
         except RaftlogError as error:
             logger.info("%s to broker %d has failed: %s", self._name, node_id, error)
         finally:
+            # Every item gets a result, also after an error, so that no sender waits forever.
             for key, (item, answer) in items.items():
                 errors = results.get(key, {})
                 if not answer.done():
@@ -148,8 +151,8 @@ class GatheredRequests(Generic[Item]):
                             for partition in item.partitions
                         }
                     )
-            line.in_flight_count -= 1
-            self._flush(node_id, line)
+            queue.in_flight_count -= 1
+            self._flush(node_id, queue)
 
 
 def by_topic(partitions: Iterable[TopicPartition]) -> dict[TopicName, list[int]]:

@@ -1,8 +1,8 @@
-"""Asks the transaction coordinator about a producer's transaction before the producer's records are
-appended.
+"""Checks a producer's transaction with its coordinator before the producer's records are appended.
 
-Without this, a write that arrives late could get into the producer's next transaction, or open a
-transaction that never ends.
+Without this check, a write that arrives late could get into the producer's next transaction, or
+open a transaction that never ends.
+
 Source: KIP-890.
 """
 
@@ -29,7 +29,8 @@ from raftlog.ids import NO_NODE, TRANSACTION_STATE_TOPIC, NodeId, TopicPartition
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
 
-# While the producer's last transaction ends. Doubles up to the setting for the pause.
+# The first pause while the producer's previous transaction ends. It doubles, up to
+# add.partitions.to.txn.retry.backoff.ms.
 RETRY_PAUSE_MS_MIN: Final = 2
 
 
@@ -46,7 +47,7 @@ class AddPartitions(NamedTuple):
 
 
 class TransactionVerifier:
-    """Asks the coordinators."""
+    """Asks transaction coordinators to add or verify the partitions that producers write to."""
 
     def __init__(
         self,
@@ -72,17 +73,19 @@ class TransactionVerifier:
         adds: bool,
         knows_abortable: bool = True,
     ) -> PartitionErrors:
-        """Return an error code for each partition: NONE if the producer's open transaction includes
-        it.
+        """Return an error code for each partition: NONE if it is in the open transaction.
 
-        `adds`: add missing partitions, and begin the transaction if necessary. Otherwise
-        transaction.partition.verification.enable decides whether the coordinator is asked.
-        `knows_abortable`: the client knows the error code TRANSACTION_ABORTABLE. This waits a
-        little while the producer's last transaction is ending.
+        This retries for a short time while the producer's previous transaction is ending.
+
+        Args:
+            adds: Add missing partitions, and begin the transaction if necessary. Without it,
+                transaction.partition.verification.enable decides whether the coordinator is asked.
+            knows_abortable: True if the client knows the error code TRANSACTION_ABORTABLE.
         """
         settings = self._settings
         if not adds and not settings.transaction_partition_verification_enable:
             return dict.fromkeys(partitions, ErrorCode.none)
+
         item = AddPartitions(transactional_id, producer, not adds, partitions)
         deadline_ms = (
             self._clock.monotonic_ms() + settings.add_partitions_to_txn_retry_backoff_max_ms
@@ -95,34 +98,29 @@ class TransactionVerifier:
             if coordinator == NO_NODE:
                 return dict.fromkeys(partitions, ErrorCode.coordinator_not_available)
             errors = await self._requests.send(coordinator, item)
-            if (
-                ErrorCode.concurrent_transactions not in errors.values()
-                or self._clock.monotonic_ms() >= deadline_ms
-            ):
+            is_still_ending = ErrorCode.concurrent_transactions in errors.values()
+            if not is_still_ending or self._clock.monotonic_ms() >= deadline_ms:
                 return {
-                    partition: _known(code, knows_abortable=knows_abortable)
+                    partition: _producer_error(code, knows_abortable=knows_abortable)
                     for partition, code in errors.items()
                 }
             await asyncio.sleep(backoff.next_pause_ms() / 1000)
 
     def _coordinator(self, transactional_id: str) -> NodeId:
         topic = self._metadata.image.topics.get(TRANSACTION_STATE_TOPIC)
-        return (
-            NO_NODE
-            if topic is None
-            else topic.partitions[partition_of(transactional_id, len(topic.partitions))].leader
-        )
+        if topic is None:
+            return NO_NODE
+        number = partition_of(transactional_id, len(topic.partitions))
+        return topic.partitions[number].leader
 
 
-def _known(code: ErrorCode, *, knows_abortable: bool) -> ErrorCode:
+def _producer_error(code: ErrorCode, *, knows_abortable: bool) -> ErrorCode:
     """Return what producers expect in place of a coordinator's error code."""
     if code is ErrorCode.producer_fenced:
         return ErrorCode.invalid_producer_epoch
-    return (
-        ErrorCode.invalid_txn_state
-        if code is ErrorCode.transaction_abortable and not knows_abortable
-        else code
-    )
+    if code is ErrorCode.transaction_abortable and not knows_abortable:
+        return ErrorCode.invalid_txn_state
+    return code
 
 
 def _encode(items: Sequence[AddPartitions]) -> dict[str, Any]:
@@ -144,20 +142,20 @@ def _encode(items: Sequence[AddPartitions]) -> dict[str, Any]:
 
 
 def _decode(response: Fields) -> Iterator[tuple[str, PartitionErrors]]:
-    """Raises ApiError if the whole request was refused, for example because this broker has no
+    """Yield the error codes of each transaction.
+
+    Raises ApiError if the whole request was refused, for example because this broker has no
     permission for the cluster.
     """
     if response.error_code:
         raise error_for(response.error_code)
     for result in response.results_by_transaction:
-        yield (
-            result.transactional_id,
-            {
-                TopicPartition(topic.name, item.partition_index): item.partition_error_code
-                for topic in result.topic_results
-                for item in topic.results_by_partition
-            },
-        )
+        errors = {
+            TopicPartition(topic.name, item.partition_index): item.partition_error_code
+            for topic in result.topic_results
+            for item in topic.results_by_partition
+        }
+        yield result.transactional_id, errors
 
 
 ADD_PARTITIONS_TO_TXN: Final = ItemApi(
