@@ -210,7 +210,8 @@ class BrokerLifecycle:
             except TimeoutError:
                 if self._is_duplicate:
                     raise RegistrationRefused(
-                        f"{self._duplicate_message}. Stop it first, or give this node another node.id"
+                        f"{self._duplicate_message}. "
+                        "Stop it first, or give this node another node.id"
                     ) from None
                 if waits_for_quorum and not self._answered_ms:
                     logger.warning(

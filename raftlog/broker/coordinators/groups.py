@@ -1,5 +1,7 @@
-"""Groups on the coordinator runtime: the records of `__consumer_offsets`, their shard, and its work
-outside.
+"""The group coordinator, which keeps its state in `__consumer_offsets`.
+
+This module does the work that a group's shard asks for: it resolves regular expressions, and
+initializes the state of share partitions.
 """
 
 from __future__ import annotations
@@ -26,8 +28,8 @@ from raftlog.environment import Environment
 from raftlog.errors import InvalidRegularExpression
 from raftlog.ids import TopicName
 
-TOPICS_PER_STEP: Final = 500  # Names matched in one turn of the event loop.
-STEP_MS_MAX: Final = 3  # A turn ends earlier if the expression is slow.
+TOPICS_PER_STEP: Final = 500  # The topic names that are matched in one iteration of the event loop.
+STEP_MS_MAX: Final = 3  # A step ends earlier if the expression is slow.
 
 GroupCoordinators: TypeAlias = CoordinatorRuntime[GroupShard]
 
@@ -49,6 +51,8 @@ def group_coordinators(
     auto_topics: AutoTopics,
     share_states: ShareStateClient,
 ) -> GroupCoordinators:
+    """Return the runtime of this broker's group coordinators."""
+
     async def resolve(work: ResolveRegexes) -> Decide[GroupShard, None]:
         """Find the topics that match a group's regular expressions."""
         image = metadata.image
@@ -58,7 +62,8 @@ def group_coordinators(
         for regex in work.regexes:
             found: set[str] = set()
             try:
-                compiled, paused_ms = compile_regex(regex), environment.clock.monotonic_ms()
+                compiled = compile_regex(regex)
+                paused_ms = environment.clock.monotonic_ms()
                 for number, name in enumerate(names):
                     if compiled.matches((name,)) and (work.may_see is None or work.may_see(name)):
                         found.add(name)

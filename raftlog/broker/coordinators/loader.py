@@ -1,5 +1,7 @@
-"""Replays the committed records of a partition into a shard: first the whole log, then each new
-record.
+"""Replays the committed records of a partition into a shard.
+
+A *load* replays the whole log into a new shard. After that, the shard *follows* the log, and gets
+each new record. Both run in small steps, so that they do not block the event loop.
 """
 
 from __future__ import annotations
@@ -21,13 +23,13 @@ from raftlog.ids import Offset, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID, iterate_batches
 from raftlog.slices import Slices, Turns
 
-# Following decodes each record. If more are left, loading the log again is likely to be faster.
+# Following decodes every record. With a larger backlog, loading the log again is probably faster.
 BACKLOG_RECORDS_MAX: Final = 50_000
-# Records of this size together are decoded in one step: about twenty offsets, which take 0.1 ms.
+# One step decodes this many bytes of records: about twenty committed offsets, in 0.1 ms.
 STEP_BYTES: Final = 1024
 # A long computation is queued in parts, each with the urgency of that moment.
 STEPS_PER_JOB: Final = 50
-# A load that nothing waits for rests after this time, and as long: it takes at most half of a core.
+# A load that nothing waits for pauses after this time, for as long. So it uses at most half a core.
 BURST_S: Final = 0.01
 # `Slices` runs the smallest job first. Each lower level of urgency adds this to a job's size, so a
 # more urgent log goes first however large it is.
@@ -39,15 +41,15 @@ logger = logging.getLogger(__name__)
 class Urgency(enum.IntEnum):
     """How soon this broker needs a shard."""
 
-    ELECTED = 0
+    ELECTED = 0  # It leads the partition.
     PREFERRED = 1  # It is the partition's preferred leader.
-    SPARE = 2
+    SPARE = 2  # It is any other follower.
 
 
 class UnreadableRecord(LogChanged):
-    """A shard can't follow a record that replaces an earlier one with something unknown.
+    """A shard that follows the log has met a record that it can't decode.
 
-    A load keeps neither of them.
+    The record may replace an earlier one, which the shard would wrongly keep. A load keeps neither.
     """
 
 
@@ -62,16 +64,16 @@ class Replayed(Generic[AnyShard]):
         self.shard = shard
         self.urgency = urgency
         self.end_offset = log.start_offset
-        # False if the shard may not be what the log says. No later coordinator may use it.
+        # False if the shard may differ from the log. No later coordinator may use it then.
         self.is_exact = True
         self.is_loaded = False
-        # The number of records that the shard has got. It has at most as many keys.
+        # The number of records applied to the shard, which is an upper bound for its keys.
         self.applied_count = 0
 
     def applied(self, first_offset: Offset, count: int) -> None:
-        """The coordinator has applied its own records.
+        """Note that the coordinator has applied records that it wrote itself.
 
-        A write that seemed to fail may be in the log before them.
+        A write that seemed to fail may be in the log before them. The shard then lacks its records.
         """
         if first_offset != self.end_offset:
             self.is_exact = False
@@ -80,8 +82,10 @@ class Replayed(Generic[AnyShard]):
 
 
 class LoadOrder:
-    """Decides which loads of a broker continue: all of partitions that it leads, or else the most
-    urgent one.
+    """Decides which loads of a broker may run.
+
+    All loads of partitions that the broker leads run at once. Of the others, one runs only if it is
+    the most urgent of all loads.
     """
 
     def __init__(self) -> None:
@@ -104,29 +108,30 @@ class LoadOrder:
     def reorder(self) -> None:
         """Decide again: an urgency has changed, or a load has ended."""
         self._first = min(self._loading, key=lambda one: one.urgency, default=None)
+        # This wakes the loads that wait now, and lets later ones wait again.
         self._changed.set()
         self._changed.clear()
 
     async def wait_for_turn(self, state: Replayed[Any]) -> None:
+        """Return when this load may take its next steps."""
         loop = asyncio.get_running_loop()
         while state.urgency is not Urgency.ELECTED:
             if state is not self._first:
                 await self._changed.wait()
-            elif (
-                busy_s := loop.time() - self._burst_start_s
-            ) >= BURST_S and not state.log.is_awaited:
-                await asyncio.sleep(min(busy_s, 2 * BURST_S))
-                self._burst_start_s = loop.time()
-            else:
+                continue
+            busy_s = loop.time() - self._burst_start_s
+            if busy_s < BURST_S or state.log.is_awaited:
                 return
+            await asyncio.sleep(min(busy_s, 2 * BURST_S))
+            self._burst_start_s = loop.time()
 
 
 class LogLoader(Generic[AnyShard]):
     """The loader of all partitions of one tenant on a broker.
 
     Partitions that this broker leads are loaded together, the smallest first, and a stalled one
-    does not block the others. After them, the others are loaded one at a time. Each holds one read
-    and the newest record of each of its keys meanwhile.
+    does not block the others. The other partitions are then loaded one at a time. While it runs,
+    each load holds one read in memory, and the newest record of each of its keys.
     """
 
     def __init__(self, tenant: Tenant[AnyShard], slices: Slices) -> None:
@@ -139,58 +144,60 @@ class LogLoader(Generic[AnyShard]):
     async def load(self, state: Replayed[AnyShard]) -> None:
         """Replay all committed records into a new shard.
 
-        Raises LogChanged, CorruptMessage, KafkaStorageError, and what the shard does.
+        Raises LogChanged, CorruptMessage, KafkaStorageError, and any error of the shard.
         """
         newest = LatestPerKey(state.end_offset) if self._tenant.newest_only else None
         self.order.add(state)
         try:
             await self.order.wait_for_turn(state)
-            # All partitions may be elected at once: each turn of the event loop has one first read.
+            # All partitions may be elected at once. Begin only one in each event loop iteration.
             await self._beginning.wait()
-            left_bytes = state.log.size_bytes
-            purge_count = state.log.purge_count
-            while True:
-                committed_offset = state.log.end_offset
-                batches = await state.log.read(state.end_offset)
-                if state.log.purge_count != purge_count:
-                    raise LogChanged(
-                        "compaction has removed tombstones or markers, "
-                        "perhaps of records that were read"
-                    )
-                if not batches:
-                    break
-                if newest is None:
-                    await self._run(state, self._replay_batches(state, batches), left_bytes)
-                else:
-                    # The next read begins with that batch, and decompresses it.
-                    with suppress(MessageTooLarge):
-                        await self._run(
-                            state,
-                            newest.read(batches, content_bytes_max=PACKED_BYTES_MAX),
-                            left_bytes,
-                        )
-                    state.end_offset = newest.end_offset
-                left_bytes = max(left_bytes - len(batches), 0)
-                if state.end_offset >= committed_offset:
-                    break  # On a busy partition, no read would ever be empty.
-                await self.order.wait_for_turn(state)
+            await self._read_log(state, newest)
             if newest is not None:
                 await self._run(state, newest.finish())
-                await self._run(
-                    state,
-                    self._replay(state, itertools.chain(newest.pending(), newest.survivors())),
-                )
+                records = itertools.chain(newest.pending(), newest.survivors())
+                await self._run(state, self._replay(state, records))
             state.is_loaded = True
         finally:
             self.order.remove(state)
             state.log.load_ended()
 
-    async def follow(self, state: Replayed[AnyShard]) -> None:
-        """Replay what was committed since, until nothing is left. Raises as `load`.
+    async def _read_log(self, state: Replayed[AnyShard], newest: LatestPerKey | None) -> None:
+        """Read the committed records into `newest`, or directly into the shard if it is None."""
+        left_bytes = state.log.size_bytes
+        purge_count = state.log.purge_count
+        while True:
+            committed_offset = state.log.end_offset
+            batches = await state.log.read(state.end_offset)
+            if state.log.purge_count != purge_count:
+                raise LogChanged(
+                    "compaction has removed tombstones or markers, "
+                    "perhaps of records that were read"
+                )
+            if not batches:
+                return
 
-        A shard that is not new needs every record. Without a tombstone it would keep a deleted key,
-        and without a marker an open transaction. So a gap in the offsets raises LogChanged.
-        Following takes little time, so it goes before all loads.
+            if newest is None:
+                await self._run(state, self._replay_batches(state, batches), left_bytes)
+            else:
+                # If a batch is too large, the next read begins with it and decompresses it.
+                with suppress(MessageTooLarge):
+                    steps = newest.read(batches, content_bytes_max=PACKED_BYTES_MAX)
+                    await self._run(state, steps, left_bytes)
+                state.end_offset = newest.end_offset
+            left_bytes = max(left_bytes - len(batches), 0)
+
+            # Do not wait for an empty read: a busy partition may never have one.
+            if state.end_offset >= committed_offset:
+                return
+            await self.order.wait_for_turn(state)
+
+    async def follow(self, state: Replayed[AnyShard]) -> None:
+        """Replay the records that were committed since the last call. Raises as `load` does.
+
+        A loaded shard needs every record. Without a tombstone it would keep a deleted key, and
+        without a marker an open transaction. So a gap in the offsets raises LogChanged. Following
+        takes little time, so it has priority over all loads.
         """
         while batches := await state.log.read(state.end_offset):
             backlog = state.log.end_offset - state.end_offset
@@ -201,7 +208,7 @@ class LogLoader(Generic[AnyShard]):
     async def _run(
         self, state: Replayed[AnyShard], steps: Generator[None], left_bytes: int = 0
     ) -> None:
-        """Run a part of a load. Its size is above that of any `follow`."""
+        """Run a part of a load, with a lower priority than any `follow`."""
         while await self._slices.run(
             _job(steps), size=state.urgency * URGENCY_BYTES + len(Urgency) + left_bytes
         ):
@@ -238,11 +245,13 @@ class LogLoader(Generic[AnyShard]):
         yield
 
     def _replay_record(self, state: Replayed[AnyShard], record: KeyedRecord) -> None:
-        """A load skips a record that can't be read: the others of the partition are still good.
+        """Decode a record, and apply it to the shard.
 
-        Raises UnreadableRecord.
+        A load skips a record that can't be decoded, because the partition's other records are still
+        valid. Following raises UnreadableRecord if the tenant keeps the newest record of each key.
         """
-        if not record.key:  # It replaces no other record, so a follower can skip it, too.
+        # A record without a key replaces no other record, so it can always be skipped.
+        if not record.key:
             logger.warning(
                 "record %d of %s is skipped: it has no key", record.offset, state.partition
             )
@@ -259,7 +268,7 @@ class LogLoader(Generic[AnyShard]):
 
 
 def apply(shard: Shard[Any], record: object, offset: Offset, producer_id: ProducerId) -> None:
-    """Apply a committed record. If it belongs to a transaction, `producer_id` says to whose."""
+    """Apply a committed record. `producer_id` is NO_PRODUCER_ID outside of a transaction."""
     if producer_id == NO_PRODUCER_ID:
         shard.replay(record, offset)
     else:
@@ -267,7 +276,7 @@ def apply(shard: Shard[Any], record: object, offset: Offset, producer_id: Produc
 
 
 def transactional(shard: Shard[Any]) -> TransactionalShard[Any]:
-    """Return a shard that must be transactional.
+    """Return the shard as a TransactionalShard, which it must be.
 
     `isinstance` with a protocol would take longer than applying a record.
     """
@@ -276,7 +285,7 @@ def transactional(shard: Shard[Any]) -> TransactionalShard[Any]:
 
 
 def _job(steps: Generator[None]) -> Generator[None, None, bool]:
-    """Take the next steps. True if there may be more."""
+    """Run up to STEPS_PER_JOB steps. Return True if there may be more."""
     count = 0
     for _ in itertools.islice(steps, STEPS_PER_JOB):
         count += 1

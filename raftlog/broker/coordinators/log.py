@@ -1,8 +1,8 @@
-"""A coordinator's writes to its partition: gathered into batches, and committed in the order of the
-log.
+"""Writes a coordinator's records to its partition, and reports the results in log order.
 
-Everything that is appended in one turn of the event loop goes into one batch. Batches do not wait
-for each other.
+The writes of one iteration of the event loop are combined into as few batches as possible. A write
+is never split, so its records are committed together or not at all. A batch is appended without
+waiting for the commit of earlier batches.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from raftlog.protocol.batches import Record, encode_batch
 WRITE_TIMEOUT_MS: Final = 5000  # Kafka's offsets.commit.timeout.ms.
 # About 500 offsets, which take a few milliseconds. A larger write has a batch of its own.
 BATCH_BYTES_MAX: Final = 64 * 1024
-# If the log commits nothing, clients must wait; memory must not fill up.
+# If the log commits nothing, further writes are refused, so that memory does not fill up.
 WRITES_PENDING_MAX: Final = 10_000
 RECORD_OVERHEAD_BYTES: Final = 32
 
@@ -38,10 +38,10 @@ class Writer(Protocol[Turn]):
     def committed(self, turn: Turn, first_offset: Offset) -> None: ...
 
     def failed(self, turn: Turn, error: ApiError) -> None:
-        """The records are not in the log."""
+        """Handle a write that has failed."""
 
     def delayed(self, turn: Turn, error: ApiError) -> None:
-        """The client should not wait any longer. `committed` or `failed` is called later."""
+        """Tell the client to stop waiting. `committed` or `failed` is still called later."""
 
 
 class ClientTransaction(NamedTuple):
@@ -53,7 +53,7 @@ class ClientTransaction(NamedTuple):
 
 
 class TransactionMarker(NamedTuple):
-    """What `ReplicaManager.append_marker` needs."""
+    """The arguments of `ReplicaManager.append_marker`."""
 
     producer_id: ProducerId
     producer_epoch: ProducerEpoch
@@ -108,12 +108,12 @@ class CoordinatorLog(Generic[Turn]):
 
         Raises CoordinatorNotAvailable if too many writes wait.
         """
-        self._count()
+        self._count_pending_write()
         if not self._gathered:
             asyncio.get_running_loop().call_soon(self._flush)
         self._gathered.append(_Write(pairs, turn, transaction))
 
-    def _count(self) -> None:
+    def _count_pending_write(self) -> None:
         if self._pending_count >= WRITES_PENDING_MAX:
             raise CoordinatorNotAvailable(
                 f"{self._pending_count} writes to {self._partition} wait to be committed"
@@ -121,8 +121,8 @@ class CoordinatorLog(Generic[Turn]):
         self._pending_count += 1
 
     def append_marker(self, end: TransactionMarker, turn: Turn) -> None:
-        """End a transaction, after everything that was appended before. Raises as `append`."""
-        self._count()
+        """Append a transaction marker after all earlier writes. Raises as `append` does."""
+        self._count_pending_write()
         self._flush()
         self._track(
             [_Write((), turn)], self._appends.append_marker(self._partition, **end._asdict())
@@ -130,12 +130,13 @@ class CoordinatorLog(Generic[Turn]):
 
     @property
     def open_writes(self) -> list[asyncio.Future[Any]]:
-        """What was appended and is neither committed nor has failed."""
+        """The appends that are neither committed nor failed."""
         return [batch.appended for batch in self._batches if not batch.appended.done()]
 
     def close(self) -> None:
-        """Forget all writes: another broker leads the partition, and the log decides what became of
-        them.
+        """Forget all writes, because the coordinator has resigned.
+
+        The next coordinator learns from the log which of them were committed.
         """
         for batch in self._batches:
             batch.timer.cancel()
@@ -148,6 +149,7 @@ class CoordinatorLog(Generic[Turn]):
         writes: list[_Write] = []
         size_bytes = 0
         for write in gathered:
+            # A batch has one producer id, so writes of different transactions can't share it.
             if writes and (
                 size_bytes + write.size_bytes > BATCH_BYTES_MAX
                 or write.transaction != writes[0].transaction
@@ -192,7 +194,10 @@ class CoordinatorLog(Generic[Turn]):
             self._report()
 
     def _report(self) -> None:
-        """Report one batch in each turn of the event loop: many may end at once."""
+        """Report the oldest batch if it has ended.
+
+        Many batches may end at once, so only one is reported in each iteration of the event loop.
+        """
         self._is_reporting = bool(self._batches) and self._batches[0].appended.done()
         if not self._is_reporting:
             return
@@ -224,7 +229,7 @@ class CoordinatorLog(Generic[Turn]):
 
 
 def client_error(error: BaseException) -> ApiError:
-    """Return what a failed write means to a client: try again, or look for the coordinator."""
+    """Return the error for a client whose write has failed, so that it retries in the right way."""
     code = error.code if isinstance(error, ApiError) else ErrorCode.coordinator_not_available
     return error_for(_CLIENT_ERRORS.get(code, code), str(error))
 
@@ -234,7 +239,7 @@ _CLIENT_ERRORS: Final = {
     ErrorCode.not_enough_replicas: ErrorCode.coordinator_not_available,
     ErrorCode.not_enough_replicas_after_append: ErrorCode.coordinator_not_available,
     ErrorCode.request_timed_out: ErrorCode.coordinator_not_available,
-    # From a transaction's coordinator. Clients then only wait.
+    # The transaction coordinator was unreachable. With this code, clients just wait and retry.
     ErrorCode.network_exception: ErrorCode.coordinator_load_in_progress,
     ErrorCode.not_leader_or_follower: ErrorCode.not_coordinator,
     ErrorCode.fenced_leader_epoch: ErrorCode.not_coordinator,

@@ -1,4 +1,17 @@
-"""The coordinator of one partition of an internal topic, from election to resignation."""
+"""The coordinator of one partition of an internal topic, from election to resignation.
+
+A request takes these steps:
+
+1. It waits for the turn of its key.
+2. Its decision reads the shard, and returns records and a reply.
+3. The records are appended to the partition.
+4. Once they are committed, they are applied to the shard. Only then is the reply sent.
+5. The turn ends, so the next decision on the key sees the records. Pipelined decisions are the
+   exception: they do not wait for each other.
+
+So the shard has only committed records, and no reply confirms a change that is not committed. If a
+committed record can't be applied, the shard is dropped and the partition is loaded again.
+"""
 
 from __future__ import annotations
 
@@ -39,9 +52,9 @@ from raftlog.ids import LeaderEpoch, Offset, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID
 from raftlog.slices import Slices
 
-# Per turn of the event loop. Encoding and sending one takes up to 0.2 ms.
+# Replies in one iteration of the event loop. Encoding and sending one takes up to 0.2 ms.
 ANSWERS_PER_TURN: Final = 32
-# After a partition could not be loaded, or what was due could not be written.
+# The pause after a failed load, or after a failed write that no client will retry.
 RETRY_PAUSE_MS: Final = 1000
 
 Reply = TypeVar("Reply")
@@ -55,7 +68,7 @@ logger = logging.getLogger(__name__)
 
 
 class _Turn(Struct):
-    """One turn of a key. Without a ticket it is not a request: something was due."""
+    """One turn of a key. A turn without a ticket handles a deadline, not a request."""
 
     key: str
     ticket: asyncio.Future[Any] | None = None
@@ -65,7 +78,7 @@ class _Turn(Struct):
 
 
 class _Ending(NamedTuple):
-    """The end of a transaction. It concerns many keys, and waits for the turn of none."""
+    """The end of a transaction. It affects many keys, and does not wait for their turns."""
 
     ticket: asyncio.Future[None]
     end: TransactionMarker
@@ -88,14 +101,12 @@ class CoordinatorPartition(Generic[AnyShard]):
         context: Callable[[Ticket], TurnContext],
         on_failure: Callable[[], None],
     ) -> None:
-        """`on_failure` is called when the state may not be what the log says: the partition must be
-        loaded again.
-        """
+        """`on_failure` is called if the shard may differ from the log, and must be loaded again."""
         self.partition = partition
         self.leader_epoch = leader_epoch
         self.unapplied_deltas: list[MetadataDelta] = []  # The shard is still working on these.
         self._tenant = tenant
-        self._do = work
+        self._do_work = work
         self._standby = standby
         self._slices = slices
         self._clock = clock
@@ -119,7 +130,8 @@ class CoordinatorPartition(Generic[AnyShard]):
     def start(self, *, after: Collection[asyncio.Future[Any]] | None = None) -> None:
         """Begin to load the partition.
 
-        `after`: the open writes of a coordinator that has failed here.
+        `after` has the open writes of a previous coordinator on this broker that has failed. The
+        load waits for them, so that the new shard includes their records.
         """
         self._background.spawn(lasting(partial(self._load, after), f"loading {self.partition}"))
 
@@ -142,25 +154,26 @@ class CoordinatorPartition(Generic[AnyShard]):
                 return
 
     def _begin(self, state: Replayed[AnyShard]) -> Generator[None]:
-        """Take requests from now on."""
+        """Tell the shard that it is loaded, begin to accept requests, and set the timers."""
         keys = []
         for key in state.shard.loaded(self._context(None)):
             keys.append(key)
             yield
         self._state = state
         self._load_ended.set()
-        # Other partitions that were elected begin first.
-        self._slices.run(self._watch(keys), size=1).add_done_callback(self._followed)
+        # The size gives this a lower priority, so that other elected partitions can begin first.
+        self._slices.run(self._set_timers(keys), size=1).add_done_callback(self._followed)
 
-    def _watch(self, keys: Iterable[str]) -> Generator[None]:
+    def _set_timers(self, keys: Iterable[str]) -> Generator[None]:
         for key in keys:
             self._set_timer(key)
             yield
 
     def resign(self, *, is_exact: bool = True) -> asyncio.Future[None]:
-        """Stop, and give the shard back. The future is done when all requests have been answered.
+        """Stop, and return the shard to the standby.
 
-        `is_exact` is False if the state may not be what the log says.
+        The future is done when all waiting requests have got NOT_COORDINATOR. `is_exact` is False
+        if the shard may differ from the log.
         """
         self._has_resigned = True
         self._load_ended.set()
@@ -174,7 +187,7 @@ class CoordinatorPartition(Generic[AnyShard]):
 
     @property
     def open_writes(self) -> Collection[asyncio.Future[Any]]:
-        """What was appended to the partition and is neither committed nor has failed."""
+        """The appends to the partition that are neither committed nor failed."""
         return self._log.open_writes
 
     def _refuse_waiting(self) -> Generator[None]:
@@ -195,7 +208,7 @@ class CoordinatorPartition(Generic[AnyShard]):
 
     @property
     def shard(self) -> AnyShard:
-        """What is committed. Raises CoordinatorLoadInProgress, NotCoordinator."""
+        """The committed state. Raises CoordinatorLoadInProgress, NotCoordinator."""
         return self._require_state().shard
 
     def _require_state(self) -> Replayed[AnyShard]:
@@ -218,7 +231,9 @@ class CoordinatorPartition(Generic[AnyShard]):
         """See `CoordinatorRuntime.decide`."""
         await self._turns.enter(key, is_pipelined=is_pipelined)
         ticket: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
-        self._take(_Turn(key, ticket, is_pipelined=is_pipelined, transaction=transaction), decision)
+        self._decide_and_write(
+            _Turn(key, ticket, is_pipelined=is_pipelined, transaction=transaction), decision
+        )
         return await self._wait(ticket)
 
     async def _wait(self, ticket: asyncio.Future[Reply]) -> Reply:
@@ -235,35 +250,31 @@ class CoordinatorPartition(Generic[AnyShard]):
         self._log.append_marker(end, _Ending(ticket, end))
         await self._wait(ticket)
 
-    def _take(self, turn: _Turn, decision: Decide[AnyShard, Any]) -> None:
+    def _decide_and_write(self, turn: _Turn, decision: Decide[AnyShard, Any]) -> None:
         """Decide, and write the records. The turn ends when they are committed or have failed."""
         try:
             turn.outcome = decision(self.shard, self._context(turn.ticket))
             if turn.outcome.records:
-                self._log.append(
-                    [self._tenant.encode(record) for record in turn.outcome.records],
-                    turn,
-                    turn.transaction,
-                )
+                pairs = [self._tenant.encode(record) for record in turn.outcome.records]
+                self._log.append(pairs, turn, turn.transaction)
                 return
         except Exception as error:
             self.failed(turn, error)
             return
+        # A decision without records has nothing to wait for.
         self.committed(turn, 0)
 
     def committed(self, turn: _Turn | _Ending, first_offset: Offset) -> None:
-        """The records of a turn, or the end of a transaction, are committed: apply them, and send
-        the replies.
-        """
+        """Apply the committed records or transaction marker, and send the replies."""
         if self._has_resigned:
-            return  # An earlier turn of the same batch has failed here.
+            return  # An earlier turn of the same batch could not be applied.
         try:
-            self._settle(turn, first_offset)
+            self._apply_committed(turn, first_offset)
         except Exception as error:
             self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
-        """The state may not be what the log says any more."""
+        """Have the partition loaded again, because the shard may differ from the log."""
         logger.error(
             "a committed change could not be applied; loading %s again",
             self.partition,
@@ -271,17 +282,19 @@ class CoordinatorPartition(Generic[AnyShard]):
         )
         self._on_failure()
 
-    def _settle(self, turn: _Turn | _Ending, first_offset: Offset) -> None:
+    def _apply_committed(self, turn: _Turn | _Ending, first_offset: Offset) -> None:
         state = self._require_state()
         shard = state.shard
         if isinstance(turn, _Ending):
-            for key in transactional(shard).end_transaction(
+            changed_keys = transactional(shard).end_transaction(
                 turn.end.producer_id, committed=turn.end.marker.committed
-            ):
+            )
+            for key in changed_keys:
                 self._set_timer(key)
             state.applied(first_offset, 1)
             _answer(turn.ticket, None)
             return
+
         producer_id = NO_PRODUCER_ID if turn.transaction is None else turn.transaction.producer_id
         for offset, record in enumerate(turn.outcome.records, first_offset):
             apply(shard, record, offset, producer_id)
@@ -290,27 +303,29 @@ class CoordinatorPartition(Generic[AnyShard]):
         self._release(turn)
 
     def _release(self, turn: _Turn) -> None:
+        """Send the replies of a turn and start its work. Then continue the turn, or end it."""
         outcome = turn.outcome
         if turn.ticket is None and outcome.reply:
             logger.info("%s in %s: %s", turn.key, self.partition, outcome.reply)
         elif turn.ticket is not None and outcome.reply is not LATER:
             _answer(turn.ticket, outcome.reply)
         _answer_all(outcome.answers)
-        turn.outcome = NOTHING  # Those who have waited get their replies even if `then` fails.
+        # Forget the outcome, so that a failure of `then` does not turn these replies into errors.
+        turn.outcome = NOTHING
+
         for item in outcome.work:
-            self._background.spawn(
-                lasting(
-                    partial(self._work, turn.key, item), f"work for {turn.key} in {self.partition}"
-                )
-            )
+            description = f"work for {turn.key} in {self.partition}"
+            self._background.spawn(lasting(partial(self._work, turn.key, item), description))
+
         if outcome.then is not None:
             if outcome.steps is None:
-                self._take(turn, outcome.then)
+                self._decide_and_write(turn, outcome.then)
             else:
                 self._slices.run(outcome.steps).add_done_callback(
                     partial(self._computed, turn, outcome.then)
                 )
             return
+
         if not turn.is_pipelined or turn.key not in self._timers:
             self._set_timer(turn.key)
         self._turns.leave(turn.key)
@@ -318,17 +333,17 @@ class CoordinatorPartition(Generic[AnyShard]):
     def _computed(
         self, turn: _Turn, then: Decide[AnyShard, Any], steps: asyncio.Future[None]
     ) -> None:
-        """Go on with a turn after a long computation."""
+        """Continue a turn after a long computation."""
         error = steps.exception()
         if self._has_resigned:
             return
         if isinstance(error, Exception):
             self.failed(turn, error)
         else:
-            self._take(turn, then)
+            self._decide_and_write(turn, then)
 
     def failed(self, turn: _Turn | _Ending, error: Exception) -> None:
-        """A decision or the write of its records has failed: nothing of it has happened."""
+        """End a turn whose decision or write has failed. None of its records are applied."""
         self.delayed(turn, error)
         if isinstance(turn, _Ending):
             return
@@ -341,6 +356,7 @@ class CoordinatorPartition(Generic[AnyShard]):
                 self.partition,
                 exc_info=error,
             )
+            # No client retries a deadline, so the timer must.
             self._timers.set(turn.key, self._clock.expiry_ms() + RETRY_PAUSE_MS)
         else:
             self._set_timer(turn.key)
@@ -357,8 +373,8 @@ class CoordinatorPartition(Generic[AnyShard]):
                 )
 
     async def _work(self, key: str, item: object) -> None:
-        """Do what a decision has asked for, and store the result."""
-        decision = await self._do(item)
+        """Do the work that a decision has asked for, and store the result with a new decision."""
+        decision = await self._do_work(item)
         while True:
             try:
                 await self.decide(key, decision)
@@ -380,17 +396,15 @@ class CoordinatorPartition(Generic[AnyShard]):
 
     def _set_timer(self, key: str) -> None:
         """Have `_expire` called at the key's next deadline, or earlier."""
-        deadline_ms = (
-            None
-            if self._state is None or key in self._expiring
-            else self._state.shard.next_deadline_ms(key)
-        )
+        if self._state is None or key in self._expiring:
+            return
+        deadline_ms = self._state.shard.next_deadline_ms(key)
         if deadline_ms is not None:
             self._timers.set(key, deadline_ms)
 
     def _expire(self, key: str) -> None:
         if self._turns.try_enter(key):
-            self._take(_Turn(key), lambda shard, context: shard.expire(key, context))
+            self._decide_and_write(_Turn(key), lambda shard, context: shard.expire(key, context))
         else:
             self._expiring.add(key)
             self._background.spawn(self._expire_in_turn(key))
@@ -399,15 +413,16 @@ class CoordinatorPartition(Generic[AnyShard]):
         try:
             await self._turns.enter(key)
         except ApiError:
-            return  # The end of the present turn sets the timer again.
+            return  # The end of the current turn sets the timer again.
         finally:
             self._expiring.discard(key)
-        self._take(_Turn(key), lambda shard, context: shard.expire(key, context))
+        self._decide_and_write(_Turn(key), lambda shard, context: shard.expire(key, context))
 
     def metadata_changed(self, delta: MetadataDelta) -> None:
+        """Pass a change of the metadata to the shard, if it is loaded."""
         if self._state is not None:
             following = self._slices.run(
-                self._watch(self._state.shard.metadata_changed(delta, self._context(None)))
+                self._set_timers(self._state.shard.metadata_changed(delta, self._context(None)))
             )
             self.unapplied_deltas.append(delta)
             following.add_done_callback(lambda _: self.unapplied_deltas.remove(delta))
@@ -433,7 +448,7 @@ def _answer(ticket: Ticket, reply: object) -> None:
 def _answer_all(answers: Sequence[Answer]) -> None:
     """Send replies to requests that have waited.
 
-    A group can have a thousand members, so the event loop goes on in between.
+    A group can have a thousand members, so the replies are spread over event loop iterations.
     """
     for ticket, reply in answers[:ANSWERS_PER_TURN]:
         _answer(ticket, reply)

@@ -1,9 +1,9 @@
 """The coordinator runtime: the partitions of one internal topic that this broker hosts.
 
-It knows nothing of groups.
+The runtime is the same for all tenants, and knows nothing about groups or transactions.
 
-A key belongs to partition `abs(hash(key)) % partitions` with Java's string hash, and the leader of
-that partition coordinates it. Its followers stand by.
+A key belongs to partition `abs(hash(key)) % partitions`, with Java's string hash. The leader of
+that partition is the key's coordinator. Its followers keep a standby of the state.
 """
 
 from __future__ import annotations
@@ -48,8 +48,8 @@ class CoordinatorNode(NamedTuple):
 class CoordinatorRuntime(Generic[AnyShard]):
     """All coordinators of one tenant on this broker. Every method runs on the event loop.
 
-    NotCoordinator: another broker leads the key's partition. CoordinatorLoadInProgress: this one
-    does, and is reading the log. Clients look for the coordinator again.
+    Methods raise NotCoordinator if another broker leads the key's partition, and
+    CoordinatorLoadInProgress if this broker leads it but is still loading it. Clients retry both.
     """
 
     def __init__(
@@ -75,17 +75,16 @@ class CoordinatorRuntime(Generic[AnyShard]):
         # For each partition that this broker hosts or has hosted.
         self._standbys: dict[int, Standby[AnyShard]] = {}
         self._partitions: dict[int, CoordinatorPartition[AnyShard]] = {}
-        # For requests that have come before the election, or its end by other news.
-        self._elections: dict[int, asyncio.Event] = {}
+        # For requests that arrive before this broker's election. Set when the wait is over.
+        self._election_waits: dict[int, asyncio.Event] = {}
         self._is_closed = False
 
     # -- lifetime
 
     def share_load_order(self, other: CoordinatorRuntime[Any]) -> None:
-        """Let the partitions that this broker leads, of both tenants, be loaded before those that
-        it follows.
+        """Use one load order for both tenants. Call this before `start`.
 
-        Call it before `start`.
+        All partitions that this broker leads are then loaded before any that it follows.
         """
         self._loader.order = other._loader.order
 
@@ -97,9 +96,9 @@ class CoordinatorRuntime(Generic[AnyShard]):
         self._metadata.subscribe(self._metadata_changed)
 
     async def close(self) -> None:
-        """Resign everywhere. All requests get an answer."""
+        """Resign from all partitions. Every waiting request gets a response."""
         self._is_closed = True
-        self._end_elections()
+        self._end_election_waits()
         for standby in self._standbys.values():
             standby.stop()
         partitions = self._partitions
@@ -108,11 +107,11 @@ class CoordinatorRuntime(Generic[AnyShard]):
         await asyncio.gather(*refusing, *(standby.close() for standby in self._standbys.values()))
 
     def reconfigure(self, settings: Settings) -> None:
-        """Take new decisions by these settings."""
+        """Use these settings for future decisions."""
         self._settings = settings
 
     def elected(self, number: int, leader_epoch: LeaderEpoch) -> None:
-        """This broker leads a partition from now on."""
+        """Start the coordinator of a partition that this broker leads in `leader_epoch`."""
         if self._is_closed:
             return
         former = self._partitions.get(number)
@@ -121,7 +120,7 @@ class CoordinatorRuntime(Generic[AnyShard]):
                 return
             former.resign()
         self._load(number, leader_epoch)
-        self._end_elections()
+        self._end_election_waits()
 
     def _load(
         self,
@@ -145,9 +144,9 @@ class CoordinatorRuntime(Generic[AnyShard]):
         self._partitions[number].start(after=after)
 
     def _load_again(self, number: int) -> None:
-        """The state of a partition may not be what its log says.
+        """Load a partition again, because its shard may differ from its log.
 
-        Its open writes must be part of the new state.
+        The new shard must include the writes that are still open.
         """
         former = self._partitions[number]
         after = former.open_writes
@@ -155,14 +154,14 @@ class CoordinatorRuntime(Generic[AnyShard]):
         self._load(number, former.leader_epoch, after=after)
 
     def resigned(self, number: int, leader_epoch: LeaderEpoch) -> None:
-        """This broker no longer leads a partition, which it led in `leader_epoch` or before."""
+        """Stop the coordinator of a partition, unless its epoch is newer than `leader_epoch`."""
         partition = self._partitions.get(number)
         if partition is not None and partition.leader_epoch <= leader_epoch:
             del self._partitions[number]
             partition.resign()
 
     def follows(self, number: int) -> None:
-        """This broker has a replica of a partition that it does not lead."""
+        """Keep a standby for a partition that this broker follows."""
         if not self._is_closed:
             self._standby(number).wake()
 
@@ -170,20 +169,23 @@ class CoordinatorRuntime(Generic[AnyShard]):
         if number not in self._standbys:
             name = TopicPartition(self.tenant.topic, number)
             node_id = self._settings.node_id
+
+            def is_preferred() -> bool:
+                found = self._metadata.image.partition(name)
+                return found is not None and found.replicas[0] == node_id
+
+            def is_in_sync() -> bool:
+                found = self._metadata.image.partition(name)
+                return found is not None and node_id in found.isr
+
             self._standbys[number] = Standby(
                 name,
                 tenant=self.tenant,
                 replicas=self._replicas,
                 loader=self._loader,
                 slices=self._slices,
-                is_preferred=lambda: (
-                    (found := self._metadata.image.partition(name)) is not None
-                    and found.replicas[0] == node_id
-                ),
-                is_in_sync=lambda: (
-                    (found := self._metadata.image.partition(name)) is not None
-                    and node_id in found.isr
-                ),
+                is_preferred=is_preferred,
+                is_in_sync=is_in_sync,
             )
         return self._standbys[number]
 
@@ -193,16 +195,18 @@ class CoordinatorRuntime(Generic[AnyShard]):
                 standby.wake()
         for partition in self._partitions.values():
             partition.metadata_changed(delta)
-        self._end_elections()
+        self._end_election_waits()
 
-    def _end_elections(self) -> None:
-        """Let requests go on that need not wait for the election of this broker any more."""
-        for number in [number for number in self._elections if not self._is_election_near(number)]:
-            self._elections.pop(number).set()
+    def _end_election_waits(self) -> None:
+        """Wake the requests that wait for an election that has happened or will not happen."""
+        ended = [number for number in self._election_waits if not self._is_election_near(number)]
+        for number in ended:
+            self._election_waits.pop(number).set()
 
     def _is_election_near(self, number: int) -> bool:
-        """True if this broker is about to lead a partition, or does not know it yet: the one that
-        has sent the client here may know more.
+        """True if this broker is about to lead a partition, or does not know the partition yet.
+
+        In the second case, the broker that has sent the client here may have newer metadata.
         """
         partition = self._metadata.image.partition(TopicPartition(self.tenant.topic, number))
         is_expected = partition is None or partition.leader == self._settings.node_id
@@ -218,18 +222,18 @@ class CoordinatorRuntime(Generic[AnyShard]):
     def _new_id(self) -> str:
         return str(uuid.UUID(int=self._environment.random.getrandbits(128), version=4))
 
-    # -- use
+    # -- requests
 
     async def find(self, key: str, listener: str) -> CoordinatorNode:
         """Return the coordinator of a key.
 
         Creates the topic if it does not exist, and waits briefly for its leaders.
 
-        Raises CoordinatorNotAvailable if there is no coordinator at this moment. Clients ask again.
+        Raises CoordinatorNotAvailable if there is no coordinator at this moment. Clients retry.
         """
         await self._auto_topics.ensure(self.tenant.topic)
         image = self._metadata.image
-        home = self._home(key)
+        home = self._partition_for(key)
         partition = image.partition(home)
         broker = None if partition is None else image.brokers.get(partition.leader)
         endpoint = None if broker is None or broker.fenced else broker.endpoints.get(listener)
@@ -247,39 +251,43 @@ class CoordinatorRuntime(Generic[AnyShard]):
         is_pipelined: bool = False,
         transaction: ClientTransaction | None = None,
     ) -> Reply:
-        """Take a decision when it is the key's turn, and return the reply when its records are
-        committed.
+        """Run a decision in the key's turn, and return its reply once its records are committed.
 
-        `is_pipelined`: do not wait for the records of other pipelined decisions on the key, which
-        do not influence this one. `transaction`: the records belong to it, and the shard keeps them
-        apart until `end_transaction`. A client that disconnects does not undo a decision. Waits as
-        `ready`. Raises what `decision` does, CoordinatorNotAvailable, NotCoordinator,
-        CoordinatorLoadInProgress.
+        This first waits as `ready` does. A disconnect of the client does not undo the decision.
+
+        Args:
+            is_pipelined: Do not wait for the records of other pipelined decisions on the key. Use
+                this only if those records do not influence this decision.
+            transaction: The transaction to which the records belong. The shard keeps them apart
+                until `end_transaction`.
+
+        Raises CoordinatorNotAvailable, NotCoordinator, CoordinatorLoadInProgress, and any error of
+        `decision`.
         """
         await self.ready(key)
-        return await self._of(key).decide(
+        return await self._coordinator_of_key(key).decide(
             key, decision, is_pipelined=is_pipelined, transaction=transaction
         )
 
     async def ready(self, *keys: str) -> None:
-        """Wait for READY_WAIT_MS at most until this broker coordinates all keys, if it is about to:
-        many clients do not repeat a request.
+        """Wait up to READY_WAIT_MS for the keys that this broker is about to coordinate.
 
-        librdkafka's and kafka-python's administrators, for example, report NOT_COORDINATOR and
-        COORDINATOR_LOAD_IN_PROGRESS.
+        Many clients do not retry. The admin clients of librdkafka and kafka-python, for example,
+        report NOT_COORDINATOR and COORDINATOR_LOAD_IN_PROGRESS to their callers.
         """
         if all(self._is_loaded(key) for key in keys):
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(READY_WAIT_MS / 1000):
                 for key in keys:
-                    while self._is_election_near(number := self._home(key).partition):
-                        await self._elections.setdefault(number, asyncio.Event()).wait()
+                    # The key's partition may change when the topic appears, so look it up again.
+                    while self._is_election_near(number := self._partition_for(key).partition):
+                        await self._election_waits.setdefault(number, asyncio.Event()).wait()
                     if number in self._partitions:
                         await self._partitions[number].wait_until_loaded()
 
     def _is_loaded(self, key: str) -> bool:
-        partition = self._partitions.get(self._home(key).partition)
+        partition = self._partitions.get(self._partition_for(key).partition)
         return partition is not None and partition.is_loaded
 
     async def end_transaction(
@@ -291,26 +299,25 @@ class CoordinatorRuntime(Generic[AnyShard]):
         marker: EndMarker,
         transaction_version: int = 0,
     ) -> None:
-        """Write the marker that ends a producer's transaction in a partition, and apply or forget
-        the transaction's records.
+        """Write a transaction marker to a partition, and apply or discard the pending records.
 
-        It may be repeated. Raises CoordinatorNotAvailable, NotCoordinator,
+        The call may be repeated. Raises CoordinatorNotAvailable, NotCoordinator,
         CoordinatorLoadInProgress, InvalidProducerEpoch, TransactionCoordinatorFenced.
         """
-        await self._led(partition).end_transaction(
+        await self._coordinator_of_partition(partition).end_transaction(
             TransactionMarker(producer_id, producer_epoch, marker, transaction_version)
         )
 
     def partition(self, key: str) -> TopicPartition:
         """Return the partition that has a key. Raises NotCoordinator."""
-        return self._of(key).partition
+        return self._coordinator_of_key(key).partition
 
     def shard(self, key: str) -> AnyShard:
         """Return the state of a key's partition, as it is committed.
 
         Raises NotCoordinator, CoordinatorLoadInProgress.
         """
-        return self._of(key).shard
+        return self._coordinator_of_key(key).shard
 
     def loaded_shards(self) -> Iterator[AnyShard]:
         return iter(self.loaded().values())
@@ -332,15 +339,13 @@ class CoordinatorRuntime(Generic[AnyShard]):
     def backlogs(self) -> list[int | None]:
         """Return `Standby.backlog_count` for each partition of which this broker has a replica."""
         topic = self._metadata.image.topics.get(self.tenant.topic)
-        hosted = (
-            []
-            if topic is None
-            else [
-                number
-                for number, one in topic.partitions.items()
-                if self._settings.node_id in one.replicas
-            ]
-        )
+        if topic is None:
+            return []
+        hosted = [
+            number
+            for number, partition in topic.partitions.items()
+            if self._settings.node_id in partition.replicas
+        ]
         return [
             self._standbys[number].backlog_count if number in self._standbys else None
             for number in hosted
@@ -349,16 +354,16 @@ class CoordinatorRuntime(Generic[AnyShard]):
     async def collect(self, view: Callable[[AnyShard], Iterable[Item | None]]) -> list[Item]:
         """Return what `view` yields for each shard of this broker, without None.
 
-        It does a small part of its work for each item.
+        `view` should do only a little work for each item, because the event loop runs only between
+        items. It can yield None to allow a pause.
 
-        Waits for shards that are being loaded, for READY_WAIT_MS at most. Then it raises
+        Waits up to READY_WAIT_MS for shards that are being loaded, and then raises
         CoordinatorLoadInProgress.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(READY_WAIT_MS / 1000):
-                for partition in [
-                    partition for partition in self._partitions.values() if not partition.is_loaded
-                ]:
+                loading = [each for each in self._partitions.values() if not each.is_loaded]
+                for partition in loading:
                     await partition.wait_until_loaded()
         shards = [partition.shard for partition in self._partitions.values()]
 
@@ -372,14 +377,14 @@ class CoordinatorRuntime(Generic[AnyShard]):
 
         return await self._slices.run(steps())
 
-    def _of(self, key: str) -> CoordinatorPartition[AnyShard]:
-        return self._led(self._home(key).partition)
+    def _coordinator_of_key(self, key: str) -> CoordinatorPartition[AnyShard]:
+        return self._coordinator_of_partition(self._partition_for(key).partition)
 
-    def _led(self, number: int) -> CoordinatorPartition[AnyShard]:
+    def _coordinator_of_partition(self, number: int) -> CoordinatorPartition[AnyShard]:
         partition = self._partitions.get(number)
         if partition is None:
             raise NotCoordinator(f"this broker does not lead {self.tenant.topic}-{number}")
         return partition
 
-    def _home(self, key: str) -> TopicPartition:
+    def _partition_for(self, key: str) -> TopicPartition:
         return self._auto_topics.partition_of(self.tenant.topic, key)

@@ -1,5 +1,7 @@
-"""What share groups need outside of their shard: the states of their partitions, which share
-coordinators keep, and their lag.
+"""Manages the offsets of share groups.
+
+The group coordinator does not have them. Share coordinators keep the state of each partition, and
+the partition leaders know the end offsets, from which the lag is computed.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ REQUESTS_IN_FLIGHT_MAX: Final = 100  # A group may subscribe to thousands of par
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
-Errors: TypeAlias = Mapping[Place, ApiError | None]  # None: it is done.
+Errors: TypeAlias = Mapping[Place, ApiError | None]  # None means success.
 
 
 async def initialize_states(states: ShareStateClient, work: InitializeStates) -> Errors:
@@ -52,7 +54,7 @@ async def initialize_states(states: ShareStateClient, work: InitializeStates) ->
 
 
 def storing(work: InitializeStates, errors: Errors) -> Decide[GroupShard, None]:
-    """Return the decision that stores what came of it."""
+    """Return the decision that records which partitions were initialized."""
     done = [place for place, error in errors.items() if error is None]
     return lambda shard, context: store_initialized(shard, work, done, context)
 
@@ -76,9 +78,9 @@ class ShareOffsets:
         self._replicas = replicas
 
     async def alter(self, group_id: GroupId, offsets: Mapping[Place, Offset]) -> Errors:
-        """Let an empty group read from other offsets.
+        """Reset the offsets of an empty group.
 
-        Raises GroupIdNotFound, NonEmptyGroup, and what the runtime does.
+        Raises GroupIdNotFound, NonEmptyGroup, and the errors of `CoordinatorRuntime.decide`.
         """
         work = await self._groups.decide(
             group_id, lambda shard, context: set_offsets(shard, group_id, offsets, context)
@@ -90,11 +92,11 @@ class ShareOffsets:
     async def delete(
         self, group_id: GroupId, names: Collection[TopicName] | None = None
     ) -> Mapping[TopicId, ApiError | None]:
-        """Delete an empty group's states of these topics, or of all.
+        """Delete an empty group's state for these topics, or for all topics.
 
-        Returns the topics that had any, with the first error of each.
+        Return the topics that had state, each with its first error or None.
 
-        Raises GroupIdNotFound, NonEmptyGroup, and what the runtime does.
+        Raises GroupIdNotFound, NonEmptyGroup, and the errors of `CoordinatorRuntime.decide`.
         """
         places = await self._groups.decide(
             group_id, lambda shard, context: begin_deletion(shard, group_id, names, context)
@@ -105,6 +107,7 @@ class ShareOffsets:
         topics: dict[TopicId, ApiError | None] = {}
         for (topic_id, _), error in errors.items():
             topics[topic_id] = topics.get(topic_id) or error
+        # The group forgets a topic only if the state of all its partitions is deleted.
         deleted = {topic_id for topic_id, error in topics.items() if error is None}
         await self._groups.decide(group_id, lambda shard, _: end_deletion(shard, group_id, deleted))
         return topics
@@ -120,7 +123,7 @@ class ShareOffsets:
     async def end_offsets(
         self, partitions: Collection[TopicPartition]
     ) -> Mapping[TopicPartition, Offset | ApiError]:
-        """Return the end of each partition, as its leader says."""
+        """Return the end offset of each partition, from its leader."""
         return await _of_each(partitions, self._end_offset)
 
     async def _end_offset(self, partition: TopicPartition) -> Offset:

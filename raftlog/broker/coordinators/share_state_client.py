@@ -1,5 +1,6 @@
-"""Asks the share coordinators of the cluster: the one on this broker directly, others with the
-requests 83 to 87.
+"""Sends requests to the share coordinators of the cluster.
+
+The coordinator on this broker is called directly. Others get requests with the API keys 83 to 87.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
 
 REQUEST_TIMEOUT_MS: Final = 10_000
-ATTEMPTS_MAX: Final = 8  # Until a coordinator answers: over about 12 s.
+ATTEMPTS_MAX: Final = 8  # To reach a coordinator. The pauses add up to about 12 s.
 PAUSE_MS: Final = 100  # After the first attempt. It doubles each time.
 
 
 class ShareStateClient:
-    """The methods are those of `ShareCoordinators`.
+    """Offers the methods of `ShareCoordinators` for partitions with any coordinator.
 
-    They raise what these raise, and CoordinatorNotAvailable if none can be reached.
+    They raise the same errors, and CoordinatorNotAvailable if no coordinator can be reached.
     """
 
     def __init__(
@@ -123,26 +124,24 @@ class ShareStateClient:
         api_key: ApiKey,
         fields: Mapping[str, Any],
     ) -> Any:
-        """Return what `ask_here` does, or the partition's result in the response of another broker.
+        """Return the result of `ask_here`, or the partition's entry in another broker's response.
 
-        Look for the coordinator until it answers.
+        Each attempt looks up the coordinator again, because it may have moved.
         """
         pause_ms = PAUSE_MS
-        for left in reversed(range(ATTEMPTS_MAX)):
+        for attempts_left in reversed(range(ATTEMPTS_MAX)):
             try:
                 node = await self._coordinators.runtime.find(str(partition), self._listener)
-                return await (
-                    ask_here()
-                    if node.node_id == self._node_id
-                    else self._request(node.node_id, partition, api_key, fields)
-                )
+                if node.node_id == self._node_id:
+                    return await ask_here()
+                return await self._request(node.node_id, partition, api_key, fields)
             except (
                 CoordinatorNotAvailable,
                 CoordinatorLoadInProgress,
                 NotCoordinator,
                 PeerUnreachable,
             ) as error:
-                if not left:
+                if not attempts_left:
                     raise CoordinatorNotAvailable(
                         f"no share coordinator answers for {partition}: {error}"
                     ) from error

@@ -1,5 +1,7 @@
-"""The state of share partitions on the coordinator runtime: the records of `__share_group_state`,
-their shard, and its work outside.
+"""The share coordinator, which keeps the state of share partitions in `__share_group_state`.
+
+It also prunes that topic. It first writes new snapshots of the share partitions whose snapshots are
+old, and then deletes the records below the oldest snapshot that is still needed.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ class ShareCoordinators:
         self._background = BackgroundTasks()
         self.runtime = CoordinatorRuntime(
             SHARE_STATES,
-            _go_on,
+            _snapshot_decision,
             environment,
             settings,
             replicas=replicas,
@@ -73,11 +75,10 @@ class ShareCoordinators:
         *,
         is_pipelined: bool = False,
     ) -> Reply:
-        """Take a decision about a partition.
+        """Run a decision about a share partition.
 
-        Wait a little if this broker does not know its topic yet.
-
-        Raises what `CoordinatorRuntime.decide` does.
+        Wait up to TOPIC_WAIT_MS if this broker does not know its topic yet. Raises the errors of
+        `CoordinatorRuntime.decide`.
         """
         key = str(partition)
         try:
@@ -151,8 +152,8 @@ class ShareCoordinators:
     async def _prune_partition(self, partition: TopicPartition) -> None:
         """Write old snapshots again, and delete all records below the oldest one. Raises ApiError.
 
-        The shard is looked up after each wait: a new leader epoch empties it, and then it needs no
-        record.
+        The shard is looked up again before the deletion. A new leader epoch during a wait empties
+        the old shard, and that shard then does not know which records are needed.
         """
         shard = self.runtime.loaded().get(partition.partition)
         if shard is None:
@@ -171,7 +172,7 @@ class ShareCoordinators:
                 await deleted
 
 
-async def _go_on(work: SnapshotDue) -> Decide[ShareShard, None]:
+async def _snapshot_decision(work: SnapshotDue) -> Decide[ShareShard, None]:
     return partial(_write_snapshot, work.partition)
 
 

@@ -1,5 +1,7 @@
-"""Keeps the shard of a partition up to date while another broker leads it, so that an election
-leaves little to replay.
+"""Keeps the shard of a partition up to date while another broker leads the partition.
+
+After an election, little is then left to replay. The coordinator gets the shard only when the whole
+log is committed and replayed.
 """
 
 from __future__ import annotations
@@ -23,8 +25,8 @@ from raftlog.errors import (
 from raftlog.ids import TopicPartition
 from raftlog.slices import Slices
 
-GATHER_MS: Final = 100  # A follower replays what was committed in this time together.
-REPAIR_WAIT_MS: Final = 500  # Between two looks whether a damaged log is repaired.
+GATHER_MS: Final = 100  # A follower collects committed records this long before it replays them.
+REPAIR_WAIT_MS: Final = 500  # How often to check whether a damaged log is repaired.
 REPLICA_GONE: Final = (NotLeaderOrFollower, KafkaStorageError, UnknownTopicOrPartition)
 
 logger = logging.getLogger(__name__)
@@ -35,7 +37,7 @@ class Standby(Generic[AnyShard]):
 
     It lends the shard to the coordinator from election to resignation.
 
-    In between, the shard only gets committed records: it takes no decisions and has no deadlines.
+    At other times, the shard only gets committed records, and has no decisions and no deadlines.
     It is a cache of the local log. If the log changes in any other way than by growing, the shard
     is dropped and the log is loaded again.
     """
@@ -51,8 +53,11 @@ class Standby(Generic[AnyShard]):
         is_preferred: Callable[[], bool],
         is_in_sync: Callable[[], bool],
     ) -> None:
-        """The two functions tell whether this broker is the partition's preferred leader, and
-        whether it is in the ISR.
+        """Create a standby without a shard.
+
+        Args:
+            is_preferred: Returns True if this broker is the partition's preferred leader.
+            is_in_sync: Returns True if this broker is in the ISR.
         """
         self._partition = partition
         self._tenant = tenant
@@ -65,15 +70,17 @@ class Standby(Generic[AnyShard]):
         # Set from `lend` to `take_back`. Done when the shard is lent.
         self._election: asyncio.Future[Replayed[AnyShard]] | None = None
         self._is_lent = False
-        self._has_served = False  # The shard has what only a coordinator keeps, such as sessions.
+        # True if the shard has state that only a coordinator keeps, such as sessions.
+        self._has_served = False
         self._was_dropped = False
         self._has_failed = False  # The log could not be replayed. Only an election tries again.
         self._work = OccasionalWork(self._catch_up, f"replaying {partition}")
         self._timer: asyncio.TimerHandle | None = None
 
     def wake(self) -> None:
-        """Load the log if there is no shard: this broker may have got a replica, or have joined the
-        ISR.
+        """Load the log if there is no shard yet.
+
+        Call this when this broker may have got a replica, or may have joined the ISR.
         """
         if self._state is None and self._is_wanted:
             self._work.wake()
@@ -83,9 +90,9 @@ class Standby(Generic[AnyShard]):
 
         This broker must lead the partition.
 
-        Raises one of REPLICA_GONE, CorruptMessage, and what the shard does.
+        Raises one of REPLICA_GONE, CorruptMessage, and any error of the shard.
         """
-        # A coordinator that asks again has failed to begin with the shard.
+        # If the shard is still lent, the coordinator has failed to start with it. Do not reuse it.
         self.take_back(is_exact=False)
         self._election = asyncio.get_running_loop().create_future()
         self._set_urgency()
@@ -93,9 +100,9 @@ class Standby(Generic[AnyShard]):
         return await self._election
 
     def take_back(self, *, is_exact: bool = True) -> None:
-        """The coordinator has resigned, and changes the shard no more.
+        """Take the shard back from a coordinator that has resigned.
 
-        `is_exact` is False if it may not be what the log says.
+        `is_exact` is False if the shard may differ from the log.
         """
         if self._is_lent and self._state is not None:
             self._state.is_exact &= is_exact
@@ -114,16 +121,14 @@ class Standby(Generic[AnyShard]):
         if self._is_lent:
             return 0
         state = self._state
-        return (
-            max(state.log.end_offset - state.end_offset, 0)
-            if state is not None and state.is_loaded
-            else None
-        )
+        if state is None or not state.is_loaded:
+            return None
+        return max(state.log.end_offset - state.end_offset, 0)
 
     def stop(self) -> None:
-        """Replay nothing more.
+        """Stop replaying.
 
-        Call it before the last resignation, whose shard need not be handed over.
+        Call this before the last resignation, so that its shard is not prepared for a standby.
         """
         self._work.abandon()
 
@@ -143,25 +148,21 @@ class Standby(Generic[AnyShard]):
 
     @property
     def _is_wanted(self) -> bool:
-        """A replica that copies a compacted log finds one gap after the other.
-
-        So it loads the log again only when it is in sync.
-        """
+        """True if the standby should replay the log now."""
         if self._is_lent:
             return False
-        return self._is_elected or (
-            not self._has_failed
-            and (self._state is not None or not self._was_dropped or self._is_in_sync())
-        )
+        if self._is_elected:
+            return True
+        if self._has_failed:
+            return False
+        # A replica that catches up with a compacted log meets one gap after another. So after a
+        # drop, it loads the log again only when it is in sync.
+        return self._state is not None or not self._was_dropped or self._is_in_sync()
 
     def _urgency(self) -> Urgency:
-        return (
-            Urgency.ELECTED
-            if self._is_elected
-            else Urgency.PREFERRED
-            if self._is_preferred()
-            else Urgency.SPARE
-        )
+        if self._is_elected:
+            return Urgency.ELECTED
+        return Urgency.PREFERRED if self._is_preferred() else Urgency.SPARE
 
     def _set_urgency(self) -> None:
         if self._state is not None:
@@ -181,9 +182,9 @@ class Standby(Generic[AnyShard]):
     # -- replaying
 
     async def _catch_up(self) -> None:
-        """Replay what is committed.
+        """Replay the committed records, and lend the shard if a coordinator waits for it.
 
-        There is no wait between the last look at the log and the return, so no wake-up is lost.
+        There is no `await` between the last read of the log and the return, so no wake-up is lost.
         """
         while self._is_wanted:
             try:
@@ -212,7 +213,7 @@ class Standby(Generic[AnyShard]):
     async def _wait_for_repair(self) -> None:
         """Wait until the log has no closed offsets.
 
-        A coordinator that was elected is loading meanwhile.
+        If this broker is elected meanwhile, its coordinator reports that it is loading.
         """
         assert self._state is not None
         log = self._state.log
@@ -222,6 +223,7 @@ class Standby(Generic[AnyShard]):
             await asyncio.sleep(REPAIR_WAIT_MS / 1000)
 
     async def _replay(self) -> Replayed[AnyShard]:
+        """Bring the shard up to date. Raises LogChanged if it must be dropped and loaded again."""
         state = self._state
         was_loaded = self._state is not None
         if state is None:
@@ -233,17 +235,16 @@ class Standby(Generic[AnyShard]):
         elif not state.is_exact:
             raise LogChanged("the coordinator has not applied each record of the log")
         elif self._has_served:
+            # Move the stored state to a new shard, without what only a coordinator keeps.
             served = state.shard
             state.shard = self._tenant.new_shard()
-            # Otherwise `close` would free it in one step.
+            # Without the shield, `close` could cancel this, and free the old shard in one step.
             await asyncio.shield(self._slices.run(_steps(served.hand_over(state.shard))))
             self._has_served = False
         await self._loader.follow(state)
-        if (
-            was_loaded
-            and self._is_elected
-            and self._tenant.needs_records_below(state.shard, state.log.start_offset)
-        ):
+
+        is_taking_over = was_loaded and self._is_elected
+        if is_taking_over and self._tenant.needs_records_below(state.shard, state.log.start_offset):
             raise LogChanged("records were deleted before those that replace them were copied")
         return state
 

@@ -13,7 +13,7 @@ from raftlog.slices import Slices
 class KeyTimers:
     """Calls `on_due(key)` when the earliest deadline of a key has come.
 
-    Many at once are called in slices.
+    Many keys that are due at once are handled in slices, so that the event loop is not blocked.
     """
 
     def __init__(self, on_due: Callable[[str], object], *, clock: Clock, slices: Slices) -> None:
@@ -21,9 +21,9 @@ class KeyTimers:
         self._clock = clock
         self._slices = slices
         self._deadlines_ms: dict[str, int] = {}
-        # Deadlines that an earlier one has replaced. They are used again after that one.
+        # Deadlines that an earlier one has replaced. Their entries in the heap can be reused.
         self._later_ms: dict[str, int] = {}
-        # A heap. Entries that are not the key's deadline any more are skipped.
+        # A heap of (deadline, key). An entry that is not its key's current deadline is skipped.
         self._queue: list[tuple[int, str]] = []
         self._timer: Timer | None = None
         self._calling: asyncio.Future[None] | None = None
@@ -31,7 +31,7 @@ class KeyTimers:
     def set(self, key: str, deadline_ms: int) -> None:
         """Set a key's deadline, unless it has an earlier one.
 
-        An earlier one that was set before may be used again.
+        `on_due` may be called too early, at a deadline that was set before and is still queued.
         """
         current_ms = self._deadlines_ms.get(key)
         if current_ms is not None:
@@ -39,7 +39,7 @@ class KeyTimers:
                 return
             self._later_ms[key] = current_ms
         elif (later_ms := self._later_ms.get(key)) is not None and later_ms <= deadline_ms:
-            # Its entry is still queued. An idle key would collect them for days.
+            # Reuse the queued entry. Otherwise an idle key would collect entries for days.
             self._deadlines_ms[key] = self._later_ms.pop(key)
             return
         self._deadlines_ms[key] = deadline_ms
@@ -57,7 +57,7 @@ class KeyTimers:
         if self._calling is not None:
             self._calling.cancel()
         # A broker may resign from all its partitions in one turn of the event loop, each with
-        # thousands of deadlines.
+        # thousands of deadlines. So their memory is freed in slices.
         if self._queue:
             self._slices.run(_free(self._deadlines_ms, self._later_ms, self._queue))
         self._deadlines_ms = {}
@@ -69,7 +69,8 @@ class KeyTimers:
             self._timer.cancel()
             self._timer = None
         if self._queue and self._calling is None:
-            delay_ms = max(0, self._queue[0][0] - self._clock.expiry_ms())
+            first_deadline_ms, _ = self._queue[0]
+            delay_ms = max(0, first_deadline_ms - self._clock.expiry_ms())
             self._timer = self._clock.call_later(delay_ms, self._begin)
 
     def _begin(self) -> None:
@@ -81,8 +82,11 @@ class KeyTimers:
         self._set_timer()
 
     def _call_due(self) -> Generator[None]:
-        while self._queue and self._queue[0][0] <= self._clock.expiry_ms():
-            deadline_ms, key = heappop(self._queue)
+        while self._queue:
+            deadline_ms, key = self._queue[0]
+            if deadline_ms > self._clock.expiry_ms():
+                return
+            heappop(self._queue)
             if self._deadlines_ms.get(key) == deadline_ms:
                 del self._deadlines_ms[key]
                 self._on_due(key)

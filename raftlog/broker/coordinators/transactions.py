@@ -1,5 +1,8 @@
-"""Transactions on the coordinator runtime: the records of `__transaction_state`, their shard, and
-its work outside.
+"""The transaction coordinator, which keeps its state in `__transaction_state`.
+
+A transaction ends in three steps. The shard records that it is prepared to commit or abort. This
+module then writes the markers to all its partitions. Only after that does the shard record that the
+transaction is complete.
 """
 
 from __future__ import annotations
@@ -50,10 +53,12 @@ class TransactionCoordinators:
         self._metadata = metadata
         self._producer_ids = producer_ids
         self._markers = markers
-        # Done when all partitions of the transaction have the marker.
+        # By transactional id. Done when the writing of the transaction's markers has ended.
         self._endings: dict[str, asyncio.Future[None]] = {}
-        # Transactions that have ended here.
-        self.committed_count = self.aborted_count = self.timed_out_count = 0
+        # The transactions that have ended on this broker.
+        self.committed_count = 0
+        self.aborted_count = 0
+        self.timed_out_count = 0
         self.runtime = CoordinatorRuntime(
             TRANSACTIONS,
             self._write_markers,
@@ -87,23 +92,19 @@ class TransactionCoordinators:
         for number, partition in self._replicas.partitions_of(TRANSACTION_STATE_TOPIC).items():
             if partition.leading is None:
                 continue
-            if (
-                number not in shards
-                or shards[number].committing_count
-                or self.commit_pause.passing_count
-            ):
+            # A partition that is not loaded yet may have prepared commits.
+            may_commit = number not in shards or shards[number].committing_count
+            if may_commit or self.commit_pause.passing_count:
                 return partition.name
         return None
 
     async def decide(
         self, transactional_id: str, decision: Decide[TransactionShard, Reply]
     ) -> Reply:
-        """Take a decision.
+        """Run a decision about a transactional id.
 
-        If the last transaction is still ending, wait a little, so that the client need not ask
-        again.
-
-        Raises what `CoordinatorRuntime.decide` does.
+        If the previous transaction is still ending, wait a little and try once more, so that the
+        client need not retry. Raises the errors of `CoordinatorRuntime.decide`.
         """
         try:
             return await self.runtime.decide(transactional_id, decision)
@@ -113,7 +114,7 @@ class TransactionCoordinators:
         return await self.runtime.decide(transactional_id, decision)
 
     async def _has_ended(self, transactional_id: str) -> bool:
-        """Wait for the end of a transaction that is prepared."""
+        """Wait for a prepared transaction to end. Return False if the wait times out."""
         ending = self._endings.setdefault(
             transactional_id, asyncio.get_running_loop().create_future()
         )
@@ -129,16 +130,16 @@ class TransactionCoordinators:
     async def decide_producer(
         self, transactional_id: str, decision: Callable[..., Outcome[Producer | None]]
     ) -> Producer:
-        """Take a decision on the shard, the context and `new_id`, a new producer id.
+        """Run a decision that may need a new producer id, which it gets as `new_id`.
 
-        It gets one only if it asks for one.
+        The decision first runs without one. If it returns NEW_ID_NEEDED, it runs again with an id.
         """
         new_id: ProducerId | None = None
-        while (
-            producer := await self.decide(transactional_id, partial(decision, new_id=new_id))
-        ) is NEW_ID_NEEDED:
+        while True:
+            producer = await self.decide(transactional_id, partial(decision, new_id=new_id))
+            if producer is not NEW_ID_NEEDED:
+                return producer
             new_id = await self._producer_ids.take()
-        return producer
 
     async def add_partitions(
         self,
@@ -150,18 +151,17 @@ class TransactionCoordinators:
         verify_only: bool = False,
         waits: bool = False,
     ) -> Mapping[TopicPartition, ErrorCode]:
-        """Take partitions into a transaction, all or none, or only say which are in it.
+        """Add partitions to a transaction, all or none. Return an error code for each.
 
-        `waits`: see `decide`.
+        Args:
+            verify_only: Add nothing, and only report which partitions are in the transaction.
+            waits: Wait for the previous transaction to end, as `decide` does.
         """
-        known = {one: self._metadata.image.partition(one) is not None for one in partitions}
-        if not all(known.values()):
-            return {
-                one: ErrorCode.operation_not_attempted
-                if known[one]
-                else ErrorCode.unknown_topic_or_partition
-                for one in partitions
-            }
+        unknown = {each for each in partitions if self._metadata.image.partition(each) is None}
+        if unknown:
+            errors = dict.fromkeys(partitions, ErrorCode.operation_not_attempted)
+            return errors | dict.fromkeys(unknown, ErrorCode.unknown_topic_or_partition)
+
         wanted = frozenset(partitions)
         try:
             if verify_only:

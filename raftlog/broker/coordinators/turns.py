@@ -1,5 +1,7 @@
-"""Turns: decisions about one key are taken one after the other, each after the records of the last
-are committed.
+"""Serializes the decisions about each key.
+
+A *turn* is a lock on one key. It lasts from a decision until its records are committed or have
+failed, so each decision sees the records of the previous one. Turns are granted in arrival order.
 """
 
 from __future__ import annotations
@@ -14,8 +16,8 @@ WAITING_MAX: Final = 10_000  # Requests per key, as many as a large group has me
 WAIT_MS_MAX: Final = 5_000  # As long as a write may take.
 
 
-class _Line:
-    """The turns of one key: how many are being taken, of which kind, and who is next."""
+class _KeyQueue:
+    """The turns of one key: how many are running, whether they are pipelined, and which wait."""
 
     __slots__ = ("is_pipelined", "taken_count", "waiting")
 
@@ -26,34 +28,34 @@ class _Line:
 
 
 class KeyTurns:
-    """Begin a turn with `enter`, and end it with `leave` when its records are committed or have
-    failed.
+    """The turns of all keys of a partition. Begin a turn with `enter`, and end it with `leave`.
 
-    Pipelined turns of a key may overlap each other. No other turn overlaps any.
+    Pipelined turns of a key may overlap each other. Any other turn has the key to itself.
     """
 
     def __init__(self) -> None:
-        self._lines: dict[str, _Line] = {}
+        self._queues: dict[str, _KeyQueue] = {}
 
     def try_enter(self, key: str, *, is_pipelined: bool = False) -> bool:
-        """Begin a turn if that is possible at once."""
-        line = self._lines.get(key)
-        if line is None:
-            self._lines[key] = _Line(is_pipelined=is_pipelined)
+        """Begin a turn if that needs no wait. Return True if it has begun."""
+        queue = self._queues.get(key)
+        if queue is None:
+            self._queues[key] = _KeyQueue(is_pipelined=is_pipelined)
             return True
-        if is_pipelined and line.is_pipelined and not line.waiting:
-            line.taken_count += 1
+        if is_pipelined and queue.is_pipelined and not queue.waiting:
+            queue.taken_count += 1
             return True
         return False
 
     async def enter(self, key: str, *, is_pipelined: bool = False) -> None:
         """Begin a turn, after all that were asked for earlier.
 
-        Raises CoordinatorNotAvailable if it takes too long; see `close`.
+        Raises CoordinatorNotAvailable if too many requests wait or the wait times out, and the
+        error that is given to `close`.
         """
         if self.try_enter(key, is_pipelined=is_pipelined):
             return
-        waiting = self._lines[key].waiting
+        waiting = self._queues[key].waiting
         if len(waiting) >= WAITING_MAX:
             raise CoordinatorNotAvailable(f"{len(waiting)} requests wait for {key}")
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -63,7 +65,8 @@ class KeyTurns:
                 await turn
         except BaseException as error:
             if turn.done() and not turn.cancelled() and turn.exception() is None:
-                self.leave(key)  # The turn had just begun.
+                # The turn was granted just before the interruption, so pass it on.
+                self.leave(key)
             if isinstance(error, TimeoutError):
                 raise CoordinatorNotAvailable(
                     f"the last change of {key} is not committed yet"
@@ -72,26 +75,27 @@ class KeyTurns:
 
     def leave(self, key: str) -> None:
         """End a turn, and let the next one begin. Does nothing after `close`."""
-        line = self._lines.get(key)
-        if line is None:
+        queue = self._queues.get(key)
+        if queue is None:
             return
-        line.taken_count -= 1
-        while line.waiting:
-            turn, is_pipelined = line.waiting[0]
-            if line.taken_count and not (is_pipelined and line.is_pipelined):
+        queue.taken_count -= 1
+        while queue.waiting:
+            turn, is_pipelined = queue.waiting[0]
+            if queue.taken_count and not (is_pipelined and queue.is_pipelined):
                 return
-            line.waiting.popleft()
+            queue.waiting.popleft()
             if not turn.done():
-                line.taken_count += 1
-                line.is_pipelined = is_pipelined
+                queue.taken_count += 1
+                queue.is_pipelined = is_pipelined
                 turn.set_result(None)
-        if not line.taken_count:
-            del self._lines[key]
+        if not queue.taken_count:
+            del self._queues[key]
 
     def close(self, error: ApiError) -> None:
         """Raise `error` in all calls of `enter` that wait."""
-        lines = self._lines
-        self._lines = {}
-        for turn, _ in (waiting for line in lines.values() for waiting in line.waiting):
-            if not turn.done():
-                turn.set_exception(error)
+        queues = self._queues
+        self._queues = {}
+        for queue in queues.values():
+            for turn, _ in queue.waiting:
+                if not turn.done():
+                    turn.set_exception(error)

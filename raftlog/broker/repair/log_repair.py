@@ -123,6 +123,13 @@ class LogRepair:
             log.damage.confirm(offsets, found.reason)
             raise RepairPostponed(f"{segment.path()} is left as it is")
 
+        await self._restore_segment(segment, found, offsets, reason)
+
+    async def _restore_segment(
+        self, segment: Segment, found: Inspection, offsets: range, reason: str | None
+    ) -> None:
+        """Rewrite an inspected segment if that helps, rebuild its indexes, and open its offsets."""
+        log = self.log
         missing = found.missing
         if found.problem is not None:
             log.damage.confirm(offsets, found.problem)
@@ -300,7 +307,7 @@ class LogRepair:
             offset = log.offsets_of(log.segments.holding(offset)).stop
 
     def _require_damage(self) -> None:
-        """Raise RepairPostponed if the damaged offsets or the log were deleted during an `await`."""
+        """Raise RepairPostponed if the damaged offsets or the log have been deleted meanwhile."""
         if not self.log.damage.ranges or self.log.segments.is_abandoned:
             raise RepairPostponed("the log has changed")
 

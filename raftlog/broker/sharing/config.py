@@ -17,8 +17,8 @@ from raftlog.core.metadata.records import RESOURCE_GROUP
 from raftlog.core.sharing.records_in_flight import Rules
 from raftlog.ids import GroupId, TopicName
 
-DEAD_LETTERS_FROM: Final = 2  # The level of share.version.
-GROUPS_KNOWN_MAX: Final = 10_000  # The group that was seen first makes room for another one.
+DEAD_LETTERS_FROM: Final = 2  # The first level of share.version that has dead letters.
+GROUPS_KNOWN_MAX: Final = 10_000  # When the cache is full, its oldest group is evicted.
 
 
 class ShareConfig(Struct, frozen=True, kw_only=True):
@@ -29,13 +29,21 @@ class ShareConfig(Struct, frozen=True, kw_only=True):
     copies_dead_letters: bool = False
 
 
+class _Cached(Struct, frozen=True):
+    """A group's configs, and the metadata from which they were computed."""
+
+    overrides: Mapping[str, str]
+    level: int
+    config: ShareConfig
+
+
 class ShareConfigs:
-    """The configs of all groups, as they are now."""
+    """The current configs of all share groups."""
 
     def __init__(self, settings: Settings, metadata: MetadataFollower) -> None:
         self._settings = settings
         self._metadata = metadata
-        self._known: dict[GroupId, tuple[Mapping[str, str], int, ShareConfig]] = {}
+        self._known: dict[GroupId, _Cached] = {}
 
     def reconfigure(self, settings: Settings) -> None:
         self._settings = settings
@@ -43,22 +51,18 @@ class ShareConfigs:
 
     def of(self, group: GroupId) -> ShareConfig:
         image = self._metadata.image
-        overrides, level = (
-            image.configs.get((RESOURCE_GROUP, group), EMPTY),
-            image.features.get(SHARE_VERSION_FEATURE, 0),
-        )
+        overrides = image.configs.get((RESOURCE_GROUP, group), EMPTY)
+        level = image.features.get(SHARE_VERSION_FEATURE, 0)
         known = self._known.get(group)
-        if known is None or known[0] is not overrides or known[1] != level:
-            if known is None and len(self._known) >= GROUPS_KNOWN_MAX:
-                del self._known[next(iter(self._known))]
-            known = self._known[group] = (
-                overrides,
-                level,
-                share_config(
-                    self._settings, overrides, has_dead_letters=level >= DEAD_LETTERS_FROM
-                ),
-            )
-        return known[2]
+        if known is not None and known.overrides is overrides and known.level == level:
+            return known.config
+
+        if known is None and len(self._known) >= GROUPS_KNOWN_MAX:
+            del self._known[next(iter(self._known))]
+        has_dead_letters = level >= DEAD_LETTERS_FROM
+        config = share_config(self._settings, overrides, has_dead_letters=has_dead_letters)
+        self._known[group] = _Cached(overrides, level, config)
+        return config
 
 
 def share_config(
@@ -67,6 +71,7 @@ def share_config(
     """Return the configs of a group with these overrides."""
     config = ShareGroupConfig.of(settings, overrides)
     dead_letter_topic = config.dead_letter_topic if has_dead_letters else ""
+    is_read_committed = config.isolation_level == "read_committed"
     return ShareConfig(
         rules=Rules(
             lock_ms=config.record_lock_duration_ms,
@@ -75,9 +80,7 @@ def share_config(
             may_renew=config.renew_acknowledge_enable,
             has_dead_letters=bool(dead_letter_topic),
         ),
-        isolation=Isolation.READ_COMMITTED
-        if config.isolation_level == "read_committed"
-        else Isolation.READ_UNCOMMITTED,
+        isolation=Isolation.READ_COMMITTED if is_read_committed else Isolation.READ_UNCOMMITTED,
         offset_reset=config.auto_offset_reset,
         dead_letter_topic=dead_letter_topic,
         copies_dead_letters=config.copies_dead_letters,

@@ -1,11 +1,13 @@
-"""Dead letters: records that a share group has given up go into a topic of their own, with headers
-that say why.
+"""Writes the records that a share group has given up to its dead-letter topic.
+
+Each dead letter has headers that say where the record came from, and why it was given up.
+
+A record counts as finished only after its dead letter is written. So dead letters are written at
+least once: a new leader repeats what the previous one may not have finished. If a write fails for
+good, the records are logged and still count as finished, as in Kafka. Otherwise one wrong setting
+would stop the group.
 
 Source: KIP-1191.
-
-They are written at least once: a new leader repeats what the last one may not have finished. If
-they can't be written, they are logged and count as finished all the same, as in Kafka. Otherwise
-one wrong setting would stop the group.
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ REJECTED: Final = "Offset rejected by client."  # The texts of Kafka.
 TOO_MANY_DELIVERIES: Final = "Offset delivery count exceeded the threshold."
 
 _Letter: TypeAlias = tuple[Offset, DeadLetters]
-"""One record, and those that were given up with it."""
+"""The offset of one record, and the range of given-up records to which it belongs."""
 
 logger = logging.getLogger(__name__)
 
@@ -78,11 +80,13 @@ class DeadLetterWriter:
         )
         self.login = self._channels.login
         self._background = BackgroundTasks()
-        # Each has one task. Their records in flight bound the lists.
+        # Each share partition here has one task. Its limit of records in flight bounds its list.
         self._queued: dict[SharePartitionLeader, list[DeadLetters]] = {}
         self._originals = Originals(replicas)
         self._building = asyncio.Lock()  # One batch at a time, because its originals may be large.
-        self.written_count = self.failed_count = 0  # Records.
+        # Both count records.
+        self.written_count = 0
+        self.failed_count = 0
 
     async def close(self) -> None:
         """Stop. The next leaders write what is left."""
@@ -93,7 +97,7 @@ class DeadLetterWriter:
     def put_aside(
         self, partition: SharePartitionLeader, dead_letters: Sequence[DeadLetters]
     ) -> None:
-        """Write records to the group's topic for dead letters. After that they are finished."""
+        """Queue records for the group's dead-letter topic. They are finished after the write."""
         if partition not in self._queued:
             self._background.spawn(
                 self._write_queued(partition), name=f"writing dead letters of {partition.key}"
@@ -101,18 +105,22 @@ class DeadLetterWriter:
         self._queued.setdefault(partition, []).extend(dead_letters)
 
     async def _write_queued(self, partition: SharePartitionLeader) -> None:
-        """Write all that has come together, until nothing is left or another leader has to."""
+        """Write the queued records, until none are left or this broker has lost the partition."""
         try:
             while queued := self._queued[partition]:
                 self._queued[partition] = []
-                left = (
-                    (offset, one) for one in sorted(queued) for offset in range(one.first, one.end)
+                remaining = (
+                    (offset, given_up)
+                    for given_up in sorted(queued)
+                    for offset in range(given_up.first, given_up.end)
                 )
                 letters: list[_Letter] = []
-                while partition.is_current and (
-                    letters := [*letters, *islice(left, RECORDS_MAX - len(letters))]
-                ):
+                while partition.is_current:
+                    letters = [*letters, *islice(remaining, RECORDS_MAX - len(letters))]
+                    if not letters:
+                        break
                     count = await self._write_some(partition, letters)
+                    # The leadership may have changed during the write.
                     if partition.is_current:
                         for first, end in _ranges(letters[:count]):
                             partition.archive(first, end)
@@ -122,16 +130,17 @@ class DeadLetterWriter:
             del self._queued[partition]
 
     async def _write_some(self, partition: SharePartitionLeader, letters: Sequence[_Letter]) -> int:
-        """Write one batch with the first letters, or give them up.
+        """Write one batch with the first letters, or log that they can't be written.
 
-        Return how many these are: none while the archive is waited for.
+        Return how many letters are handled. That is 0 if the archive can't deliver an original
+        record, and the caller then tries again.
         """
         topic = partition.config().dead_letter_topic
         count = len(letters)
         try:
             await self._prepare(topic)
             batch, count = await self._batch(partition, topic, letters)
-            await self._insist(topic, partition.partition.name.partition, batch)
+            await self._append_with_retries(topic, partition.partition.name.partition, batch)
             self.written_count += count
         except StoreError:
             await asyncio.sleep(PAUSE_MS / 1000)
@@ -151,9 +160,9 @@ class DeadLetterWriter:
         return count
 
     async def _prepare(self, topic: TopicName) -> None:
-        """Check that the topic takes dead letters, and create it if that is allowed.
+        """Check that the topic accepts dead letters, and create it if that is allowed.
 
-        Raises InvalidTopic and what the controller answers.
+        Raises InvalidTopic, and the errors of the controller.
         """
         settings = self._settings
         image = self._metadata.image
@@ -164,9 +173,8 @@ class DeadLetterWriter:
                 "and not with '__'"
             )
         if topic in image.topics:
-            if not TopicConfig.resolve(
-                settings, image.topic_configs(topic)
-            ).errors_deadletterqueue_group_enable:
+            config = TopicConfig.resolve(settings, image.topic_configs(topic))
+            if not config.errors_deadletterqueue_group_enable:
                 raise InvalidTopic(
                     "it does not take dead letters: errors.deadletterqueue.group.enable is false"
                 )
@@ -175,6 +183,10 @@ class DeadLetterWriter:
             raise InvalidTopic(
                 "it does not exist, and errors.deadletterqueue.auto.create.topics.enable is false"
             )
+        await self._create(topic)
+
+    async def _create(self, topic: TopicName) -> None:
+        """Create a dead-letter topic, and wait until this broker's metadata has it."""
         configs = {
             "errors.deadletterqueue.group.enable": "true",
             "message.timestamp.type": "CreateTime",
@@ -190,8 +202,9 @@ class DeadLetterWriter:
         answer = await self._controller.request(
             ApiKey.CREATE_TOPICS, fields, timeout_ms=REQUEST_TIMEOUT_MS
         )
-        if answer.topics[0].error_code not in (ErrorCode.none, ErrorCode.topic_already_exists):
-            raise error_for(answer.topics[0].error_code, answer.topics[0].error_message)
+        result = answer.topics[0]
+        if result.error_code not in (ErrorCode.none, ErrorCode.topic_already_exists):
+            raise error_for(result.error_code, result.error_message)
         await self._metadata.wait_for(
             lambda image: topic in image.topics, timeout_ms=REQUEST_TIMEOUT_MS
         )
@@ -201,9 +214,8 @@ class DeadLetterWriter:
     ) -> tuple[bytes, int]:
         """Return a batch with the first letters, and their number. Raises ApiError, StoreError."""
         copies = partition.config().copies_dead_letters
-        size_bytes_max = TopicConfig.resolve(
-            self._settings, self._metadata.image.topic_configs(topic)
-        ).max_message_bytes
+        topic_configs = self._metadata.image.topic_configs(topic)
+        size_bytes_max = TopicConfig.resolve(self._settings, topic_configs).max_message_bytes
         records: list[Record] = []
         size_bytes = 0
         now_ms = self._clock.wall_ms()
@@ -219,7 +231,7 @@ class DeadLetterWriter:
                     )
                     record_bytes = bare_bytes + len(key or b"") + len(value or b"")
                     if record_bytes > size_bytes_max:
-                        # The headers say where it is.
+                        # Leave out an original that is too large. The headers say where it is.
                         key = None
                         value = None
                         record_bytes = bare_bytes
@@ -230,33 +242,30 @@ class DeadLetterWriter:
                     if len(records) % RECORDS_PER_SLICE == 0:
                         await asyncio.sleep(0)
             except StoreError:
+                # Write the letters that are ready. The next batch retries the others.
                 if not records:
                     raise
             finally:
                 self._originals.trim()
         return encode_batch(records), len(records)
 
-    async def _insist(self, topic: TopicName, source: int, batch: bytes) -> None:
-        """Append a batch to the partition for dead letters of a partition.
+    async def _append_with_retries(self, topic: TopicName, source: int, batch: bytes) -> None:
+        """Append a batch to the dead-letter partition for the partition number `source`.
 
-        Raises ApiError after several attempts.
+        Raises the last error after ATTEMPTS_MAX attempts, or at once if it is not retriable.
         """
         for attempt in range(ATTEMPTS_MAX):
             try:
                 return await self._append(topic, source, batch)
             except RaftlogError as error:
-                if attempt + 1 == ATTEMPTS_MAX or (
-                    isinstance(error, ApiError) and not error.retriable
-                ):
+                is_permanent = isinstance(error, ApiError) and not error.retriable
+                if is_permanent or attempt + 1 == ATTEMPTS_MAX:
                     raise
             await asyncio.sleep(PAUSE_MS * 2**attempt / 1000)
 
     async def _append(self, topic: TopicName, source: int, batch: bytes) -> None:
-        partitions = (
-            self._metadata.image.topics[topic].partitions
-            if topic in self._metadata.image.topics
-            else {}
-        )
+        topics = self._metadata.image.topics
+        partitions = topics[topic].partitions if topic in topics else {}
         if not partitions:
             raise NotLeaderOrFollower("the topic does not exist")
         name = TopicPartition(topic, source % len(partitions))
@@ -268,10 +277,11 @@ class DeadLetterWriter:
             if isinstance(appended, asyncio.Future):
                 await appended
             return
+
         data: list[dict[str, Any]] = [
             {
                 "name": topic,
-                "topic_id": self._metadata.image.topics[topic].topic_id,
+                "topic_id": topics[topic].topic_id,
                 "partition_data": [{"index": name.partition, "records": batch}],
             }
         ]
@@ -290,10 +300,17 @@ class DeadLetterWriter:
 
 
 def _ranges(letters: Sequence[_Letter]) -> list[Range]:
+    """Return the offsets of the letters, with consecutive ones merged into ranges."""
     ranges: list[Range] = []
+    first = 0
+    end = None
     for offset, _ in letters:
-        first = ranges.pop()[0] if ranges and ranges[-1][1] == offset else offset
-        ranges.append((first, offset + 1))
+        if offset == end:
+            ranges.pop()
+        else:
+            first = offset
+        end = offset + 1
+        ranges.append((first, end))
     return ranges
 
 

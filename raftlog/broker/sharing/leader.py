@@ -1,9 +1,14 @@
 """One share partition on the leader of its partition.
 
-It loads the stored state, has the records in flight, lets their locks end, and stores every change.
-One write is under way at a time, and the next one has all that has changed meanwhile. Fetches that
-find nothing wait here. They are woken one after the other, in the order in which they came, as long
-as something is available.
+The leader loads the stored state, tracks the records in flight, expires their locks, and stores the
+changes with the share coordinator.
+
+An acknowledgement is answered only after it is stored. If that write fails, the member gets the
+error. A change that no member waits for, such as an expired lock, takes effect at once, and its
+write is retried. One write is open at a time, and the next one has all changes made meanwhile.
+
+Fetches that find no records wait here. They are woken one at a time, in arrival order, as long as
+records are available.
 """
 
 from __future__ import annotations
@@ -50,10 +55,11 @@ from raftlog.errors import (
 from raftlog.ids import Offset
 from raftlog.protocol.batches import parse_header
 
-LOOK_EVERY_MS: Final = 60_000  # A waiting fetch has ended long before.
-RECORD_BYTES_MIN: Final = 64  # So much is read for each record that a member wants, at least.
+WATCH_MS_MAX: Final = 60_000  # The longest wait for new data. A waiting fetch ends long before.
+RECORD_BYTES_MIN: Final = 64  # At least this much is read for each record that a member wants.
 READ_BYTES_MIN: Final = 32 * 1024
-# In 1 ms. If a member gets one record of a large batch, others need not be as large.
+# This takes 1 ms. The limit is needed because one record of a large batch inflates the estimated
+# size of a record.
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
 RETRY_PAUSE_MS: Final = 500  # After the coordinator has not answered.
 CLOSE_MS_MAX: Final = 2_000
@@ -74,7 +80,7 @@ class ShareCounts(Struct):
 
 
 class DataWatch(Waiter):
-    """Waits for `awaited_bytes` more of committed records in a partition."""
+    """Waits until a partition has `awaited_bytes` more bytes of committed records."""
 
     __slots__ = ("_awaited_bytes", "_on_data", "_partition")
 
@@ -129,16 +135,18 @@ class SharePartitionLeader:
         self._state_epoch = 0
         self.records: RecordsInFlight | None = None  # None until the state is loaded.
         self.error: ApiError | None = None  # Why it can't be used any more.
-        self._record_bytes = RECORD_BYTES_MIN
-        self._waiting: dict[asyncio.Future[None], None] = {}
-        # Done when there is more in the log. None if nobody waits for that.
+        self._record_bytes = RECORD_BYTES_MIN  # The estimated size of a record.
+        self._waiting: dict[asyncio.Future[None], None] = {}  # The fetches, in arrival order.
+        # Done when the log has new records. None if no fetch waits for them.
         self._data: asyncio.Future[None] | None = None
         self._timer: Timer | None = None
         self._timer_ms = 0
-        # Members wait for these.
+        # Unstored acknowledgements, each with the future that its member waits for.
         self._decided: list[tuple[list[Range], asyncio.Future[ApiError | None]]] = []
-        self._changed: list[Range] = []  # These count already.
-        self._must_store = False  # Also without ranges: the start may have moved.
+        # Unstored changes that are already in effect.
+        self._changed: list[Range] = []
+        # A write may be needed even without ranges, because the start offset may have moved.
+        self._must_store = False
         self._retry: Timer | None = None  # Repeats a write that has failed.
         # Not None while the stored state is being compared with this one.
         self._verified: asyncio.Future[None] | None = None
@@ -165,11 +173,11 @@ class SharePartitionLeader:
 
     @property
     def is_idle(self) -> bool:
-        """True if nothing would be lost without this object."""
+        """True if this object can be dropped without losing anything."""
         is_waited_for = not all(woken.done() for woken in self._waiting)
-        return not (is_waited_for or self._decided or self._must_store) and (
-            self.records is None or self.records.is_quiet
-        )
+        if is_waited_for or self._decided or self._must_store:
+            return False
+        return self.records is None or self.records.is_quiet
 
     def retire(self, error: ApiError) -> None:
         """Stop. Waiting fetches get an error, and so do acknowledgements that wait for a write."""
@@ -190,7 +198,7 @@ class SharePartitionLeader:
         self.wake()
 
     async def settled(self) -> None:
-        """Return when all is stored."""
+        """Return when no write is running."""
         await self._writing.settled()
 
     async def close(self) -> None:
@@ -199,7 +207,8 @@ class SharePartitionLeader:
             with suppress(TimeoutError):
                 async with asyncio.timeout(CLOSE_MS_MAX / 1000):
                     await self._writing.settled()
-        finally:  # A stop that is out of time cancels this.
+        finally:
+            # This must also run if the node's shutdown times out and cancels the wait.
             self.retire(NotLeaderOrFollower("this broker is stopping"))
             self._writing.abandon()
         await self._writing.close()
@@ -212,6 +221,7 @@ class SharePartitionLeader:
         """
         while self.is_current:
             try:
+                # This comes first, because `read` replaces the stored leader epoch that it needs.
                 await forget_lost_records(
                     self.key, self.partition, self._states, self._leader_epoch
                 )
@@ -225,7 +235,7 @@ class SharePartitionLeader:
                 )
                 await asyncio.sleep(RETRY_PAUSE_MS / 1000)
             except ApiError as error:
-                self.retire(_known(error))
+                self.retire(_member_error(error))
             except StorageError as error:
                 self.retire(KafkaStorageError(str(error)))
             else:
@@ -239,18 +249,21 @@ class SharePartitionLeader:
         )
         records.log_ends_at(self.partition.log.log_end_offset)
         self._stored_start = stored.start_offset
-        if stored.start_offset < 0:  # The next leader must begin at the same offset.
+
+        # Store where a new group begins, so that the next leader begins at the same offset.
+        if stored.start_offset < 0:
             self._store([])
-        self._put_aside([(records.start, records.end)])
+        # The previous leader may not have written all its dead letters.
+        self._queue_dead_letters([(records.start, records.end)])
         self.wake()
 
     def verify(self) -> asyncio.Future[None] | None:
-        """Retire if the stored state was reset or deleted.
+        """Begin to check the stored state, and retire if it was reset or deleted.
 
-        Return a future that is done then or otherwise, or None if nothing is loaded.
+        Return a future that is done when the check has ended, or None if nothing is loaded.
 
-        That happens while the group is empty, and nobody tells this broker. It may still have the
-        session of a member that hangs.
+        An administrator can reset the state while the group is empty, and this broker is not told.
+        It may still hold the old state, because of the session of a member that hangs.
         """
         if self._verified is None and self.records is not None and self.is_current:
             self._verified = asyncio.get_running_loop().create_future()
@@ -268,9 +281,10 @@ class SharePartitionLeader:
                 await asyncio.sleep(RETRY_PAUSE_MS / 1000)
                 continue
             except ApiError as error:
-                self.retire(_known(error))
+                self.retire(_member_error(error))
             else:
-                # A new group may have the same epoch.
+                # A group that was deleted and created again may have the same state epoch, so the
+                # start offset is compared too.
                 if stored.state_epoch != self._state_epoch or stored.start_offset < stored_start:
                     self.retire(
                         NotLeaderOrFollower(f"the offset of share partition {self.key} was reset")
@@ -291,8 +305,9 @@ class SharePartitionLeader:
     # --- Waiting fetches ---
 
     def wait(self, woken: asyncio.Future[None]) -> None:
-        """Set the result of `woken` when a record may be available, and no fetch that has come
-        before wants it.
+        """Queue a fetch.
+
+        `woken` is done when a record may be available that no earlier fetch wants.
         """
         self._waiting[woken] = None
         self.wake()
@@ -301,9 +316,9 @@ class SharePartitionLeader:
         self._waiting.pop(woken, None)
 
     def wake(self) -> None:
-        """Wake the fetch that has waited longest if something is available.
+        """Wake the fetch that has waited longest, if a record is available.
 
-        It must call this again when it has taken what it wants.
+        That fetch must call `wake` again after it has acquired its records.
         """
         if not self._waiting:
             return
@@ -319,14 +334,13 @@ class SharePartitionLeader:
             self._data = self.watch(self._data_arrived)
 
     def watch(self, on_data: Callable[[], None], *, size_bytes: int = 1) -> asyncio.Future[None]:
-        """Call `on_data` when the partition has so many more bytes for members, or has another
-        leader.
+        """Call `on_data` when members can read `size_bytes` more bytes, or the leader changes.
 
-        The result can be cancelled.
+        Cancel the returned future to stop the watch.
         """
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         watch = DataWatch(self.partition, self.config().isolation, on_data, size_bytes)
-        self.partition.purgatory.park(watch, future, wait_ms_max=LOOK_EVERY_MS)
+        self.partition.purgatory.park(watch, future, wait_ms_max=WATCH_MS_MAX)
         return future
 
     def _data_arrived(self) -> None:
@@ -352,7 +366,7 @@ class SharePartitionLeader:
         return offset if offset is not None and offset < end else None
 
     def bytes_for(self, record_count: int) -> int:
-        """Return how much to read for so many records."""
+        """Return how many bytes to read for `record_count` records."""
         return min(max(self._record_bytes * record_count, READ_BYTES_MIN), READ_BYTES_MAX)
 
     def acquire(
@@ -376,19 +390,20 @@ class SharePartitionLeader:
             aborted=fetched.aborted,
         )
         if acquired.ranges:
-            self._record_bytes = max(
-                len(acquired.batches) * 5 // (4 * acquired.record_count), RECORD_BYTES_MIN
-            )
+            # Estimate the next read from this one, with a margin of 25 %.
+            estimate_bytes = len(acquired.batches) * 5 // (4 * acquired.record_count)
+            self._record_bytes = max(estimate_bytes, RECORD_BYTES_MIN)
             self._counts.deliveries += acquired.record_count
             self._set_timer(now_ms + rules.lock_ms)
         elif self.records.start > self._stored_start:
-            # There were only control records. Otherwise the group would seem to lag behind.
+            # There were only control records. Store the new start, or the group would seem to lag.
             self._store([])
         return acquired
 
     def oldest_age_ms(self) -> int:
-        """Return the age of the first record that is not finished, or 0 if there is none, or if it
-        is not in memory.
+        """Return the age of the first unfinished record.
+
+        Return 0 if there is none, or if it is not in memory.
         """
         log = self.partition.log
         start = -1 if self.records is None else self.records.start
@@ -410,12 +425,12 @@ class SharePartitionLeader:
     def acknowledge(
         self, member: str, acknowledged: Sequence[Acknowledged]
     ) -> asyncio.Future[ApiError | None] | None:
-        """Take what a member says of its records.
+        """Apply a member's acknowledgements.
 
-        Return a future that is done when it is stored, with the error if that fails.
+        Return a future that is done when they are stored. Its result is the error if the write
+        fails. Return None if nothing has to be stored.
 
-        Return None if nothing has to be stored. Raises InvalidRecordState, InvalidRequest,
-        NotLeaderOrFollower.
+        Raises InvalidRecordState, InvalidRequest, NotLeaderOrFollower.
         """
         if self.records is None or not self.is_current:
             raise self.not_current()
@@ -432,7 +447,7 @@ class SharePartitionLeader:
         return future
 
     def release(self, member: str | None = None) -> None:
-        """Take back the records whose lock has ended, or all those of a member that has left."""
+        """Release the records whose lock has expired, or all records of a member that has left."""
         if self.records is None or self.error is not None:
             return
         now_ms = self._clock.expiry_ms()
@@ -444,7 +459,7 @@ class SharePartitionLeader:
             self.wake()
 
     def archive(self, first: Offset, end: Offset) -> None:
-        """Finish records that are in the topic for dead letters."""
+        """Mark records as finished after their dead letters are handled."""
         if self.records is not None and self.error is None:
             self._store(self.records.archive(first, end))
             self.wake()
@@ -474,20 +489,22 @@ class SharePartitionLeader:
         self._writing.wake()
 
     async def _write(self) -> None:
-        """Write until nothing has changed."""
+        """Write changes until none are left, or until a write fails and no member waits."""
         while self.error is None:
-            (decided, self._decided), (changed, self._changed) = (
-                (self._decided, []),
-                (self._changed, []),
-            )
+            decided = self._decided
+            changed = self._changed
+            self._decided = []
+            self._changed = []
             self._must_store = False
+
+            # The members get this error if the write is cancelled or raises.
             error: ApiError | None = CoordinatorNotAvailable("the state was not stored")
             try:
-                error = await self._write_once(
-                    [*changed, *(one for ranges, _ in decided for one in ranges)]
-                )
+                acknowledged = [each for ranges, _ in decided for each in ranges]
+                error = await self._write_once([*changed, *acknowledged])
             finally:
                 self._written(decided, changed, error)
+
             if error is not None and error.code is not ErrorCode.coordinator_not_available:
                 self.retire(error)
             if not self._decided and (error is not None or not self._must_store):
@@ -504,7 +521,7 @@ class SharePartitionLeader:
             await self._states.write(self.key, write)
         except ApiError as error:
             logger.info("the state of share partition %s could not be stored: %s", self.key, error)
-            return _known(error)
+            return _member_error(error)
         self._stored_start = max(self._stored_start, snapshot.start)
         return None
 
@@ -514,19 +531,23 @@ class SharePartitionLeader:
         changed: list[Range],
         error: ApiError | None,
     ) -> None:
+        """Answer the members after a write. If it has failed, schedule a retry of `changed`."""
         assert self.records is not None
         for ranges, future in decided:
             self.records.stored(ranges, has_failed=error is not None)
             _answer(future, error)
         if error is None:
-            self._put_aside([*changed, *(one for ranges, _ in decided for one in ranges)])
+            acknowledged = [each for ranges, _ in decided for each in ranges]
+            self._queue_dead_letters([*changed, *acknowledged])
         else:
             self._changed = changed + self._changed
             self._must_store = True
-            # There may be no next change: records that were given up can fill the window.
+            # Do not rely on the next change to cause a write. There may be none, because records
+            # that were given up can fill the window of records in flight.
             if self._retry is None and self.is_current:
                 self._retry = self._clock.call_later(RETRY_PAUSE_MS, self._write_again)
-            if self.is_current and (deadline_ms := self.records.next_deadline_ms()) is not None:
+            deadline_ms = self.records.next_deadline_ms() if self.is_current else None
+            if deadline_ms is not None:
                 self._set_timer(deadline_ms)
         self.wake()
 
@@ -535,14 +556,14 @@ class SharePartitionLeader:
         if self._must_store:
             self._writing.wake()
 
-    def _put_aside(self, ranges: Sequence[Range]) -> None:
+    def _queue_dead_letters(self, ranges: Sequence[Range]) -> None:
         assert self.records is not None
         dead_letters = self.records.take_dead_letters(ranges)
         if dead_letters:
             self._on_dead_letters(self, dead_letters)
 
 
-def _known(error: ApiError) -> ApiError:
+def _member_error(error: ApiError) -> ApiError:
     """Return what members expect in place of a share coordinator's error."""
     return NotLeaderOrFollower(str(error)) if error.code in _FENCED else error
 

@@ -1,6 +1,6 @@
-"""Reads the records that dead letters copy.
+"""Reads the original records whose keys and values are copied into dead letters.
 
-Many letters come from one batch, so the last batches stay unpacked.
+Many dead letters come from the same batch, so the most recent batches are cached, decompressed.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from raftlog.protocol.batches import BatchHeader, parse_header
 from raftlog.protocol.partial_batches import key_and_value, place_records
 from raftlog.storage.segments.unpacking import unpack
 
-# The unpacked batches that are kept while no letters are being built.
+# The limits of the cache. It may exceed them while dead letters are being built.
 KEPT_BYTES_MAX: Final = 16 * 1024 * 1024
 KEPT_BATCHES_MAX: Final = 64
 
@@ -36,7 +36,7 @@ Original: TypeAlias = tuple[bytes | None, bytes | None]
 
 NO_ORIGINAL: Final[Original] = (None, None)
 
-# In one leader epoch, an offset has one record.
+# The partition and its leader epoch. Within one epoch, the record at an offset does not change.
 _Source: TypeAlias = tuple[TopicId, int, LeaderEpoch]
 
 logger = logging.getLogger(__name__)
@@ -50,25 +50,24 @@ class _Unpacked:
         self.source = source
         self.header = header
         self._content = content
-        self._offsets, self._bodies = array("q"), array("q")
+        self._offsets = array("q")
+        self._bodies = array("q")
         for record in place_records(header, content) if content else ():
             self._offsets.append(record.offset)
             self._bodies.append(record.body)
         self.size_bytes = len(content) + 2 * self._offsets.itemsize * len(self._offsets)
 
     def original(self, offset: Offset) -> Original:
-        at = bisect_left(self._offsets, offset)
-        return (
-            key_and_value(self._content, self._bodies[at])
-            if at < len(self._offsets) and self._offsets[at] == offset
-            else NO_ORIGINAL
-        )
+        index = bisect_left(self._offsets, offset)
+        if index == len(self._offsets) or self._offsets[index] != offset:
+            return NO_ORIGINAL
+        return key_and_value(self._content, self._bodies[index])
 
 
 class Originals:
     """The original records of all share partitions of a broker.
 
-    One task at a time may use it, and calls `trim` when it is done.
+    Only one task at a time may use it. That task calls `trim` when it is done.
     """
 
     def __init__(self, replicas: ReplicaManager) -> None:
@@ -78,17 +77,16 @@ class Originals:
     async def find(self, leader: SharePartitionLeader, offset: Offset) -> Original:
         """Return a record, or NO_ORIGINAL if it was deleted or its batch can't be opened.
 
-        Raises ApiError if the log can't be read, and StoreError if the record is in the archive,
-        which is slow or down.
+        Raises ApiError if the log can't be read. Raises StoreError if the record is in the archive
+        and the archive is slow or down.
         """
         partition = leader.partition
         source = (partition.topic_id, partition.name.partition, partition.leader_epoch)
         for kept in self._kept:
-            if (
-                kept.source == source
-                and kept.header.base_offset <= offset <= kept.header.last_offset
-            ):
+            has_offset = kept.header.base_offset <= offset <= kept.header.last_offset
+            if kept.source == source and has_offset:
                 return kept.original(offset)
+
         try:
             batch = await self._read(leader, offset)
         except NotLeaderOrFollower:  # The log may only have moved to another disk during the read.
@@ -98,6 +96,7 @@ class Originals:
         header = parse_header(batch)
         if header.is_control:
             return NO_ORIGINAL
+
         self.trim()
         try:
             unpacked = await unpack(
@@ -107,7 +106,7 @@ class Originals:
             logger.warning(
                 "%s: dead letters of offsets %d to %d get no key and value: %s",
                 partition.name,
-                header[0],
+                header.base_offset,
                 header.last_offset,
                 error,
             )
@@ -116,26 +115,22 @@ class Originals:
         return unpacked.original(offset)
 
     async def _read(self, leader: SharePartitionLeader, offset: Offset) -> Buffer:
-        """Return the batch with an offset, or nothing."""
+        """Return the batch that contains an offset, or no bytes."""
 
-        def is_remote() -> bool:
-            return (
-                leader.partition.log.earliest_offset
-                <= offset
-                < leader.partition.log.log_start_offset
-            )
+        def is_archived() -> bool:
+            log = leader.partition.log
+            return log.earliest_offset <= offset < log.log_start_offset
 
         batch: Buffer = b""
         try:
-            batch = in_memory(
-                (await read_log(leader, self._replicas, offset, size_bytes_max=1)).records
-            )
+            fetched = await read_log(leader, self._replicas, offset, size_bytes_max=1)
+            batch = in_memory(fetched.records)
         except (CorruptMessage, KafkaStorageError) as error:
-            if not is_remote():
+            if not is_archived():
                 raise
             if isinstance(error, CorruptMessage):  # The broker has logged which object is damaged.
                 return b""
-        if not len(batch) and is_remote():
+        if not len(batch) and is_archived():
             raise StoreError(
                 f"the archive has not delivered offset {offset} of {leader.partition.name}"
             )

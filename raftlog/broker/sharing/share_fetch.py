@@ -1,6 +1,4 @@
-"""One fetch of a member: takes the next records of its share partitions, or waits until there are
-some.
-"""
+"""Serves one fetch of a member: acquires the next records, or waits until there are some."""
 
 from __future__ import annotations
 
@@ -19,14 +17,14 @@ from raftlog.errors import ApiError, OffsetOutOfRange, error_for
 from raftlog.ids import Offset
 
 LOADING_PAUSE_S: Final = 0.1
-# In one go. Long aborted transactions have nothing for members.
+# A limit for one attempt, because a long aborted transaction has no records for members.
 READS_WITHOUT_RECORDS_MAX: Final = 100
 
 
 class ShareFetch(Struct, frozen=True, kw_only=True):
-    """What a member wants.
+    """The parameters of a member's fetch.
 
-    `is_strict`: not more than `count_max` records, even if a batch has more.
+    With `is_strict`, the member gets at most `count_max` records, even if a batch has more.
     """
 
     member: str
@@ -52,30 +50,27 @@ async def serve(
 ) -> Results:
     """Return the records that the member gets, and errors.
 
-    Wait for one of them as long as the fetch allows.
+    Wait until there is a record or an error, for at most the fetch's `wait_ms_max`.
     """
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + fetch.wait_ms_max / 1000
     while True:
         is_last = loop.time() >= deadline_s
-        if (
-            not is_last
-            and fetch.size_bytes_min > 1
-            and (missing_bytes := await _missing_bytes(fetch, partitions, replicas)) > 0
-        ):
-            # What it has already is not counted yet.
+        missing_bytes = 0
+        if not is_last and fetch.size_bytes_min > 1:
+            missing_bytes = await _missing_bytes(fetch, partitions, replicas)
+        if missing_bytes > 0:
+            # The records of a share partition that is loading are not counted, so check again soon.
             is_loading = any(partition.records is None for partition in partitions)
-            await _wait_for_bytes(
-                partitions,
-                missing_bytes,
-                min(deadline_s, loop.time() + LOADING_PAUSE_S) if is_loading else deadline_s,
-            )
+            until_s = min(deadline_s, loop.time() + LOADING_PAUSE_S) if is_loading else deadline_s
+            await _wait_for_bytes(partitions, missing_bytes, until_s)
             continue
+
         try:
             results = await _take(fetch, partitions, replicas)
         finally:
             for partition in partitions:
-                partition.wake()  # Others may take what is left.
+                partition.wake()  # The next waiting fetch may acquire what is left.
         if results or is_last:
             return results
         await _wait(partitions, deadline_s)
@@ -93,7 +88,7 @@ async def _wait(partitions: Sequence[SharePartitionLeader], deadline_s: float) -
     except asyncio.CancelledError:
         for partition in partitions:
             partition.stop_waiting(woken)
-            partition.wake()  # It may have been this one's turn.
+            partition.wake()  # This fetch may have been woken already, so wake the next one.
         raise
     finally:
         timer.cancel()
@@ -104,7 +99,7 @@ async def _wait(partitions: Sequence[SharePartitionLeader], deadline_s: float) -
 async def _wait_for_bytes(
     partitions: Sequence[SharePartitionLeader], size_bytes: int, deadline_s: float
 ) -> None:
-    """Return when one of the partitions has got so many bytes, or at the deadline."""
+    """Return when one of the partitions has `size_bytes` more bytes, or at the deadline."""
     woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     timer = asyncio.get_running_loop().call_at(deadline_s, _end, woken)
     parked = [
@@ -172,6 +167,7 @@ async def _take_from(
         if not len(fetched.records):
             return None
         await _check(partition, in_memory(fetched.records), offset)
+        # The leadership or the log may have changed during the read and the check.
         if not partition.is_current:
             raise partition.not_current()
         if partition.partition.log is not log or log.segments.changes != changes:
@@ -187,12 +183,13 @@ async def _take_from(
 
 
 async def _check(partition: SharePartitionLeader, batches: Buffer, offset: Offset) -> None:
-    """The group passes the offsets that these batches leave out, and never comes back to them.
+    """Check the batches for damage before they are delivered. Raises ApiError.
 
-    Raises ApiError.
+    The group skips the offsets that these batches leave out, and never returns to them. So a gap
+    must not be the result of damage.
     """
     log = partition.partition.log
-    if offset >= log.log_start_offset:  # The archive checks its own.
+    if offset >= log.log_start_offset:  # Records from the archive are checked when they are read.
         await log.check(batches, start_offset=offset, end_offset=partition.partition.high_watermark)
 
 
@@ -203,7 +200,7 @@ async def read_log(
     *,
     size_bytes_max: int,
 ) -> Fetched:
-    """Read the log. Raises ApiError."""
+    """Read the log from `offset` on, without waiting for new records. Raises ApiError."""
     limits = FetchLimits(
         wait_ms_max=0,
         size_bytes_min=0,
@@ -215,7 +212,7 @@ async def read_log(
         (FetchTarget(partition.key.topic_id, partition.key.partition, offset, size_bytes_max),),
     )
     fetched = (results if isinstance(results, list) else await results)[0]
-    # Records may have been deleted meanwhile.
+    # An offset out of range is not an error here: the records may have been deleted meanwhile.
     if fetched.error_code and fetched.error_code is not OffsetOutOfRange.code:
         raise error_for(fetched.error_code)
     return fetched
@@ -224,9 +221,9 @@ async def read_log(
 async def _missing_bytes(
     fetch: ShareFetch, partitions: Sequence[SharePartitionLeader], replicas: ReplicaManager
 ) -> int:
-    """Return how much is missing to `size_bytes_min`.
+    """Return how many bytes are missing to reach `size_bytes_min`.
 
-    Nothing is if the response would have an error.
+    Return 0 if the response would have an error, so that it is sent at once.
     """
     missing_bytes = fetch.size_bytes_min
     for partition in partitions:

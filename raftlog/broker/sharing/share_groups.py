@@ -1,5 +1,7 @@
-"""The share groups that fetch from this broker: their sessions, and the share partitions of the
-partitions that it leads.
+"""The share groups that fetch from this broker: their sessions and their share partitions.
+
+A share partition is loaded at its first fetch. It is dropped when this broker loses the leadership,
+or when its group has no sessions here and nothing of it is left to store.
 """
 
 from __future__ import annotations
@@ -31,11 +33,11 @@ from raftlog.errors import (
 )
 from raftlog.ids import GroupId
 
-GROUPS_COUNTED_MAX: Final = 10_000  # The group that was seen first makes room for another one.
-# For the coordinator, in a session's first fetch of a partition. Then records are delivered without
-# its answer.
+GROUPS_COUNTED_MAX: Final = 10_000  # Beyond this, the counters of the oldest group are evicted.
+# A session's first fetch of a partition waits this long for the share coordinator to confirm the
+# state. After that, records are delivered without the confirmation.
 VERIFY_WAIT_MS: Final = 1_000
-FORGET_PAUSE_MS: Final = 500  # Between two looks at share partitions that are still busy.
+FORGET_PAUSE_MS: Final = 500  # How often to check share partitions that are still busy.
 
 
 class Connection(Protocol):
@@ -72,7 +74,7 @@ class ShareGroups:
         self._background = BackgroundTasks()
 
     def start(self) -> None:
-        """Follow the metadata from now on. The replicas must do so already."""
+        """Subscribe to the metadata. The replica manager must have subscribed before."""
         self._metadata.subscribe(self._metadata_changed)
 
     async def close(self) -> None:
@@ -85,7 +87,7 @@ class ShareGroups:
         return self._partitions.values()
 
     def lock_ms(self, group: GroupId) -> int:
-        """Return for how long a member has its records."""
+        """Return how long a member holds the lock on its records."""
         return self._config(group).rules.lock_ms
 
     # --- Sessions ---
@@ -99,9 +101,9 @@ class ShareGroups:
         *,
         sessions_max: int,
     ) -> ShareSession:
-        """Open a session in place of the member's last one.
+        """Open a session, which replaces the member's previous one.
 
-        It ends with the connection. Raises ShareSessionLimitReached.
+        The session ends when the connection closes. Raises ShareSessionLimitReached.
         """
         former = self.sessions.get(group, member)
         if former is not None:
@@ -123,7 +125,7 @@ class ShareGroups:
         return self.sessions.advance(group, member, epoch)
 
     def end_session(self, session: ShareSession) -> None:
-        """Take back the member's records."""
+        """End a session, and release the member's records."""
         self._detach(session)
         if not self.sessions.close(session):
             return
@@ -146,12 +148,14 @@ class ShareGroups:
     ) -> Mapping[Place, Delivered]:
         """Return the records that a member gets, and errors.
 
-        Wait for one of them as long as the fetch allows.
+        Wait until there is a record or an error, for at most the fetch's `wait_ms_max`.
         """
         if session.new_places:
             await self._verify(session, [place for place in places if place in session.new_places])
-        if session not in self._connections:  # It has ended. Nobody would take its records back.
+        # The session may have ended meanwhile. Its end would not release records acquired later.
+        if session not in self._connections:
             return {}
+
         results: dict[Place, Delivered] = {}
         partitions: list[SharePartitionLeader] = []
         for place in places:
@@ -168,16 +172,15 @@ class ShareGroups:
         return results
 
     async def _verify(self, session: ShareSession, places: Sequence[Place]) -> None:
-        """Make sure that a member that has joined after a reset of its group's offsets does not get
-        records by the old ones.
+        """Check that the loaded share partitions still match their stored state.
+
+        A member that joins after a reset of its group's offsets must not get records from the old
+        offsets.
         """
         session.new_places.difference_update(places)
         known = (self._partitions.get(SharePartition(session.group, *place)) for place in places)
-        running = [
-            verified
-            for partition in known
-            if partition is not None and (verified := partition.verify()) is not None
-        ]
+        checks = (partition.verify() for partition in known if partition is not None)
+        running = [check for check in checks if check is not None]
         if running:
             await asyncio.wait(running, timeout=VERIFY_WAIT_MS / 1000)
 
@@ -188,20 +191,19 @@ class ShareGroups:
         acknowledged: Mapping[Place, Sequence[Acknowledged]],
         refused: Mapping[Place, ApiError] = EMPTY,
     ) -> asyncio.Future[Mapping[Place, ApiError | None]]:
-        """Take what a member says of its records.
+        """Apply a member's acknowledgements.
 
-        The result has the error of each partition, or None, when all is stored.
-
-        The errors in `refused` are part of it.
+        The future is done when they are stored. Its result has the error of each partition, or
+        None, and includes the errors in `refused`.
         """
         results: dict[Place, ApiError | None] = dict(refused)
         storing: dict[Place, asyncio.Future[ApiError | None]] = {}
-        for place, those in acknowledged.items():
+        for place, ranges in acknowledged.items():
             results[place] = None
-            if not those:
+            if not ranges:
                 continue
             try:
-                future = self._existing(SharePartition(group, *place)).acknowledge(member, those)
+                future = self._existing(SharePartition(group, *place)).acknowledge(member, ranges)
             except ApiError as error:
                 results[place] = error
             else:
@@ -246,6 +248,7 @@ class ShareGroups:
         """
         known = self._partitions.get(key)
         if known is None:
+            # If this broker is not the leader, the member needs that error instead.
             self._replicas.require_leader(key.topic_id, key.partition)
             raise UnknownTopicOrPartition(
                 f"no member of {key.group_id} fetches partition {key.partition} of topic "
@@ -257,9 +260,8 @@ class ShareGroups:
 
     def _metadata_changed(self, _: MetadataImage, delta: MetadataDelta) -> None:
         if delta.changed_partitions or delta.deleted_topics:
-            for partition in [
-                partition for partition in self._partitions.values() if not partition.is_current
-            ]:
+            outdated = [each for each in self._partitions.values() if not each.is_current]
+            for partition in outdated:
                 self._drop(partition)
 
     def _drop(self, partition: SharePartitionLeader) -> None:
@@ -281,27 +283,24 @@ class ShareGroups:
         Wait for those with locks, dead letters or changes to store.
         """
         try:
-            while left := self._left_by(group):
-                for partition in left:
+            while unused := self._unused_partitions(group):
+                for partition in unused:
                     await partition.settled()
                     is_needed = partition.is_current and not partition.is_idle
-                    if (
-                        self._partitions.get(partition.key) is partition
-                        and not is_needed
-                        and not self.sessions.has_members(group)
-                    ):
+                    # During the wait, the partition may have been replaced, or a member joined.
+                    is_same = self._partitions.get(partition.key) is partition
+                    if is_same and not is_needed and not self.sessions.has_members(group):
                         self._drop(partition)
-                if self._left_by(group):
+                if self._unused_partitions(group):
                     await asyncio.sleep(FORGET_PAUSE_MS / 1000)
         finally:
             self._forgetting.discard(group)
 
-    def _left_by(self, group: GroupId) -> list[SharePartitionLeader]:
-        return (
-            []
-            if self.sessions.has_members(group)
-            else [partition for key, partition in self._partitions.items() if key.group_id == group]
-        )
+    def _unused_partitions(self, group: GroupId) -> list[SharePartitionLeader]:
+        """Return the share partitions of a group if it has no members here, or else none."""
+        if self.sessions.has_members(group):
+            return []
+        return [partition for key, partition in self._partitions.items() if key.group_id == group]
 
 
 async def _settled(

@@ -111,7 +111,8 @@ class TransactionVerifier:
         if topic is None:
             return NO_NODE
         number = partition_of(transactional_id, len(topic.partitions))
-        return topic.partitions[number].leader
+        leader: NodeId = topic.partitions[number].leader
+        return leader
 
 
 def _producer_error(code: ErrorCode, *, knows_abortable: bool) -> ErrorCode:
