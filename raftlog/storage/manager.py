@@ -1,6 +1,10 @@
 """All partition logs of one node, except the metadata log, which belongs to the quorum.
 
-Start reading in directory.py.
+`LogManager` chooses the log directory for each operation, and takes a directory offline when its
+disk fails. The work itself is done in directories/directory.py.
+
+A startup first checks all directories, then locks them, and only then opens their logs. So a wrong
+directory is refused before any log is changed.
 """
 
 from __future__ import annotations
@@ -40,16 +44,16 @@ logger = logging.getLogger(__name__)
 class LogManager:
     """The log directories of one node.
 
-    Each partition's log is in one of them; a new one goes where the fewest are, but not to a
-    cordoned one.
+    Each partition's log is in one of them. A new log goes to the directory with the fewest logs.
+    Cordoned directories are used only if no other is online.
 
     A directory that fails goes offline with its logs. The others continue.
     """
 
     def __init__(self, environment: Environment, settings: Settings) -> None:
-        # Gets a directory that has just gone offline.
+        # Called with a directory that has just gone offline.
         self.on_failure: Callable[[LogDirectory], object] = lambda _directory: None
-        # Where logs go that are still to be created.
+        # The directories for logs that are not created yet.
         self.preferred: dict[TopicPartition, LogDirectory] = {}
         self._metadata_directory = settings.metadata_directory if settings.is_controller else None
         handles = OpenFiles(environment.files)
@@ -81,7 +85,7 @@ class LogManager:
 
     @property
     def can_continue(self) -> bool:
-        """False if no directory is left, or if that of the metadata log of this controller failed."""
+        """False if all directories have failed, or the one with this controller's metadata log."""
         return bool(self.online) and all(
             directory.path != self._metadata_directory for directory in self.offline
         )
@@ -95,7 +99,7 @@ class LogManager:
     def reconfigure(self, settings: Settings) -> None:
         """Apply new settings.
 
-        Those that are defaults of topics reach the logs through `Log.reconfigure`.
+        Settings that are topic defaults reach the logs through `Log.reconfigure` instead.
         """
         for directory in self.directories:
             directory.reconfigure(settings)
@@ -105,31 +109,32 @@ class LogManager:
     async def open(self, cluster_id: str, node_id: NodeId) -> None:
         """Open all directories and their logs.
 
-        One that can't be read or written is offline; the others open.
+        A directory that can't be read or written goes offline, and the others open.
 
         Raises WrongDirectory before anything changes, and StorageError if the node can't start
-        without a directory, each with one line. Nothing stays open then.
+        without a failed directory. Each message is one line. Nothing stays open after an error.
         """
-        self._refuse_twins()
+        self._refuse_duplicate_paths()
         paths = [directory.path for directory in self.directories]
         for path in inventory.unexpected_blanks(self._files, paths, now_ms=self._clock.wall_ms()):
             raise WrongDirectory(inventory.blank_problem(path))
         is_new = not any(self._was_used(path) for path in paths)
         try:
             for directory in self.directories:
-                with self._failing(directory):
+                with self._offline_on_error(directory):
                     directory.check(cluster_id, node_id)
             self._refuse_clones()
-            # New ones last: they are created.
+            # Lock new directories last. Locking creates them, and that should not happen if another
+            # node turns out to use an existing one.
             for directory in sorted(self.online, key=lambda directory: directory.id == NO_UUID):
-                with self._failing(directory):
+                with self._offline_on_error(directory):
                     directory.lock()
             for directory in self.online:
-                with self._failing(directory):
+                with self._offline_on_error(directory):
                     await directory.open(cluster_id, node_id)
             self.log_trust.begin(is_new=is_new)
             for directory in self.online:
-                with self._failing(directory):
+                with self._offline_on_error(directory):
                     await directory.write_inventory(self.log_trust.inventory_of(directory))
         except BaseException:
             self.abandon()
@@ -141,7 +146,7 @@ class LogManager:
         except StorageError:
             return True
 
-    def _refuse_twins(self) -> None:
+    def _refuse_duplicate_paths(self) -> None:
         paths: dict[str, str] = {}
         for directory in self.directories:
             path = os.path.realpath(directory.path)
@@ -154,17 +159,17 @@ class LogManager:
     def _refuse_clones(self) -> None:
         paths: dict[DirectoryId, str] = {}
         for directory in self.online:
-            if (
-                directory.id != NO_UUID
-                and paths.setdefault(directory.id, directory.path) != directory.path
-            ):
+            if directory.id == NO_UUID:
+                continue
+            first_path = paths.setdefault(directory.id, directory.path)
+            if first_path != directory.path:
                 raise WrongDirectory(
-                    f"{paths[directory.id]} and {directory.path} are copies of one log directory: "
+                    f"{first_path} and {directory.path} are copies of one log directory: "
                     "keep only the newer one in log.dirs"
                 )
 
     @contextlib.contextmanager
-    def _failing(self, directory: LogDirectory) -> Iterator[None]:
+    def _offline_on_error(self, directory: LogDirectory) -> Iterator[None]:
         """Take the directory offline after a disk error.
 
         Raise the error if the node can't start without it.
@@ -200,13 +205,14 @@ class LogManager:
     # --- creating and deleting logs ---------------------------------------------------------------
 
     def is_offline(self, directory_id: DirectoryId) -> bool:
-        """True if a log in this directory can't be reached now.
+        """True if a log in the directory with this id can't be reached.
 
-        False for an id that no directory has, if all are known.
+        An unknown id counts as offline only while there is an offline directory whose id could not
+        be read.
         """
-        if directory_id.int < RESERVED_UUIDS_MAX or any(
-            directory.id == directory_id for directory in self.online
-        ):
+        if directory_id.int < RESERVED_UUIDS_MAX:
+            return False
+        if any(directory.id == directory_id for directory in self.online):
             return False
         return any(directory.id in (directory_id, NO_UUID) for directory in self.offline)
 
@@ -218,17 +224,18 @@ class LogManager:
         *,
         directory_id: DirectoryId = DIRECTORY_UNASSIGNED,
     ) -> Log:
-        """Return a new log, or the one that this topic has already, reconfigured.
+        """Return a new log, or the existing log of this topic with the new config.
 
-        One of another topic is deleted first.
+        A log with the same name and another topic id is deleted first.
 
-        A new log goes to the directory that `preferred` names, or to that with this id, if it is
-        online. Raises KafkaStorageError if no directory is left, and FilesHeld if a former log is
-        still in the way.
+        A new log goes to the directory that `preferred` names, or else to the one with
+        `directory_id`, if that directory is online. Raises KafkaStorageError if no directory is
+        left, and FilesHeld if a former log still has the name.
         """
         log = self.logs.get(name)
         if log is not None and log.topic_id not in (topic_id, NO_UUID):
             self.delete(name)
+        # If a directory fails, it goes offline and the next one is tried.
         while usable := self.online:
             assigned = next(
                 (directory for directory in usable if directory.id == directory_id), None
@@ -257,45 +264,39 @@ class LogManager:
 
     def rival_of(self, name: TopicPartition) -> TopicPartition | None:
         """Return a log that may be in the way of a new one, on a disk that ignores case."""
-        return next(
-            (rival for directory in self.online if (rival := directory.rival_of(name)) is not None),
-            None,
-        )
+        for directory in self.online:
+            rival = directory.rival_of(name)
+            if rival is not None:
+                return rival
+        return None
 
     def delete(self, name: TopicPartition) -> None:
-        """Take a log out of use at once, by renaming its directory, and remove its files in the
-        background.
+        """Delete a log: rename its directory at once, and remove its files in the background.
 
-        A missing log is fine. If the disk refuses the new name, the log directory goes offline.
+        A missing log is ignored. If the rename fails, the log directory goes offline.
         """
         self._take_out(name, LogDirectory.delete)
 
     def set_aside(self, name: TopicPartition, directory: LogDirectory | None = None) -> None:
-        """Take a log out of use, but keep its files: as in Kafka, its directory gets the suffix
-        `-stray`.
+        """Take a log out of use, but keep its files in a directory with Kafka's suffix `-stray`.
 
-        This is for a log that the metadata does not know: if the metadata was lost, the records are
-        not.
+        This is for a log that the metadata does not know. If the metadata was lost, the records can
+        still be recovered.
         """
         self._take_out(name, LogDirectory.set_aside, directory)
 
     def directory_at(self, path: str) -> LogDirectory | None:
         """Return the directory with this absolute path."""
-        return next(
-            (
-                directory
-                for directory in self.directories
-                if os.path.abspath(directory.path) == os.path.abspath(path)
-            ),
-            None,
-        )
+        for directory in self.directories:
+            if os.path.abspath(directory.path) == os.path.abspath(path):
+                return directory
+        return None
 
     def keep_one(self, name: TopicPartition, directory_id: DirectoryId) -> None:
-        """If several directories have a log, set aside all but one, if possible that in the
-        directory with this id.
+        """If several directories have a log, set aside all but one.
 
-        This happens after a crash at the end of a move, or if a disk comes back after its replicas
-        were replaced.
+        The one in the directory with this id stays, if there is one. Duplicates arise after a crash
+        at the end of a move, or if a disk comes back after its replicas were replaced.
         """
         found = sorted(
             (directory for directory in self.online if name in directory.logs),
@@ -334,7 +335,7 @@ class LogManager:
         await self._checkpoint(LogDirectory.checkpoint_recovery_points, self.online)
 
     async def flush(self, names: Collection[TopicPartition], *, within_ms: int) -> None:
-        """Flush those of these logs whose turn comes in time.
+        """Flush these logs, but begin no further flush after `within_ms`.
 
         An error takes a directory offline.
         """
@@ -384,6 +385,6 @@ class LogManager:
 
 
 def _consequence(partitions: int, *, are_others: bool) -> str:
-    return f"{partitions} partition{'s are' if partitions != 1 else ' is'} offline" + (
-        ", the others continue" if are_others else ""
-    )
+    subject = "1 partition is" if partitions == 1 else f"{partitions} partitions are"
+    others = ", the others continue" if are_others else ""
+    return f"{subject} offline{others}"

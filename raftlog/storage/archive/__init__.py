@@ -1,1 +1,10 @@
-"""Part of `storage`."""
+"""Reads the objects of an archive, for brokers, tools and the restore.
+
+Start with archived_cluster.py. The formats of the objects are in core/archive, and the object
+stores are in storage/stores.
+
+archived_cluster.py    the owner, the cluster's states and deleted topics; takes an archive over
+archived_backups.py    the backups of partitions, and the brokers' progress reports
+archived_moments.py    the moments to which a cluster can be restored
+archived_segments.py   checks that the store has the objects of a remote segment
+"""

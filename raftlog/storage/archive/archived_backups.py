@@ -1,8 +1,9 @@
-"""Reads the copies of partitions and the brokers' progress from an archive.
+"""Reads the backups of partitions and the brokers' progress reports from an archive.
 
-Brokers and the restore share this.
+A backup consists of pieces, which have the records, and a head, which lists the pieces. A head is
+used only if it is intact and all its pieces are there. Otherwise an older head is used.
 
-Each function raises StoreError.
+Brokers and the restore share this module. Each function raises StoreError.
 """
 
 from __future__ import annotations
@@ -32,18 +33,21 @@ from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import TopicId
 from raftlog.storage.stores.limits import LIST_BYTES_MAX, get_limited
 
-KEYS_PER_SLICE: Final = 100  # About a millisecond.
+KEYS_PER_SLICE: Final = 100  # Parsed in one turn of the event loop, in about a millisecond.
 ATTEMPTS_MAX: Final = 10  # A running broker adds and deletes objects between two requests.
 
 
 async def list_backups(store: ObjectStore, prefix: str = BACKUPS) -> dict[ArchiveName, Listing]:
-    """Return the objects of each copy."""
+    """Return the objects of each backup."""
     found: dict[ArchiveName, dict[tuple[Stamp, str], int]] = {}
     count = 0
     async for stored in store.list(prefix):
-        if (parsed := backups.parse_key(stored.key)) is not None:
-            found.setdefault(parsed[0], {})[parsed[1:]] = stored.size_bytes
-        if (count := count + 1) % KEYS_PER_SLICE == 0:
+        parsed = backups.parse_key(stored.key)
+        if parsed is not None:
+            name, stamp, suffix = parsed
+            found.setdefault(name, {})[stamp, suffix] = stored.size_bytes
+        count += 1
+        if count % KEYS_PER_SLICE == 0:
             await asyncio.sleep(0)
     return dict(found)
 
@@ -53,19 +57,17 @@ async def list_backup(store: ObjectStore, name: ArchiveName) -> Listing:
 
 
 async def get_head(store: ObjectStore, name: ArchiveName, stamp: Stamp) -> Head:
-    return Head.decode(
-        name, stamp, await get_limited(store, backup_key(name, stamp) + HEAD, LIST_BYTES_MAX)
-    )
+    content = await get_limited(store, backup_key(name, stamp) + HEAD, LIST_BYTES_MAX)
+    return Head.decode(name, stamp, content)
 
 
 async def read_head(
     store: ObjectStore, name: ArchiveName, listing: Listing, *, notice: Callable[[str], None]
 ) -> Head | None:
-    """Return the newest head that is whole and has all its pieces.
+    """Return the newest head that is intact and has all its pieces.
 
-    `notice` gets a line for each newer one.
-
-    Return None if the copy has no head, and raise ObjectDamaged if it has no usable one.
+    `notice` gets a line for each newer head that was skipped. Return None if the backup has no
+    head. Raises ObjectDamaged if it has no usable one.
     """
     problems: list[str] = []
     for stamp in head_stamps(listing):
@@ -74,7 +76,7 @@ async def read_head(
         except ObjectDamaged as error:
             problems.append(str(error))
             continue
-        # A listing may lack what was written while it was made.
+        # A listing may lack objects that were written while it was made, so list again.
         if head.missing(listing) is not None:
             listing = await list_backup(store, name)
         if (piece := head.missing(listing)) is None:
@@ -100,7 +102,7 @@ def _described(name: ArchiveName, piece: Piece) -> str:
 async def read_progress(
     store: ObjectStore, *, notice: Callable[[str], None]
 ) -> dict[tuple[TopicId, int], Position]:
-    """Return the last that brokers have said about each partition, by topic id and index."""
+    """Return the last reported position of each partition, by topic id and partition index."""
     return positions_of(await read_reports(store, notice=notice))
 
 
@@ -113,7 +115,7 @@ async def read_reports(store: ObjectStore, *, notice: Callable[[str], None]) -> 
                 if key not in found and progress.parse_key(key) is not None:
                     found[key] = await _read_progress(store, key, notice)
         except ObjectMissing:
-            continue
+            continue  # A report was deleted after the listing. List again.
         return [each for each in found.values() if each is not None]
     raise StoreError(f"the archive lists objects below {PROGRESS} that it does not have")
 
@@ -122,9 +124,8 @@ async def _read_progress(
     store: ObjectStore, key: str, notice: Callable[[str], None]
 ) -> Progress | None:
     try:
-        return unpack(
-            key, await get_limited(store, key, LIST_BYTES_MAX), Progress, version=progress.VERSION
-        )
+        content = await get_limited(store, key, LIST_BYTES_MAX)
+        return unpack(key, content, Progress, version=progress.VERSION)
     except ObjectDamaged as error:
         notice(f"{error}. Records that were deleted lately may come back")
         return None

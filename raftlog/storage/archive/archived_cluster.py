@@ -1,8 +1,13 @@
-"""What an archive says about its cluster: the owner, the states, and the deleted topics.
+"""Reads what an archive says about its cluster: the owner, the states and the deleted topics.
 
-Brokers and the restore share this.
+The owner is named by a chain of numbered links. The link with the highest number counts. A cluster
+takes the archive over by creating the next link, and then reads the chain again to see whether it
+has won.
 
-Each function raises StoreError.
+The owner may delete an object between a listing and the read of that object. Then the reader lists
+again, up to `ATTEMPTS_MAX` times.
+
+Brokers and the restore share this module. Each function raises StoreError.
 """
 
 from __future__ import annotations
@@ -39,26 +44,25 @@ ATTEMPTS_MAX: Final = 10  # A running owner adds and deletes objects between two
 
 async def link_numbers(store: ObjectStore) -> list[int]:
     """Return the numbers of the links in ascending order."""
-    return sorted(
-        [
-            number
-            async for stored in store.list(OWNERS)
-            if (number := link_number(stored.key)) is not None
-        ]
-    )
+    numbers = [link_number(stored.key) async for stored in store.list(OWNERS)]
+    return sorted(number for number in numbers if number is not None)
+
+
+async def _read_link(store: ObjectStore, key: str) -> Link:
+    content = await get_limited(store, key, LINK_BYTES_MAX)
+    return unpack(key, content, Link, version=owners.VERSION)
 
 
 async def read_owner(store: ObjectStore) -> Link | None:
     """Return the newest link, or None if the store shows no archive."""
     for _ in range(ATTEMPTS_MAX):
         numbers = await link_numbers(store)
+        # Link 0 marks the store as an archive.
         if numbers[:1] != [0]:
             return None
         key = link_key(numbers[-1])
         try:
-            link = unpack(
-                key, await get_limited(store, key, LINK_BYTES_MAX), Link, version=owners.VERSION
-            )
+            link = await _read_link(store, key)
             if link.number != numbers[-1]:
                 raise ObjectDamaged(
                     f"{key} in the archive is damaged: it has the content of another object"
@@ -83,12 +87,7 @@ async def read_last_whole_link(store: ObjectStore, *, notice: Callable[[str], No
         with suppress(ObjectMissing):
             for number in reversed(await link_numbers(store)):
                 try:
-                    return unpack(
-                        link_key(number),
-                        await get_limited(store, link_key(number), LINK_BYTES_MAX),
-                        Link,
-                        version=owners.VERSION,
-                    )
+                    return await _read_link(store, link_key(number))
                 except ObjectDamaged as error:
                     notice(str(error))
             return None
@@ -96,47 +95,44 @@ async def read_last_whole_link(store: ObjectStore, *, notice: Callable[[str], No
 
 
 async def repair_links(store: ObjectStore) -> None:
-    """Make a chain usable whose first link is missing, or whose last one is damaged, so that
-    `take_over` can follow.
+    """Repair a chain whose first link is missing or whose last link is damaged.
+
+    After this, `take_over` can extend the chain.
     """
-    numbers, whole = (
-        await link_numbers(store),
-        await read_last_whole_link(store, notice=lambda _: None),
-    )
-    if whole is None:
+    numbers = await link_numbers(store)
+    intact = await read_last_whole_link(store, notice=lambda _: None)
+    if intact is None:
         return
     if numbers[0] != 0:
-        await add_link(store, replace(whole, number=0))
-    if whole.number < numbers[-1]:  # The damaged link may have begun a generation.
-        returns_to = whole.returns_to or whole.token
-        await add_link(
-            store,
-            replace(
-                whole,
-                number=numbers[-1] + 1,
-                generation=whole.generation + 1,
-                returns_to=returns_to,
-            ),
+        await add_link(store, replace(intact, number=0))
+    if intact.number < numbers[-1]:
+        # The damaged link may have begun a generation, so the new link counts one more.
+        repaired = replace(
+            intact,
+            number=numbers[-1] + 1,
+            generation=intact.generation + 1,
+            returns_to=intact.returns_to or intact.token,
         )
+        await add_link(store, repaired)
 
 
 async def add_link(store: ObjectStore, link: Link) -> None:
     """Try to add a link.
 
-    Only `read_owner` tells whether it counts: its number may be that of an old link which was
-    deleted.
+    Success does not prove ownership, because the number may be that of an old link which was
+    deleted. Only `read_owner` tells whether the link counts.
     """
     await store.create(link_key(link.number), pack(link, version=owners.VERSION))
 
 
 async def take_over(store: ObjectStore, *, cluster_id: str, now_ms: int, random: Random) -> Link:
-    """Give the archive to a new cluster, whose first metadata must have the result's
-    `first_record`.
+    """Make a new cluster the owner of the archive, and return its link.
 
-    The last call wins.
+    The first metadata of that cluster must have the link's `first_record`. If several clusters take
+    over, the last one wins.
 
-    From now on the former owner begins no upload and no deletion. So call this before reading what
-    is restored.
+    After this call, the former owner begins no upload and no deletion. So call it before reading
+    what is restored.
     """
     made = None
     for _ in range(ATTEMPTS_MAX):
@@ -146,6 +142,7 @@ async def take_over(store: ObjectStore, *, cluster_id: str, now_ms: int, random:
                 f"there is no archive: {link_key(0)} is missing. Check the address, "
                 "and that the drive is mounted"
             )
+        # The link of the previous attempt is the newest one, so the takeover has succeeded.
         if owner == made:
             return owner
         made = Link(
@@ -166,17 +163,16 @@ async def take_over(store: ObjectStore, *, cluster_id: str, now_ms: int, random:
 
 
 async def read_takes(store: ObjectStore, *, notice: Callable[[str], None]) -> dict[TopicId, Take]:
-    """Return the last use of `archive.claim=take` by a cluster that had each topic.
+    """Return, for each topic, the last use of `archive.claim=take` by a cluster that had it.
 
-    `notice` gets a line for each one that can't be read.
+    `notice` gets a line for each such object that can't be read.
     """
     owner = await read_last_whole_link(store, notice=lambda _: None)
     found = dict[TopicId, Take]()
     for key in map(take_key, () if owner is None else owner.takes):
         try:
-            take = unpack(
-                key, await get_limited(store, key, CLUSTER_BYTES_MAX), Take, version=takes.VERSION
-            )
+            content = await get_limited(store, key, CLUSTER_BYTES_MAX)
+            take = unpack(key, content, Take, version=takes.VERSION)
         except (ObjectMissing, ObjectDamaged) as error:
             notice(f"{error}. Without it, the records of two copies of the cluster may be mixed")
         else:
@@ -212,11 +208,10 @@ async def read_state(
             )
         for key in keys:
             try:
-                state = await in_slices(
-                    decode_state(key, await get_limited(store, key, CLUSTER_BYTES_MAX), only=only)
-                )
+                content = await get_limited(store, key, CLUSTER_BYTES_MAX)
+                state = await in_slices(decode_state(key, content, only=only))
             except ObjectMissing:
-                break
+                break  # The state was deleted after the listing. List again.
             except ObjectDamaged as error:
                 problems.append(str(error))
             else:
@@ -232,7 +227,7 @@ async def read_state(
 
 
 async def note_keys(store: ObjectStore) -> dict[TopicId, list[str]]:
-    """Return the keys of the notes of each topic. The newest comes first."""
+    """Return the keys of the notes about each deleted topic. The newest comes first."""
     found: dict[TopicId, list[str]] = {}
     async for stored in store.list(DELETED):
         if (topic_id := note_topic_id(stored.key)) is not None:
@@ -247,19 +242,18 @@ async def read_note(store: ObjectStore, key: str) -> DeletedTopic:
 async def read_deleted(store: ObjectStore, *, notice: Callable[[str], None]) -> list[DeletedTopic]:
     """Return the deleted topics that can be restored, the last deleted one first.
 
-    `notice` gets a line for each damaged note.
+    Several of them may have the same name. A state may still have one of them, if the archive
+    coordinator stopped between writing the note and the state.
 
-    Several may have one name. A state may still have one of them, if the keeper stopped between the
-    two writes.
+    `notice` gets a line for each damaged note.
     """
     notes = []
     for keys in (await note_keys(store)).values():
         try:
             notes.append(await read_note(store, keys[0]))
         except ObjectMissing:
-            continue  # Its time has just ended.
+            continue  # The note has expired since the listing.
         except ObjectDamaged as error:
             notice(f"{error}. Its deleted topic can't be restored")
-    return sorted(
-        (note for note in notes if note.topic.partitions), key=lambda note: note.key, reverse=True
-    )
+    restorable = [note for note in notes if note.topic.partitions]
+    return sorted(restorable, key=lambda note: note.key, reverse=True)

@@ -1,6 +1,6 @@
-"""Lists and reads the moments of an archive. Brokers and the tools share this.
+"""Lists and reads the moments of an archive: the points to which a cluster can be restored.
 
-Each function raises StoreError.
+Brokers and the tools share this module. Each function raises StoreError.
 """
 
 from __future__ import annotations

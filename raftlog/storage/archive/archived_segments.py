@@ -17,9 +17,9 @@ async def require_objects(
     log_bytes: int,
     listed_sizes: Mapping[str, int],
 ) -> None:
-    """Read the manifest, and compare the sizes of the other objects. Records are not read.
+    """Read the manifest, and check the sizes of the other objects. Records are not read.
 
-    `listed_sizes` from a listing save requests.
+    `listed_sizes` come from a listing. An object that has the expected size there needs no request.
     Raises ObjectMissing, ObjectDamaged, and StoreError if the store can't answer.
     """
     content = await get_limited(store, key + MANIFEST, MANIFEST_BYTES_MAX)

@@ -1,1 +1,7 @@
-"""Part of `storage`."""
+"""Log compaction. Start with cleaner.py.
+
+cleaner.py            the background task: chooses the next log, throttles, and checkpoints
+compaction_round.py   one round for one log: reads the keys, and rewrites the segments
+
+The rules for which records stay are in core/log/compaction.py.
+"""

@@ -1,9 +1,12 @@
-"""The log cleaner compacts the logs whose cleanup.policy has `compact`, one at a time, the dirtiest
-first.
+"""The log cleaner: compacts the logs whose `cleanup.policy` has `compact`.
 
-Each replica compacts its own log, so replicas have equal records, but not equal bytes.
-`cleaner-offset-checkpoint` says how far each log is clean. Source:
-https://kafka.apache.org/documentation/#compaction, KIP-354 (maximum lag).
+It compacts one log at a time, the dirtiest first. Each replica compacts its own log, so replicas
+have equal records, but not equal bytes. `cleaner-offset-checkpoint` says how far each log is clean.
+
+The high watermark is checkpointed before a round, and the cleaned offset after it. So a crash never
+hides the last record of a key, and an interrupted round is repeated.
+
+Source: https://kafka.apache.org/documentation/#compaction, KIP-354 (maximum lag).
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.background import lasting
 from raftlog.config.node import Settings
@@ -31,6 +34,14 @@ LOGS_PER_SLICE: Final = 32  # Checked between two turns of the event loop.
 BACKOFF_MS_MIN: Final = 10  # Also where log.cleaner.backoff.ms is 0: the cleaner must not spin.
 
 logger = logging.getLogger("raftlog.storage.cleaner")  # Operators set its level by this name.
+
+
+class _Candidate(NamedTuple):
+    """A log that is due for compaction."""
+
+    name: TopicPartition
+    log: Log
+    plan: LogToClean
 
 
 class LogCleaner:
@@ -57,12 +68,13 @@ class LogCleaner:
         self._logs = logs
         self._stable_offset = stable_offset
         self._is_everywhere = is_everywhere
-        # These get a round as soon as they may be purged, even without new records.
+        # Logs that have kept tombstones or markers because they could not be purged yet. They get a
+        # round as soon as purging is allowed, even without new records.
         self._postponed: set[Log] = set()
-        self.current: Log | None = None  # It is being compacted now.
+        self.current: Log | None = None  # The log that is being compacted.
         self._uncleanable: set[Log] = set()
         self._task: asyncio.Task[None] | None = None
-        # From this loop time on, the traffic so far is within the allowed rate.
+        # The loop time from which the disk traffic so far is within the allowed rate.
         self._spent_s = 0.0
 
     @property
@@ -105,10 +117,10 @@ class LogCleaner:
         found = await self._find_dirtiest()
         if found is None:
             return False
-        name, log, dirt = found
+        name, log, plan = found
         self.current = log
         try:
-            await self._clean(name, log, dirt)
+            await self._clean(name, log, plan)
         except RecordsDamaged:
             return False  # The repair comes first.
         except Abandoned:
@@ -130,11 +142,12 @@ class LogCleaner:
             "%s is not compacted any more until the next start: %s", log.directory, problem
         )
 
-    async def _find_dirtiest(self) -> tuple[TopicPartition, Log, LogToClean] | None:
+    async def _find_dirtiest(self) -> _Candidate | None:
         present = set(self._logs.logs.values())
         self._uncleanable &= present
         self._postponed &= present
-        best: tuple[TopicPartition, Log, LogToClean] | None = None
+
+        best: _Candidate | None = None
         for count, (name, log) in enumerate(list(self._logs.logs.items())):
             if count % LOGS_PER_SLICE == 0:
                 await asyncio.sleep(0)
@@ -147,12 +160,12 @@ class LogCleaner:
             ):
                 continue
             try:
-                dirt = await self._assess(name, log)
+                plan = await self._assess(name, log)
             except (StorageError, KafkaStorageError) as error:
                 self._logs.log_failed(log, error)
                 continue
-            if dirt is not None and (best is None or dirt.ratio > best[2].ratio):
-                best = name, log, dirt
+            if plan is not None and (best is None or plan.ratio > best.plan.ratio):
+                best = _Candidate(name, log, plan)
         return best
 
     async def _assess(self, name: TopicPartition, log: Log) -> LogToClean | None:
@@ -162,31 +175,31 @@ class LogCleaner:
             return None
         if log.compaction_limit is not None:
             stable_offset = min(stable_offset, log.compaction_limit)
-        dirt = await assess(
+        plan = await assess(
             log,
             cleaned_offset=self._logs.cleaned_offsets.get(name, log.log_start_offset),
             stable_offset=stable_offset,
             now_ms=self._environment.clock.trusted_wall_ms(),
             may_purge=self._is_everywhere(name) and not log.keeps_tombstones,
         )
-        is_due = dirt.dirty_bytes > 0 and (
-            dirt.is_overdue or dirt.ratio > log.config.min_cleanable_dirty_ratio
+        is_due = plan.dirty_bytes > 0 and (
+            plan.is_overdue or plan.ratio > log.config.min_cleanable_dirty_ratio
         )
-        return dirt if is_due or (dirt.may_purge and log in self._postponed) else None
+        return plan if is_due or (plan.may_purge and log in self._postponed) else None
 
-    async def _clean(self, name: TopicPartition, log: Log, dirt: LogToClean) -> None:
+    async def _clean(self, name: TopicPartition, log: Log, plan: LogToClean) -> None:
         started_ms = self._environment.clock.monotonic_ms()
-        cleaning = CompactionRound(
+        compaction = CompactionRound(
             log,
-            dirt,
+            plan,
             files=self._environment.files,
             clock=self._environment.clock,
             throttle=self,
             map_bytes_max=self._settings.log_cleaner_dedupe_buffer_size,
         )
         await self._checkpoint_committed(name)
-        clean_offset = await cleaning.run()
-        if cleaning.has_postponed:
+        clean_offset = await compaction.run()
+        if compaction.has_postponed:
             self._postponed.add(log)
         else:
             self._postponed.discard(log)
@@ -194,18 +207,18 @@ class LogCleaner:
         logger.info(
             "%s: compacted offsets %d to %d, %d bytes became %d, in %d ms",
             log.directory,
-            dirt.first_dirty_offset,
+            plan.first_dirty_offset,
             clean_offset,
-            cleaning.bytes_before,
-            cleaning.bytes_after,
+            compaction.bytes_before,
+            compaction.bytes_after,
             self._environment.clock.monotonic_ms() - started_ms,
         )
 
     async def _checkpoint_committed(self, name: TopicPartition) -> None:
-        """Bring a high watermark to disk that covers all records which the round may use.
+        """Checkpoint a high watermark that covers all records which the round may use.
 
-        Otherwise a start after a crash could hide the last record of a key, whose earlier records
-        are gone. A consumer that reads up to the high watermark would miss the key.
+        Otherwise the high watermark after a crash could be below the last record of a key, whose
+        earlier records are gone. A consumer that reads up to the high watermark would miss the key.
         """
         stable_offset = self._stable_offset(name) or 0
         high_watermark = max(stable_offset, self._logs.high_watermarks.get(name, 0))
@@ -214,9 +227,7 @@ class LogCleaner:
     async def spend(self, size_bytes: int) -> None:
         """Wait until the disk traffic is within log.cleaner.io.max.bytes.per.second."""
         now_s = asyncio.get_running_loop().time()
-        self._spent_s = (
-            max(self._spent_s, now_s)
-            + size_bytes / self._settings.log_cleaner_io_max_bytes_per_second
-        )
+        duration_s = size_bytes / self._settings.log_cleaner_io_max_bytes_per_second
+        self._spent_s = max(self._spent_s, now_s) + duration_s
         if self._spent_s > now_s:
             await asyncio.sleep(self._spent_s - now_s)

@@ -1,9 +1,16 @@
-"""Compaction of one log.
+"""One round of compaction for one log.
 
-A round reads the dirty part and remembers the last offset of each key. Then it copies the records
-that stay to new segments of at most `segment.bytes`, which replace the old ones, and merges those
-that have become small. It runs on the event loop in slices of about a millisecond; a thread takes
-the large compressed batches.
+Invariant: a record is removed in favour of a later one only if that later record is committed, on
+disk and intact. A round has these steps:
+
+1. Flush the log, and inspect the segments of the round for damage.
+2. Read the dirty part, and remember the last offset of each key.
+3. Copy the records that stay to new segments of at most `segment.bytes`. Each new segment is synced
+   before it replaces the old ones.
+4. Merge the segments that have become small.
+
+The round runs on the event loop, in slices of about a millisecond. A thread handles the large
+compressed batches. After a pause, the round raises `Abandoned` if the log has changed.
 """
 
 from __future__ import annotations
@@ -28,7 +35,8 @@ from raftlog.storage.segments.segment_checksums import Layout, with_gap
 from raftlog.storage.segments.segment_files import CLEANED
 from raftlog.storage.segments.unpacking import content_bytes_max, small_content
 
-# By one new segment: their files are renamed without a pause, 0.02 ms each.
+# The most segments that one new segment replaces. Their files are renamed without a pause, at 0.02
+# ms each.
 SEGMENTS_REPLACED_MAX: Final = 64
 BATCHES_PER_SLICE: Final = 64  # Small batches copied between two turns of the event loop.
 INT64_MAX: Final = 2**63 - 1
@@ -37,7 +45,7 @@ Result = TypeVar("Result")
 
 
 class Abandoned(Exception):
-    """The log was truncated, deleted or closed during the round."""
+    """The round has stopped early, because the log has changed or can't be compacted now."""
 
 
 class Throttle(Protocol):
@@ -70,11 +78,11 @@ class LogToClean(Struct, frozen=True, kw_only=True):
 async def assess(
     log: Log, *, cleaned_offset: Offset, stable_offset: Offset, now_ms: int, may_purge: bool = True
 ) -> LogToClean:
-    """Return what a round would do below `stable_offset`: the high watermark, or the start of the
-    oldest open transaction.
+    """Return what a round would do below `stable_offset`.
 
-    The active segment is never compacted, nor a segment with a record younger than
-    min.compaction.lag.ms. `now_ms` is wall time. Raises StorageError.
+    `stable_offset` is the high watermark, or the start of the oldest open transaction. The active
+    segment is never compacted, nor is a segment with a record younger than `min.compaction.lag.ms`.
+    `now_ms` is wall time. Raises StorageError.
     """
     config = log.config
     changes = log.segments.changes
@@ -91,16 +99,15 @@ async def assess(
             break
         if config.min_compaction_lag_ms > 0 or config.max_compaction_lag_ms < INT64_MAX:
             await segment.load_ages()
-            # The files may be gone, which is no error of the disk.
+            # The files may be gone, which is not a disk error.
             if changes != log.segments.changes:
                 break
-            newest_ms = (
-                segment.newest_ms() if segment.has_understated_times else segment.newest()[0]
-            )
-            if (
-                config.min_compaction_lag_ms > 0
-                and newest_ms > now_ms - config.min_compaction_lag_ms
-            ):
+            if segment.has_understated_times:
+                newest_ms = segment.newest_ms()
+            else:
+                newest_ms, _ = segment.newest()
+            lag_ms = config.min_compaction_lag_ms
+            if lag_ms > 0 and newest_ms > now_ms - lag_ms:
                 break
             oldest_ms = segment.roll_timestamp_ms()
             is_overdue = is_overdue or (
@@ -124,7 +131,7 @@ class CompactionRound:
     def __init__(
         self,
         log: Log,
-        dirt: LogToClean,
+        plan: LogToClean,
         *,
         files: Files,
         clock: Clock,
@@ -132,20 +139,21 @@ class CompactionRound:
         map_bytes_max: int,
     ) -> None:
         self._log = log
-        self._dirt = dirt
+        self._plan = plan
         self._files = files
         self._clock = clock
         self._throttle = throttle
         self._changes = log.segments.changes
         self._keys = KeyOffsets(
-            start_offset=dirt.first_dirty_offset,
+            start_offset=plan.first_dirty_offset,
             size_bytes_max=map_bytes_max,
             content_bytes_max=content_bytes_max(log.config),
         )
         self._batches_in_slice = 0
-        self._gaps_crc = 0  # Of the segment that is being filled.
+        # The checksum of the gaps in the segment that is being filled.
+        self._gaps_crc = 0
         self._is_purging = False  # The segment that is being filled may lack tombstones or markers.
-        # The round has kept tombstones or markers only because it may not purge.
+        # True if the round has kept tombstones or markers only because it may not purge.
         self.has_postponed = False
         self.bytes_before = 0
         self.bytes_after = 0
@@ -153,13 +161,13 @@ class CompactionRound:
     async def run(self) -> Offset:
         """Compact the log and return the offset below which it is clean.
 
-        Raises Abandoned, RecordsDamaged, StorageError, KafkaStorageError. Segments that were
-        replaced before stay so.
+        Raises Abandoned, RecordsDamaged, StorageError, KafkaStorageError. Replacements that were
+        complete before the error stay.
         """
         self._check()
         self._log.segments.discard_swap()
-        if self._log.flusher.recovery_point < self._dirt.end_offset:
-            # A power loss must not take the last record of a key once the ones before it are
+        if self._log.flusher.recovery_point < self._plan.end_offset:
+            # A power loss must not lose the last record of a key after its earlier ones are
             # removed.
             await self._log.flush()
             self._check()
@@ -168,23 +176,24 @@ class CompactionRound:
         for segment, _ in self._covered():
             await self._log.require_intact(segment)
             self._check()
-        await self._learn()
-        # The latter round only purges.
-        if self._keys.end_offset > self._dirt.first_dirty_offset or not self._dirt.dirty_bytes:
+
+        await self._read_keys()
+        # A round without dirty bytes only purges tombstones and markers.
+        if self._keys.end_offset > self._plan.first_dirty_offset or not self._plan.dirty_bytes:
             now_ms = self._clock.trusted_wall_ms()
-            # A new delete horizon is a timestamp. It must not be earlier because deletion is
-            # delayed.
+            # The trusted time may lag behind the wall clock, to delay deletions. A new delete
+            # horizon is stored as a timestamp, so that lag must not make it earlier.
             delay_ms = max(self._clock.wall_ms() - now_ms, 0)
-            survival = CompactionFilter(
+            batch_filter = CompactionFilter(
                 self._keys,
                 is_last_of_producer=self._log.producers.is_last,
                 now_ms=now_ms,
                 delete_retention_ms=self._log.config.delete_retention_ms + delay_ms,
-                may_purge=self._dirt.may_purge,
+                may_purge=self._plan.may_purge,
             )
             for group in self._groups():
-                await self._rewrite(group, survival)
-            self.has_postponed = survival.has_postponed
+                await self._rewrite(group, batch_filter)
+            self.has_postponed = batch_filter.has_postponed
             await self._join()
         return self._keys.end_offset
 
@@ -196,10 +205,11 @@ class CompactionRound:
         return [
             (segment, end)
             for segment, end in self._log.segments.rolled()
-            if end <= self._dirt.end_offset
+            if end <= self._plan.end_offset
         ]
 
-    async def _learn(self) -> None:
+    async def _read_keys(self) -> None:
+        """Remember the last offset of each key in the dirty part, until the map is full."""
         keys = self._keys
         for segment, segment_end in self._covered():
             if segment_end <= keys.start_offset:
@@ -215,15 +225,17 @@ class CompactionRound:
             keys.reach(segment_end)
 
     async def _join(self) -> None:
-        """Merge the segments that have become small: a topic with few keys would otherwise keep a
-        file for each old segment.
+        """Merge the segments that have become small.
+
+        Otherwise a topic with few keys would keep a file for each old segment.
         """
         joining = Joining(is_last_of_producer=self._log.producers.is_last)
         for group in self._groups():
             if len(group) > 1:
                 size_bytes = sum(segment.size_bytes for segment in group)
                 await self._rewrite(group, joining)
-                self.bytes_before -= size_bytes  # They count as what the round has left.
+                # The round has counted these bytes already.
+                self.bytes_before -= size_bytes
                 self.bytes_after -= size_bytes
 
     def _groups(self) -> list[list[Segment]]:
@@ -258,7 +270,7 @@ class CompactionRound:
         return groups
 
     async def _rewrite(
-        self, group: Sequence[Segment], survival: CompactionFilter | Joining
+        self, group: Sequence[Segment], batch_filter: CompactionFilter | Joining
     ) -> None:
         """Replace the segments of `group` by one with the records that stay.
 
@@ -267,7 +279,7 @@ class CompactionRound:
         log = self._log
         cleaned = log.segments.begin_cleaned(group[0].base_offset)
         try:
-            changed = await self._fill(cleaned, group, survival)
+            changed = await self._fill(cleaned, group, batch_filter)
             if not changed and len(group) == 1:
                 return
             cleaned.seal()
@@ -277,6 +289,7 @@ class CompactionRound:
             )
             await cleaned.sync_all()
             self._check()
+            # Retention uses this time for a segment without timestamps.
             self._files.set_modified_ms(cleaned.path(), self._files.modified_ms(group[-1].path()))
             if not await log.replace_segments(cleaned, group):
                 raise Abandoned
@@ -285,63 +298,71 @@ class CompactionRound:
         finally:
             if cleaned.stage == CLEANED:
                 await _discard(cleaned)
+
         self.bytes_before += sum(segment.size_bytes for segment in group)
         self.bytes_after += cleaned.size_bytes
+        # The swap must be on disk before the old files are removed.
         await self._files.sync_directory_later(log.directory)
         for segment in group:
             await segment.wait_until_free()
             await segment.remove_later()
 
     async def _fill(
-        self, cleaned: Segment, group: Sequence[Segment], survival: CompactionFilter | Joining
+        self, cleaned: Segment, group: Sequence[Segment], batch_filter: CompactionFilter | Joining
     ) -> bool:
         """Copy the records that stay. Return whether any batch has changed."""
         changed = self._is_purging = False
         self._gaps_crc = 0
         next_offset = cleaned.base_offset
         for segment in group:
-            survival.transactions.expect(
+            batch_filter.transactions.expect(
                 self._log.segments.aborted_in(segment.base_offset, segment.size_bytes)
             )
             async with contextlib.aclosing(self._batches(segment)) as found:
                 async for position, header, batch in found:
                     is_last = segment is group[-1] and position + len(batch) == segment.size_bytes
-                    left = await self._run(
-                        survival.filter(header, batch, is_last=is_last),
+                    kept = await self._run(
+                        batch_filter.filter(header, batch, is_last=is_last),
                         is_large=_is_large(header, batch),
                     )
-                    changed = changed or left is not batch
-                    self._is_purging |= left is not batch and header.delete_horizon_ms is not None
-                    for transaction in survival.aborted:
+                    changed = changed or kept is not batch
+                    self._is_purging |= kept is not batch and header.delete_horizon_ms is not None
+                    for transaction in batch_filter.aborted:
                         cleaned.aborted.append(transaction)
-                    survival.aborted.clear()
-                    if left is not None:
-                        if header.base_offset > next_offset:
-                            self._gaps_crc = with_gap(
-                                self._gaps_crc,
-                                start_offset=next_offset,
-                                end_offset=header.base_offset,
-                            )
+                    batch_filter.aborted.clear()
+                    if kept is not None:
+                        self._write_batch(cleaned, header, kept, next_offset=next_offset)
                         next_offset = header.end_offset
-                        cleaned.write((left,))
-                        cleaned.note_times(parse_header(left))
-                        cleaned.has_empty_batches |= len(left) == HEADER_BYTES
-                        cleaned.added(
-                            last_offset=header.last_offset,
-                            max_timestamp_ms=parse_header(left).max_timestamp_ms,
-                            size_bytes=len(left),
-                        )
-                        await self._throttle.spend(len(left))
+                        await self._throttle.spend(len(kept))
         return changed
 
-    async def _batches(self, segment: Segment) -> AsyncGenerator[Found]:
-        """Yield all batches of a segment.
+    def _write_batch(
+        self, cleaned: Segment, header: BatchHeader, kept: Buffer, *, next_offset: Offset
+    ) -> None:
+        """Append what is left of the batch with this header, and note a gap before it.
 
-        Their CRCs are checked: a damaged batch must not get a new one.
-
-        Raises RecordsDamaged, Abandoned.
+        `next_offset` is where the previous batch of `cleaned` ends.
         """
-        self._check()  # The file may be gone, which is no error of the disk.
+        if header.base_offset > next_offset:
+            self._gaps_crc = with_gap(
+                self._gaps_crc, start_offset=next_offset, end_offset=header.base_offset
+            )
+        cleaned.write((kept,))
+        kept_header = parse_header(kept)
+        cleaned.note_times(kept_header)
+        cleaned.has_empty_batches |= len(kept) == HEADER_BYTES
+        cleaned.added(
+            last_offset=header.last_offset,
+            max_timestamp_ms=kept_header.max_timestamp_ms,
+            size_bytes=len(kept),
+        )
+
+    async def _batches(self, segment: Segment) -> AsyncGenerator[Found]:
+        """Yield all batches of a segment. Raises RecordsDamaged, Abandoned.
+
+        Their CRCs are checked, because a damaged batch must not get a new, valid CRC.
+        """
+        self._check()  # The file may be gone, which is not a disk error.
         file = self._files.open(segment.path())
         try:
             scan = Scan(0, segment.size_bytes, crc=True)
@@ -362,9 +383,9 @@ class CompactionRound:
     async def _count_batch(self) -> None:
         self._batches_in_slice += 1
         if self._batches_in_slice >= BATCHES_PER_SLICE:
-            await self._turn()
+            await self._let_others_run()
 
-    async def _turn(self) -> None:
+    async def _let_others_run(self) -> None:
         """Let other tasks run."""
         self._batches_in_slice = 0
         await asyncio.sleep(0)
@@ -373,23 +394,24 @@ class CompactionRound:
     async def _run(self, slices: Generator[None, None, Result], *, is_large: bool) -> Result:
         if is_large:
             return await asyncio.get_running_loop().run_in_executor(None, at_once, slices)
-        return await in_slices(slices, self._turn)
+        return await in_slices(slices, self._let_others_run)
 
     def _check(self) -> None:
+        """Raise Abandoned if the log has changed, is being moved, or has damage."""
         if self._changes != self._log.segments.changes or self._log.is_copied or self._log.damage:
             raise Abandoned
 
 
 def _is_large(header: BatchHeader, batch: Buffer) -> bool:
-    """Return whether a batch is opened and written in a thread: a codec can't work in slices."""
+    """Return True if a batch needs a thread, because a codec can't work in slices."""
     return header.compression != 0 and small_content(header, batch) is None
 
 
 async def _discard(cleaned: Segment) -> None:
-    """Remove an unfinished segment.
+    """Remove an unfinished segment, and wait for that if its files are locked.
 
-    It may only stay at a stop, because the next start would also discard later replacements above
-    it.
+    It may stay only at a shutdown. While a `.cleaned` file exists, a startup also discards the
+    later replacements above it.
     """
     if not cleaned.is_free():
         task = asyncio.current_task()

@@ -1,5 +1,11 @@
-"""Closes the logs of a directory cleanly: a few one by one, thousands with two syncs of their file
-system.
+"""Closes thousands of logs cleanly, with two syncs of their file system instead of many each.
+
+Invariant: a recovery point moves only after everything below it is on disk. The steps are:
+
+1. Write the pending files of all logs. New leader epochs go to temporary files.
+2. Sync the file system.
+3. Rename the temporary files, and sync the file system again.
+4. Move the recovery points, and close the logs.
 """
 
 from __future__ import annotations
@@ -16,12 +22,10 @@ LOGS_PER_SLICE: Final = 10  # Written in one turn of the event loop.
 
 
 async def close_together(logs: Iterable[Log], file_system: FileSystem) -> list[str]:
-    """Write everything that the logs lack on disk, sync it at once, and close them.
+    """Sync and close the logs. Return a message for each error.
 
-    Return what went wrong.
-
-    After a failed sync, no recovery point moves: the next start checks and writes again all that
-    was not on disk before.
+    After a failed sync of the file system, no recovery point moves. The next startup then checks
+    and rewrites everything that was not on disk before.
     """
     problems: list[str] = []
     written: list[Log] = []
@@ -37,7 +41,8 @@ async def close_together(logs: Iterable[Log], file_system: FileSystem) -> list[s
             await asyncio.sleep(0)
     try:
         await file_system.sync_later()
-        # Only now: after a power loss, each file must have its old content or the new one.
+        # Rename only after the sync, so that a power loss leaves each file with either its old or
+        # its new content.
         for number, log in enumerate(written, 1):
             log.flusher.replace_epochs()
             if number % LOGS_PER_SLICE == 0:

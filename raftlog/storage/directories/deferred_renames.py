@@ -1,6 +1,7 @@
-"""Renames the directories of logs that are no longer in use.
+"""Renames the directories of logs that are out of use.
 
-One that is held keeps its name until it is free: see locked_files.py.
+If another program has locked a file in a directory, the rename is deferred until the file is free.
+See disk/locked_files.py.
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ class DeferredRenames:
         after_wait: Callable[[Log, str], Awaitable[None]],
         on_error: Callable[[StorageError], object],
     ) -> None:
-        """`after_wait` gets a log that was held and has its new path now, and its old path.
+        """`after_wait` is called after a deferred rename, with the log and its old path.
 
-        The old name is in the way until it returns.
+        No new log may take the old name until `after_wait` returns.
         """
-        # Called when a name that was in the way is free.
+        # Called when a name becomes free for a new log.
         self.on_gone: Callable[[], object] = lambda: None
         self._files = files
         self._handles = handles
@@ -64,8 +65,9 @@ class DeferredRenames:
         return path in self._waiting
 
     def try_rename(self, log: Log, path: str) -> bool:
-        """Give a log's directory another path. Return False if it is held. Raises StorageError."""
+        """Rename a log's directory. Return False if it is locked. Raises StorageError."""
         if not self._files.try_rename(log.directory, path):
+            # This node's own open files also block a rename on Windows.
             self._handles.close_in(log.directory)
             if not self._files.try_rename(log.directory, path):
                 return False
@@ -78,9 +80,8 @@ class DeferredRenames:
         Raises StorageError.
         """
         if not self.try_rename(log, path):
-            self._waiting[path] = _DeferredRename(
-                log.directory, asyncio.get_running_loop().create_task(self._rename_later(log, path))
-            )
+            task = asyncio.get_running_loop().create_task(self._rename_later(log, path))
+            self._waiting[path] = _DeferredRename(log.directory, task)
 
     async def _rename_later(self, log: Log, path: str) -> None:
         source = log.directory

@@ -1,6 +1,20 @@
 """One directory of `log.dirs`: its lock, its identity and its logs.
 
-Their checkpoints are in directory_checkpoints.py.
+Invariant: the checkpoints describe the logs that this node has left on disk. So if a log is missing
+at startup, or ends below its recovery point, it has lost records. The checkpoints are written in
+directory_checkpoints.py.
+
+A startup has these steps:
+
+1. Remove the clean shutdown file, so that a later crash is recognised as one.
+2. Read the checkpoints, and open each log. After a crash, recover the logs and sync them.
+3. Compare the logs with the checkpoints, and record the untrusted ones in the inventory.
+4. Only then write new checkpoints, because they overwrite the evidence of a loss.
+
+To delete a log, its directory is renamed first. Then the checkpoint drops the log, and then the
+files are removed. See removed_logs.py.
+
+A clean shutdown flushes all logs, writes the checkpoints, and writes the clean shutdown file last.
 """
 
 from __future__ import annotations
@@ -11,8 +25,10 @@ import heapq
 import logging
 import uuid
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from dataclasses import dataclass
+from functools import partial
 from itertools import count, takewhile
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftlog.background import BackgroundTasks, lasting
 from raftlog.config.node import Settings
@@ -62,8 +78,27 @@ logger = logging.getLogger("raftlog.storage.directory")  # Operators set its lev
 FLUSH_CHECK_INTERVAL_MS: Final = 1000  # For `flush.ms`; shorter if a topic's is shorter.
 FLUSH_CHECK_INTERVAL_MS_MIN: Final = 10
 PRODUCER_CHECK_INTERVAL_MS: Final = 60_000
-LOGS_PER_SLICE: Final = 500  # Looked at in one turn of the event loop. They take 1 ms.
-RENAMES_WAIT_S: Final = 3.0  # At a stop.
+# Checked in one turn of the event loop, which then takes 1 ms.
+LOGS_PER_SLICE: Final = 500
+RENAMES_WAIT_S: Final = 3.0  # How long a shutdown waits for deferred renames.
+
+
+@dataclass(frozen=True, kw_only=True)
+class _StoredOffsets:
+    """What the checkpoint files say at startup."""
+
+    recovery_points: dict[TopicPartition, Offset]
+    log_starts: dict[TopicPartition, Offset]
+    segment_counts: dict[TopicPartition, int]  # See segment_counts.py.
+    are_starts_intact: bool  # The file of the log starts exists, and is not damaged.
+
+
+class _DeletedSegment(NamedTuple):
+    """A deleted segment whose files are still on disk."""
+
+    due_ms: int  # When the files may be removed.
+    number: int  # It breaks ties in the heap, because segments can't be compared.
+    segment: Segment
 
 
 class LogDirectory(DirectoryCheckpoints):
@@ -88,25 +123,30 @@ class LogDirectory(DirectoryCheckpoints):
         super().__init__(path, environment.files)
         self.id = NO_UUID  # The directory id in meta.properties. `open` sets it.
         self.meta_properties = ""  # What that file must say. `open` sets it.
-        # Logs that are being moved here. Until it is opened, the path of one.
+        # Future logs, which are being moved here from another directory. The value is a path until
+        # the log is opened.
         self.futures: dict[TopicPartition, Log | str] = {}
-        # Logs that have moved away. Their files go when the new ones are on disk.
-        self._left: dict[TopicPartition, Log] = {}
-        # The epoch of the broker that closed it cleanly before this start.
+        # Logs that have moved to another directory. Their files are removed when the new ones are
+        # on disk.
+        self._moved_away: dict[TopicPartition, Log] = {}
+        # The broker epoch of the last clean shutdown. It is NO_BROKER_EPOCH if the shutdown was not
+        # clean, or if something was lost since.
         self.closed_in: BrokerEpoch = NO_BROKER_EPOCH
-        # Logs that ended below their recovery points at the start.
+        # Logs that ended below their recovery points at startup.
         self.shortened: list[TopicPartition] = []
-        # Logs whose recovery points were another topic's. Either may be the old one.
+        # Logs whose recovery point had the tag of another topic. Either the log or the checkpoint
+        # may be the outdated one.
         self.exchanged: list[TopicPartition] = []
-        # The logs in `exchanged` that were not doubtful before this start.
+        # The logs in `exchanged` that were trusted before this startup.
         self.trusted_before: set[TopicPartition] = set()
         self.was_closed_cleanly = False
-        # Where the shortened logs ended at least, if they were trusted then.
+        # For each shortened log that was trusted before: an offset that it is known to have
+        # reached.
         self.former_ends: dict[TopicPartition, Offset] = {}
-        # A log needs a repair.
+        # Called when a log needs a repair.
         self.on_damage: Callable[[TopicPartition], object] = lambda _name: None
         self.ignores_case = False
-        # It may set the future log aside.
+        # Called before a future log is dropped. The callback may set that log aside instead.
         self.before_drop: Callable[[LogDirectory, Log], object] = lambda _directory, _future: None
         self.deferred_renames = DeferredRenames(
             environment.files, handles, after_wait=self._renamed_late, on_error=self.fail
@@ -116,8 +156,7 @@ class LogDirectory(DirectoryCheckpoints):
         self._settings = settings
         self._handles = handles
         self._to_flush: set[TopicPartition] = set()
-        # A heap: when its files go, a number, the segment.
-        self._to_remove: list[tuple[int, int, Segment]] = []
+        self._to_remove: list[_DeletedSegment] = []  # A heap.
         self._removal_numbers = count()
         self._new_logs = NewLogs(path, environment.files, self.logs)
         self._work = asyncio.Event()
@@ -167,7 +206,7 @@ class LogDirectory(DirectoryCheckpoints):
         self._file_system = self._files.file_system(self.path)
 
     async def open(self, cluster_id: str, node_id: NodeId) -> None:
-        """Open every log. `check` and `lock` come first. Raises StorageError, one line."""
+        """Open every log. Call `check` and `lock` first. Raises StorageError."""
         try:
             if self.id == NO_UUID:
                 self.id = self._random_id()
@@ -194,24 +233,9 @@ class LogDirectory(DirectoryCheckpoints):
 
     async def _open_logs(self) -> None:
         clean = self.was_closed_cleanly = self._take_clean_mark()
-        recovery_points = await self._read_checkpoint(checkpoints.RECOVERY_POINTS)
-        rebuilt_count = len(self._checkpoints.rebuilt)
-        log_starts = await self._read_checkpoint(checkpoints.LOG_STARTS)
-        has_starts = self._files.exists(self._path(checkpoints.LOG_STARTS))
-        are_starts_intact = has_starts and len(self._checkpoints.rebuilt) == rebuilt_count
-        self.high_watermarks.update(await self._read_checkpoint(checkpoints.HIGH_WATERMARKS))
-        self.cleaned_offsets.update(await self._read_checkpoint(checkpoints.CLEANED_OFFSETS))
-        counts = await self._read_checkpoint(checkpoints.SEGMENT_COUNTS)
-        if clean and (
-            self.inventory is None
-            or self.closed_in not in (self.inventory.broker_epoch, NO_BROKER_EPOCH)
-        ):
-            # Kafka or an earlier release has run since. A process that never registered has removed
-            # nothing.
-            counts = {}
-        if not recovery_points:
-            counts = {}  # They are the numbers of segments below the recovery points.
-        self._recovery_points = recovery_points
+        stored = await self._read_stored_offsets()
+        self._recovery_points = stored.recovery_points
+
         names = self._files.list(self.path)
         found, futures = find_partitions(self._files, self.path, names)
         self.futures.update(futures)
@@ -225,72 +249,121 @@ class LogDirectory(DirectoryCheckpoints):
                 self.path,
                 len(found),
             )
-        # Until the metadata tells the topics' own.
+
+        # The logs have the node's defaults until the metadata gives each topic's own config.
         config = TopicConfig.resolve(self._settings, {})
-        whole = None if clean else worth_syncing(self._file_system, logs=len(found))
-        stored = {
-            checkpoints.RECOVERY_POINTS: recovery_points,
-            checkpoints.LOG_STARTS: log_starts,
-            checkpoints.HIGH_WATERMARKS: self.high_watermarks,
-            checkpoints.CLEANED_OFFSETS: self.cleaned_offsets,
-            checkpoints.SEGMENT_COUNTS: counts,
-        }
-
-        async def open_one(name: TopicPartition) -> None:
-            had_start = name in log_starts
-            identity = self._identify(name, stored, was_replaced=name in removed)
-            files = None if clean else self._files.list(self._path(str(name)))
-            directory = self._directory_of(name)
-            log = await Log.open(
-                directory,
-                topic_partition=name,
-                config=config,
-                clock=self._environment.clock,
-                recovery_point=recovery_points.get(name, 0),
-                log_start_offset=log_starts.get(name, 0),
-                clean_shutdown=clean,
-                high_watermark=self.high_watermarks.get(name),
-                cleaned_offset=self.cleaned_offsets.get(name, 0),
-                is_taken_over=is_taken_over,
-                is_synced_later=whole is not None and whole.holds(directory.path),
-                is_start_unknown=not log_starts or (had_start and name not in log_starts),
-                identity=identity,
-            )
-            self._add(log)
-            point = recovery_points.get(name, 0)
-            cleaned = self.cleaned_offsets.get(name, 0)
-            if is_taken_over and not clean:
-                log.damage.doubt_gaps_above(max(point, cleaned))
-            if name in counts and lacks_segments(
-                log, counts[name], recovery_point=point, names=files, cleaned_offset=cleaned
-            ):
-                self.logs_missing_segments[name] = counts[name]
-            elif not clean and (mark := mark_by_stray_indexes(log)) is not None:
-                self.logs_missing_segments[name] = mark
-            if files is not None and are_starts_intact and had_start == (name in log_starts):
-                log.damage.is_start_unexplained = has_unexplained_start(log, files)
-            await asyncio.sleep(0)  # Other tasks run between two logs.
-
-        await self._for_each(open_one, found)
+        file_system = None if clean else worth_syncing(self._file_system, logs=len(found))
+        open_log = partial(
+            self._open_log,
+            stored=stored,
+            removed=removed,
+            config=config,
+            is_taken_over=is_taken_over,
+            file_system=file_system,
+        )
+        await self._for_each(open_log, found)
         self._checkpoints.read_tags.clear()
-        if whole is not None:
-            await self._sync_recovered(whole)
+        if file_system is not None:
+            await self._sync_recovered(file_system)
         if clean:
             self._restore_topic_ids()
-        self._find_losses(recovery_points, removed=removed)
-        if self.untrusted_logs:  # Before the checkpoint forgets it.
-            await self.write_inventory(
-                (self.inventory or inventory.Inventory()).doubting(map(str, self.untrusted_logs))
-            )
+
+        self._find_losses(stored.recovery_points, removed=removed)
+        # Record the losses before the new checkpoints overwrite their evidence.
+        if self.untrusted_logs:
+            former = self.inventory or inventory.Inventory()
+            await self.write_inventory(former.doubting(map(str, self.untrusted_logs)))
+
         if is_taken_over:
             await self._take_over()
         for name in names:
             if is_deleted(name):
                 self._background.spawn(self.remove_tree(self._path(name)))
         await self._checkpoint_logs()  # A log may end below its recovery point now.
-        for log in self.logs.values():  # The checkpoint now has what these files proved.
+        # Stray indexes are evidence of lost segments, so they stay until the checkpoint has that.
+        for log in self.logs.values():
             if strays := log.damage.stray_indexes:
                 remove_stray_indexes(self._directory_of(log.topic_partition), strays)
+
+    async def _read_stored_offsets(self) -> _StoredOffsets:
+        """Read the checkpoint files. This also fills `high_watermarks` and `cleaned_offsets`."""
+        recovery_points = await self._read_checkpoint(checkpoints.RECOVERY_POINTS)
+        rebuilt_count = len(self._checkpoints.rebuilt)
+        log_starts = await self._read_checkpoint(checkpoints.LOG_STARTS)
+        has_starts = self._files.exists(self._path(checkpoints.LOG_STARTS))
+        are_starts_intact = has_starts and len(self._checkpoints.rebuilt) == rebuilt_count
+        self.high_watermarks.update(await self._read_checkpoint(checkpoints.HIGH_WATERMARKS))
+        self.cleaned_offsets.update(await self._read_checkpoint(checkpoints.CLEANED_OFFSETS))
+
+        counts = await self._read_checkpoint(checkpoints.SEGMENT_COUNTS)
+        if self.was_closed_cleanly and (
+            self.inventory is None
+            or self.closed_in not in (self.inventory.broker_epoch, NO_BROKER_EPOCH)
+        ):
+            # Kafka or an earlier release has run since, so the counts may be outdated. They stay
+            # valid after a process that never registered, because it has removed nothing.
+            counts = {}
+        if not recovery_points:
+            counts = {}  # They are the numbers of segments below the recovery points.
+        return _StoredOffsets(
+            recovery_points=recovery_points,
+            log_starts=log_starts,
+            segment_counts=counts,
+            are_starts_intact=are_starts_intact,
+        )
+
+    async def _open_log(
+        self,
+        name: TopicPartition,
+        *,
+        stored: _StoredOffsets,
+        removed: RemovedLogs,
+        config: TopicConfig,
+        is_taken_over: bool,
+        file_system: FileSystem | None,
+    ) -> None:
+        """Open one log, and check whether it has lost segments.
+
+        `file_system` is given if the caller syncs it afterwards.
+        """
+        clean = self.was_closed_cleanly
+        had_start = name in stored.log_starts
+        identity = self._identify(name, stored, was_replaced=name in removed)
+        is_start_rejected = had_start and name not in stored.log_starts
+        # List the files first, because opening the log removes those of deleted segments.
+        files = None if clean else self._files.list(self._path(str(name)))
+        directory = self._directory_of(name)
+        log = await Log.open(
+            directory,
+            topic_partition=name,
+            config=config,
+            clock=self._environment.clock,
+            recovery_point=stored.recovery_points.get(name, 0),
+            log_start_offset=stored.log_starts.get(name, 0),
+            clean_shutdown=clean,
+            high_watermark=self.high_watermarks.get(name),
+            cleaned_offset=self.cleaned_offsets.get(name, 0),
+            is_taken_over=is_taken_over,
+            is_synced_later=file_system is not None and file_system.holds(directory.path),
+            is_start_unknown=not stored.log_starts or is_start_rejected,
+            identity=identity,
+        )
+        self._add(log)
+
+        point = stored.recovery_points.get(name, 0)
+        cleaned = self.cleaned_offsets.get(name, 0)
+        counts = stored.segment_counts
+        if is_taken_over and not clean:
+            log.damage.doubt_gaps_above(max(point, cleaned))
+        if name in counts and lacks_segments(
+            log, counts[name], recovery_point=point, names=files, cleaned_offset=cleaned
+        ):
+            self.logs_missing_segments[name] = counts[name]
+        elif not clean and (mark := mark_by_stray_indexes(log)) is not None:
+            self.logs_missing_segments[name] = mark
+        if files is not None and stored.are_starts_intact and not is_start_rejected:
+            log.damage.is_start_unexplained = has_unexplained_start(log, files)
+        await asyncio.sleep(0)  # Other tasks run between two logs.
 
     def _has_foreign_recovery_points(self) -> bool:
         """True if Apache Kafka or an earlier release has used the directory last."""
@@ -299,11 +372,13 @@ class LogDirectory(DirectoryCheckpoints):
         return not any(self._checkpoints.read_tags[checkpoints.RECOVERY_POINTS].values())
 
     async def _take_over(self) -> None:
-        """Make the next checkpoints ours. Raises StorageError.
+        """Prepare a directory of Kafka or of an earlier release for this release's checkpoints.
 
-        After that, a start takes a gap above the recovery point for the work of a crash. So the
-        recovery points must pass all closed segments first. What this start has found is saved
-        before, because the next one does not look below them.
+        With those checkpoints, a startup treats a gap above the recovery point as a loss in a
+        crash. So the recovery points must first pass all closed segments. Before that, the damage
+        found by this startup is saved, because the next one does not look below them.
+
+        Raises StorageError.
         """
         logs = self.logs.values()
         behind = [log for log in logs if log.flusher.recovery_point < log.segments.bases[-1]]
@@ -317,28 +392,35 @@ class LogDirectory(DirectoryCheckpoints):
     def _identify(
         self,
         name: TopicPartition,
-        stored: Mapping[str, dict[TopicPartition, int]],
+        stored: _StoredOffsets,
         *,
         was_replaced: bool,
     ) -> LogIdentity:
-        """Return a log's topic id, and remove what the checkpoints in `stored` say about another
-        topic of its name.
+        """Return a log's topic id, and drop the checkpointed offsets of another topic of its name.
 
-        That is no damage if the log `was_replaced` before a crash: a slow write may have put the
-        former log's offsets back.
+        Such offsets are not damage if the log `was_replaced` before a crash: a slow write may have
+        put the former log's offsets back.
         """
         tag = self._checkpoints.read_tags.get(checkpoints.RECOVERY_POINTS, {}).get(name, "")
         identity = identify(
             self._directory_of(name), clean_shutdown=self.was_closed_cleanly, tag=tag
         )
+        offsets_by_file = {
+            checkpoints.RECOVERY_POINTS: stored.recovery_points,
+            checkpoints.LOG_STARTS: stored.log_starts,
+            checkpoints.HIGH_WATERMARKS: self.high_watermarks,
+            checkpoints.CLEANED_OFFSETS: self.cleaned_offsets,
+            checkpoints.SEGMENT_COUNTS: stored.segment_counts,
+        }
         for file in self._checkpoints.reject_others(
             name, identity.topic_id, is_damage=not was_replaced
         ):
-            offset = stored[file].pop(name, 0)
+            offset = offsets_by_file[file].pop(name, 0)
             if file == checkpoints.RECOVERY_POINTS:
-                # It counts the segments below that offset.
-                stored[checkpoints.SEGMENT_COUNTS].pop(name, None)
-                self.exchanged += [name] if offset else []
+                # The segment count is only valid together with its recovery point.
+                stored.segment_counts.pop(name, None)
+                if offset:
+                    self.exchanged.append(name)
         return identity
 
     @property
@@ -347,7 +429,7 @@ class LogDirectory(DirectoryCheckpoints):
         return self.shortened + self.exchanged
 
     async def _sync_recovered(self, file_system: FileSystem) -> None:
-        """One sync of the file system takes the place of two for each log."""
+        """Sync all recovered logs with one sync of the file system, instead of two for each log."""
         try:
             await file_system.sync_later()
         except StorageError as error:  # Perhaps only another program's write has failed.
@@ -360,7 +442,7 @@ class LogDirectory(DirectoryCheckpoints):
             )
 
     def _restore_topic_ids(self) -> None:
-        """Give the logs their ids back whose partition.metadata is missing or damaged."""
+        """Restore the topic id of each log whose partition.metadata is missing or damaged."""
         unknown = [log for log in self.logs.values() if log.topic_id == NO_UUID]
         stored = self._checkpoints.read(checkpoints.TOPIC_IDS) if unknown else {}
         for log in unknown:
@@ -370,9 +452,9 @@ class LogDirectory(DirectoryCheckpoints):
     def _find_losses(
         self, recovery_points: Mapping[TopicPartition, Offset], *, removed: RemovedLogs
     ) -> None:
-        """Compare the logs with the checkpoint.
+        """Compare the logs with the checkpoint, and note those that are missing or too short.
 
-        A clean stop no longer vouches for a directory from which something was removed.
+        If anything is lost, the directory does not report a clean shutdown.
         """
         self.vanished = {
             name: offset
@@ -384,26 +466,29 @@ class LogDirectory(DirectoryCheckpoints):
             for name, log in self.logs.items()
             if log.log_end_offset < recovery_points.get(name, 0)
         ]
-        doubtful = () if self.inventory is None else self.inventory.doubtful
-        self.trusted_before = {name for name in self.exchanged if str(name) not in doubtful}
+
+        untrusted = () if self.inventory is None else self.inventory.doubtful
+        self.trusted_before = {name for name in self.exchanged if str(name) not in untrusted}
         self.former_ends = {
-            name: recovery_points[name] for name in self.shortened if str(name) not in doubtful
+            name: recovery_points[name] for name in self.shortened if str(name) not in untrusted
         }
         if not self.was_closed_cleanly:  # Readers may have seen records that were not flushed.
             self.former_ends = {
                 name: max(end, self.high_watermarks.get(name, 0))
                 for name, end in self.former_ends.items()
             }
-        lost_id = any(
+
+        has_lost_topic_id = any(
             log.topic_id == NO_UUID and log.flusher.recovery_point > log.log_start_offset
             for log in self.logs.values()
         )
-        if self.vanished or self.untrusted_logs or self.logs_missing_segments or lost_id:
+        if self.vanished or self.untrusted_logs or self.logs_missing_segments or has_lost_topic_id:
             self.closed_in = NO_BROKER_EPOCH
 
     def _take_clean_mark(self) -> bool:
-        """Return whether the last shutdown was clean, and remove its mark, which has the epoch of
-        the broker that wrote it.
+        """Return whether the last shutdown was clean, and remove the file that says so.
+
+        The file has the epoch of the broker that wrote it, which becomes `closed_in`.
         """
         path = self._path(checkpoints.CLEAN_SHUTDOWN)
         if not self._files.exists(path):
@@ -411,6 +496,8 @@ class LogDirectory(DirectoryCheckpoints):
         # Without the epoch, the controller treats the stop as a crash.
         with contextlib.suppress(StorageError):
             self.closed_in = checkpoints.broker_epoch_in(self._files.read(path))
+        # The removal must be on disk before any log changes. Otherwise the next startup could take
+        # a crash for a clean shutdown.
         self._files.remove(path)
         self._files.sync_directory(self.path)
         last_epoch = NO_BROKER_EPOCH if self.inventory is None else self.inventory.broker_epoch
@@ -442,7 +529,7 @@ class LogDirectory(DirectoryCheckpoints):
         log = self.logs.get(name)
         if log is None:
             if not self._files.exists(self.path):
-                # Else it would be created again, perhaps on another disk.
+                # Otherwise the directory would be created again, perhaps on another disk.
                 raise StorageError(f"{self.path} is gone")
             self.remove_left(name)
             self.require_vacant(name)
@@ -477,21 +564,17 @@ class LogDirectory(DirectoryCheckpoints):
             )
 
     def rival_of(self, name: TopicPartition) -> TopicPartition | None:
-        """Return another log that has the directory which this one would get, because the disk
-        ignores case.
-        """
+        """Return another log that has this log's directory name, on a disk that ignores case."""
         if not self.ignores_case:
             return None
         alike = (
             other
-            for other in (*self.logs, *self._left)
+            for other in (*self.logs, *self._moved_away)
             if other.partition == name.partition and other.topic != name.topic
         )
-        return (
-            next((other for other in alike if other.topic.lower() == name.topic.lower()), None)
-            if self._may_exist(name)
-            else None
-        )
+        if not self._may_exist(name):
+            return None
+        return next((other for other in alike if other.topic.lower() == name.topic.lower()), None)
 
     def _may_exist(self, name: TopicPartition) -> bool:
         try:
@@ -528,16 +611,17 @@ class LogDirectory(DirectoryCheckpoints):
         source = log.directory
         self.deferred_renames.rename(log, path)
         if not self.deferred_renames.is_expected(path):
-            self._thaw(log, source)
+            self._unfreeze_checkpoints(log, source)
         self._work.set()
 
     async def _renamed_late(self, log: Log, source: str) -> None:
+        # The new name must be on disk before the checkpoints drop the log.
         await self.sync_names()
-        self._thaw(log, source)
+        self._unfreeze_checkpoints(log, source)
         await self._checkpoint_logs()
 
-    def _thaw(self, log: Log, source: str) -> None:
-        """Let the checkpoints drop a log that was renamed. They know nothing of a future log."""
+    def _unfreeze_checkpoints(self, log: Log, source: str) -> None:
+        """Let the checkpoints drop a log that was renamed. They have no entry for a future log."""
         if source == self._path(str(log.topic_partition)):
             self._checkpoints.frozen.pop(log.topic_partition, None)
 
@@ -548,7 +632,8 @@ class LogDirectory(DirectoryCheckpoints):
     def _forget(self, name: TopicPartition) -> Log:
         """Take a log out of use.
 
-        It keeps its checkpoints until it is renamed, because a start would open it.
+        Its checkpoint entries are frozen until it is renamed, because a startup would still open
+        it.
         """
         log = self.logs.pop(name)
         self._checkpoints.freeze(name)
@@ -587,10 +672,9 @@ class LogDirectory(DirectoryCheckpoints):
     async def open_future(
         self, name: TopicPartition, topic_id: TopicId, config: TopicConfig
     ) -> Log:
-        """Return the log that takes copies of a log's records until `promote`, a new one if there
-        is none.
+        """Return the future log, which receives a log's records until `complete_move`.
 
-        Raises StorageError.
+        It is created if there is none. Raises StorageError.
         """
         found = await self.find_future(name, config)
         clock = self._environment.clock
@@ -604,12 +688,13 @@ class LogDirectory(DirectoryCheckpoints):
         return log
 
     def complete_move(self, name: TopicPartition, source: LogDirectory) -> None:
-        """Put a complete future log in the place of that in `source`.
+        """Replace the log in `source` with its future log in this directory, which has caught up.
 
-        Then call `remove_left`. Raises StorageError, FilesHeld.
+        Then call `remove_left` on `source`. Raises StorageError, FilesHeld.
         """
         log = self.futures[name]
-        assert isinstance(log, Log) and name not in self.logs
+        assert isinstance(log, Log)
+        assert name not in self.logs
         self.require_vacant(name)
         self.vanished.pop(name, None)
         self._checkpoints.forget(name, known=self.logs)
@@ -618,7 +703,7 @@ class LogDirectory(DirectoryCheckpoints):
         del self.futures[name]
         if name in source.high_watermarks:
             self.high_watermarks[name] = source.high_watermarks[name]
-        source._left[name] = source._forget(name)
+        source._moved_away[name] = source._forget(name)
         self._add(log)
         self._work.set()
 
@@ -627,11 +712,11 @@ class LogDirectory(DirectoryCheckpoints):
         await self._files.sync_directory_later(self.path)
 
     def remove_left(self, name: TopicPartition) -> None:
-        """Remove the files of a log that has moved away, once the new name is on disk.
+        """Remove the files of a log that has moved to another directory.
 
-        Raises KafkaStorageError.
+        Call this only when the log's new name is on disk. Raises KafkaStorageError.
         """
-        log = self._left.pop(name, None)
+        log = self._moved_away.pop(name, None)
         if log is not None:
             self._background.spawn(self.remove_tree(self._rename(log, DELETED_SUFFIX)))
 
@@ -642,10 +727,9 @@ class LogDirectory(DirectoryCheckpoints):
         future = self.futures.pop(name, None)
         if isinstance(future, Log):
             future.abandon()
-        if future is not None:
-            self._background.spawn(
-                self.remove_tree(future.directory if isinstance(future, Log) else future)
-            )
+            self._background.spawn(self.remove_tree(future.directory))
+        elif future is not None:
+            self._background.spawn(self.remove_tree(future))
 
     async def record_removal(self, path: str) -> bool:
         """Let the checkpoint drop the log that was renamed to `path`. See removed_logs.py.
@@ -661,8 +745,10 @@ class LogDirectory(DirectoryCheckpoints):
         return self.failure is None
 
     async def remove_tree(self, path: str) -> None:
-        """Remove a deleted log file by file, off the event loop: some disks take milliseconds even
-        for a small one.
+        """Remove the directory of a deleted log, after the checkpoint has dropped the log.
+
+        The files are removed one by one, off the event loop. Some disks take milliseconds even for
+        a small file.
         """
         if not await self.record_removal(path):
             return
@@ -689,22 +775,23 @@ class LogDirectory(DirectoryCheckpoints):
         self.on_damage(name)
 
     def _cut(self) -> None:
+        """Note that a log has changed at either end, so that the checkpoints are written soon."""
         self._cuts += 1
         self._work.set()
 
     def _deleted(self, segment: Segment, delay_ms: int) -> None:
         due_ms = self._environment.clock.expiry_ms() + delay_ms
-        heapq.heappush(self._to_remove, (due_ms, next(self._removal_numbers), segment))
+        heapq.heappush(
+            self._to_remove, _DeletedSegment(due_ms, next(self._removal_numbers), segment)
+        )
         self._work.set()
 
     async def _maintain(self) -> None:
-        """Flush rolled segments and write the checkpoints, when there is something to do and at
-        regular intervals.
-        """
+        """Flush rolled segments and write the checkpoints, on demand and at regular intervals."""
         interval_s = max(1, self._settings.log_flush_offset_checkpoint_interval_ms) / 1000
         while self.failure is None:
             try:
-                # Not wait_for: until 3.12 that one can swallow a cancellation.
+                # Before Python 3.12, `asyncio.wait_for` can swallow a cancellation.
                 async with asyncio.timeout(interval_s):
                     await self._work.wait()
             except TimeoutError:
@@ -740,9 +827,7 @@ class LogDirectory(DirectoryCheckpoints):
                 self.fail(error)
 
     async def _flush_regularly(self) -> None:
-        """Flush records that have waited for their topic's `flush.ms`, and remove the files of
-        deleted segments.
-        """
+        """Flush records that have waited for `flush.ms`, and remove deleted segments' files."""
         pause_ms = FLUSH_CHECK_INTERVAL_MS
         while self.failure is None:
             await self._environment.clock.sleep_ms(pause_ms)
@@ -756,7 +841,7 @@ class LogDirectory(DirectoryCheckpoints):
                     await self._flush(log)
 
     async def _mark_regularly(self) -> None:
-        """Flush the logs that have grown much, so that a start after a crash has little to check."""
+        """Write flush marks for logs that have grown much, to keep crash recovery short."""
         while self.failure is None:
             await self._environment.clock.sleep_ms(
                 max(self._settings.log_flush_offset_checkpoint_interval_ms, FLUSH_CHECK_INTERVAL_MS)
@@ -772,34 +857,41 @@ class LogDirectory(DirectoryCheckpoints):
     async def _remove_due(self) -> None:
         """Remove the files of segments whose `file.delete.delay.ms` is over.
 
-        At a stop the rest is left to the next start.
+        Files that remain at a shutdown are removed at the next startup.
         """
         postponed = []
-        while self._to_remove and self._to_remove[0][0] <= self._environment.clock.expiry_ms():
+        while self._is_removal_due():
             due = []
-            while self._to_remove and self._to_remove[0][0] <= self._environment.clock.expiry_ms():
+            while self._is_removal_due():
                 due.append(heapq.heappop(self._to_remove))
             try:
-                # Otherwise the segments would look as if they had vanished, after a crash.
+                # The checkpoints come first. Otherwise, after a crash, the segments would look
+                # lost.
                 await self.checkpoint_recovery_points()
                 await self.checkpoint_log_starts()
             except StorageError as error:
                 self.fail(error)
                 return
-            postponed += [entry for entry in due if not await self._try_remove(entry[2])]
+            postponed += [entry for entry in due if not await self._try_remove(entry.segment)]
         for entry in postponed:
             heapq.heappush(self._to_remove, entry)
 
+    def _is_removal_due(self) -> bool:
+        if not self._to_remove:
+            return False
+        return self._to_remove[0].due_ms <= self._environment.clock.expiry_ms()
+
     async def _try_remove(self, segment: Segment) -> bool:
-        """Return False if a file is held, or if frozen checkpoints may still count the segment."""
+        """Remove a segment's files.
+
+        Return False if a file is locked, or if frozen checkpoints may still count the segment.
+        """
         try:
-            if (
-                any(
-                    segment.path().startswith(self._path(f"{name}/"))
-                    for name in self._checkpoints.frozen
-                )
-                or not segment.is_free()
-            ):
+            is_frozen = any(
+                segment.path().startswith(self._path(f"{name}/"))
+                for name in self._checkpoints.frozen
+            )
+            if is_frozen or not segment.is_free():
                 return False
             await segment.remove_later()
         except StorageError as error:
@@ -839,10 +931,9 @@ class LogDirectory(DirectoryCheckpoints):
     # --- closing ----------------------------------------------------------------------------------
 
     async def close(self, *, broker_epoch: BrokerEpoch = NO_BROKER_EPOCH) -> None:
-        """Close every log cleanly, write the checkpoints and the mark of a clean shutdown, and
-        release the lock.
+        """Close every log, write the checkpoints and the clean shutdown file, and unlock.
 
-        If a log can't be closed, that is logged, and the next start checks all logs.
+        If a log can't be closed, that is logged, and the next startup checks all logs.
         """
         await self.deferred_renames.wait_for_all(timeout_s=RENAMES_WAIT_S)
         if self._unlock is None:
@@ -856,15 +947,15 @@ class LogDirectory(DirectoryCheckpoints):
         try:
             await self._checkpoint_logs()
             await self.checkpoint_topic_ids()
-            # It was not flushed.
+            # A log that waits for its rename was not flushed, so the shutdown is not clean.
             problems += [
                 f"the former log {path} is open in another program"
                 for path in self.deferred_renames.paths
             ]
             is_locked = self._unlock is not None  # It may have failed or been abandoned meanwhile.
             if is_locked and not problems and not any(log.failed for log in self.logs.values()):
-                # The mark promises that all files of all logs are on disk as they were closed: the
-                # next start checks none of them.
+                # This file promises that all logs are on disk as they were closed. The next startup
+                # does not recover them.
                 await self._files.replace_later(
                     self._path(checkpoints.CLEAN_SHUTDOWN),
                     b'{"version":0,"brokerEpoch":%d}' % broker_epoch,
@@ -876,14 +967,14 @@ class LogDirectory(DirectoryCheckpoints):
         self._release()
 
     async def _close_logs(self) -> list[str]:
-        """Return what went wrong."""
+        """Close all logs, and return a message for each error."""
         logs = list(self.logs.values())
-        if (whole := worth_syncing(self._file_system, logs=len(logs))) is not None:
+        if (file_system := worth_syncing(self._file_system, logs=len(logs))) is not None:
             try:
                 await self._checkpoint_cuts()  # As in `LogFlusher.flush`.
             except StorageError as error:
                 return [str(error)]
-            return await close_together(logs, whole)
+            return await close_together(logs, file_system)
         problems: list[str] = []
 
         async def close_one(log: Log) -> None:

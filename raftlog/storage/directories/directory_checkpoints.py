@@ -1,5 +1,13 @@
-"""The checkpoints of a log directory: recovery points, log starts, high watermarks, cleaned offsets
-and the inventory.
+"""Writes the checkpoints of a log directory.
+
+They are the recovery points, segment counts, log start offsets, high watermarks, cleaned offsets,
+topic ids and the inventory.
+
+Invariant: a recovery point or a segment count on disk is never higher than what the log has on
+disk. After a crash, a value that is too high would look like lost records. A value that is too low
+only causes more checks.
+
+Nothing is written after the directory has failed.
 """
 
 from __future__ import annotations
@@ -16,22 +24,21 @@ from raftlog.storage.side_files.checkpoints import OffsetCheckpoints, RebuiltFil
 
 
 class DirectoryCheckpoints:
-    """The part of a `LogDirectory` that writes its checkpoints, with the state that they are made
-    from.
-    """
+    """The part of a `LogDirectory` that writes its checkpoints, and the state that they need."""
 
     def __init__(self, path: str, files: Files) -> None:
         self.path = path
         self.logs: dict[TopicPartition, Log] = {}
         self.high_watermarks: dict[TopicPartition, Offset] = {}  # As last checkpointed.
-        # Compacted below. A hint, which may be older than the log.
+        # The offset below which each log is compacted. It is only a hint, and may be outdated.
         self.cleaned_offsets: dict[TopicPartition, Offset] = {}
         self.failure: str | None = None  # Why the directory is offline.
-        # Logs that only the checkpoint still has. It keeps them until they are accepted.
+        # Logs that are in the checkpoint, but not on disk. The checkpoint keeps them until their
+        # loss is accepted.
         self.vanished: dict[TopicPartition, Offset] = {}
         self.inventory: inventory.Inventory | None = None  # As it is on disk.
-        # Logs with fewer segments than they had. The checkpoint keeps that number until they are
-        # judged.
+        # Logs with fewer segments than they had. The checkpoint keeps their former counts until the
+        # broker has decided what to do with them.
         self.logs_missing_segments: dict[TopicPartition, int] = {}
         self._files = files
         self._checkpoints = OffsetCheckpoints(files, path, tags=self._tags)
@@ -71,15 +78,13 @@ class DirectoryCheckpoints:
         self._cuts_written = max(self._cuts_written, cuts)
 
     async def checkpoint_recovery_points(self) -> None:
-        """Write the recovery points and the numbers of segments below them.
-
-        At no moment are the numbers on disk too high.
-        """
+        """Write the recovery points, and the number of segments below each of them."""
         async with self._checkpointing:
             await pause_if_many(len(self.logs))
-            points = self.vanished | {
-                name: log.flusher.promised_offset for name, log in self.logs.items()
-            }
+            promised = {name: log.flusher.promised_offset for name, log in self.logs.items()}
+            points = self.vanished | promised
+            # The two files can't be replaced together. So the counts are written twice: first
+            # those that hold for both the old and the new recovery points, then the final ones.
             with self._checkpoints.pending(points):
                 await self._write_segment_counts(self._recovery_points)
                 await self._write(checkpoints.RECOVERY_POINTS, points)
@@ -93,19 +98,16 @@ class DirectoryCheckpoints:
             await self._write(checkpoints.SEGMENT_COUNTS, counts)
 
     def _segment_counts(self, points: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, int]:
-        """Compacted logs are left out, because compaction joins segments."""
-        logs = (
-            (name, log)
-            for name, log in self.logs.items()
-            if len(log.segments) > 1 and not log.config.compacts
-        )
-        return {
-            name: mark_of(log, min(points.get(name, 0), log.flusher.promised_offset))
-            for name, log in logs
-        } | self.logs_missing_segments
+        """Return the segment counts. Compacted logs have none, as compaction merges segments."""
+        counts = {}
+        for name, log in self.logs.items():
+            if len(log.segments) > 1 and not log.config.compacts:
+                recovery_point = min(points.get(name, 0), log.flusher.promised_offset)
+                counts[name] = mark_of(log, recovery_point)
+        return counts | self.logs_missing_segments
 
     async def write_inventory(self, content: inventory.Inventory) -> None:
-        """Raises StorageError."""
+        """Write the inventory if it has changed. Raises StorageError."""
         if content != self.inventory and self.failure is None:
             await inventory.write(self._files, self.path, content)
             self.inventory = content
@@ -115,9 +117,9 @@ class DirectoryCheckpoints:
             await self._checkpoints.write(name, offsets)
 
     async def _checkpoint_cuts(self) -> None:
-        """Write the checkpoints if they lack a cut.
+        """Write the checkpoints if they lack a truncation or a new log start offset.
 
-        A new leader can cause many cuts at once: one write is enough for them.
+        A new leader can cause many truncations at once. One write is enough for all of them.
         """
         cuts = self._cuts
         async with self._cuts_writing:
@@ -125,10 +127,10 @@ class DirectoryCheckpoints:
                 await self._checkpoint_logs()
 
     async def checkpoint_log_starts(self) -> None:
-        """Write where the logs begin. Raises StorageError.
+        """Write the log start offsets. Raises StorageError.
 
-        Unlike in Kafka's file, this includes logs that begin with a segment: a power loss may bring
-        back the segments before it.
+        Unlike Kafka, this also writes a start offset that is the base offset of the first segment.
+        A power loss may bring back the segments before it.
         """
         starts = {
             name: log.earliest_offset for name, log in self.logs.items() if log.earliest_offset > 0
@@ -139,7 +141,7 @@ class DirectoryCheckpoints:
     async def checkpoint_topic_ids(self) -> None:
         """Write a copy of the topic ids.
 
-        Only a start after a clean stop uses it, so a stop is early enough.
+        Only a startup after a clean shutdown uses it, so it is enough to write it at shutdown.
         """
         await pause_if_many(len(self.logs))
         await self._write(
@@ -168,7 +170,7 @@ class DirectoryCheckpoints:
     async def checkpoint_high_watermarks(
         self, high_watermarks: Mapping[TopicPartition, Offset]
     ) -> None:
-        """Logs that are not named keep their last checkpoint. Raises StorageError."""
+        """Write the high watermarks. Other logs keep their last one. Raises StorageError."""
         self.high_watermarks.update(
             (name, mark) for name, mark in high_watermarks.items() if name in self.logs
         )

@@ -1,6 +1,4 @@
-"""The names in a log directory: which of them are partitions, and Kafka's endings for logs that are
-not in use.
-"""
+"""The names in a log directory: partitions, and Kafka's suffixes for logs that are not in use."""
 
 from __future__ import annotations
 
@@ -19,9 +17,10 @@ STRAY_SUFFIX: Final = "-stray"
 FUTURE_SUFFIX: Final = "-future"  # A log that is being copied from another directory.
 FILE_NAME_CHARACTERS_MAX: Final = 255
 UNIQUE_CHARACTERS: Final = 32  # The hex digits before an ending.
-_PARTITION_DIRECTORY: Final = re.compile(r"([a-zA-Z0-9._-]+)-(\d+)")
+_PARTITION: Final = r"(?P<topic>[a-zA-Z0-9._-]+)-(?P<partition>\d+)"
+_PARTITION_DIRECTORY: Final = re.compile(_PARTITION)
 _DELETED_DIRECTORY: Final = re.compile(rf".+\.[0-9a-f]+{DELETED_SUFFIX}")
-_FUTURE_DIRECTORY: Final = re.compile(rf"([a-zA-Z0-9._-]+)-(\d+)\.[0-9a-f]{{32}}{FUTURE_SUFFIX}")
+_FUTURE_DIRECTORY: Final = re.compile(rf"{_PARTITION}\.[0-9a-f]{{32}}{FUTURE_SUFFIX}")
 
 
 def is_trash(files: Files, directory: str, name: str) -> bool:
@@ -50,7 +49,9 @@ def unused_stem(name: TopicPartition, ending: str) -> str:
     """Return the part of `unused_name` before its last dot."""
     room = FILE_NAME_CHARACTERS_MAX - UNIQUE_CHARACTERS - len(f".{ending}")
     if ending == FUTURE_SUFFIX:
-        return str(name)[:room]  # With its partition, a start would take it for another topic's.
+        # Cut a long name at its end. With a shortened topic and the whole partition number, a
+        # startup would take the log for that of another topic.
+        return str(name)[:room]
     partition = f"-{name.partition}"
     return name.topic[: room - len(partition)] + partition
 
@@ -58,19 +59,20 @@ def unused_stem(name: TopicPartition, ending: str) -> str:
 def find_partitions(
     files: Files, directory: str, names: Iterable[str]
 ) -> tuple[list[TopicPartition], dict[TopicPartition, str]]:
-    """Return the partitions among the names in a log directory, and the paths of the future logs."""
+    """Return the partitions among a log directory's names, and the paths of the future logs."""
     found = []
     futures = {}
     for name in names:
+        path = f"{directory}/{name}"
         match = None if is_trash(files, directory, name) else _PARTITION_DIRECTORY.fullmatch(name)
         if (
             match is not None
-            and match[1] != METADATA_TOPIC
-            and not _is_plain_file(files, f"{directory}/{name}")
+            and match["topic"] != METADATA_TOPIC
+            and not _is_plain_file(files, path)
         ):
-            found.append(TopicPartition(match[1], int(match[2])))
+            found.append(TopicPartition(match["topic"], int(match["partition"])))
         elif future := _FUTURE_DIRECTORY.fullmatch(name):
-            futures[TopicPartition(future[1], int(future[2]))] = f"{directory}/{name}"
+            futures[TopicPartition(future["topic"], int(future["partition"]))] = path
     return found, futures
 
 

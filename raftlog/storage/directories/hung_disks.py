@@ -1,11 +1,11 @@
-"""Notices a log directory whose disk hangs.
+"""Detects a log directory whose disk hangs.
 
-A disk hangs if an operation waits for it, and nothing at all reaches it for the time limit. A slow
-disk completes some syncs meanwhile. If the node has only one large sync under way, a small probe
-tells the two apart. An idle disk is never touched.
+A disk hangs if an operation waits for it, and no sync completes within the time limit. A slow disk
+completes some syncs meanwhile. If the node has only one large sync under way, a small probe write
+tells the two cases apart. An idle disk is never touched.
 
-Time counts only while this process runs: after a pause, the results of threads are still to be
-read.
+Time counts only while this process runs. After a pause of the process, operations may have
+completed whose results were not read yet.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftlog.errors import StorageError
 from raftlog.protocol.health_report import HungDisk
 from raftlog.storage.directories.directory import LogDirectory
 
-HANG_MS_MIN: Final = 10_000  # Healthy disks of busy machines stand still for some seconds.
+HANG_MS_MIN: Final = 10_000  # Healthy disks of busy machines can stall for a few seconds.
 PROBES_PER_LIMIT: Final = 3
 STUCK_LIMITS: Final = 10  # One operation may take this many limits while the disk completes others.
 HEARTBEATS_PER_LOOK_MAX: Final = 2  # A longer time between two looks counts as this much.

@@ -1,6 +1,9 @@
-"""How far the logs of a node can be trusted in an election.
+"""Remembers how far the logs of a node can be trusted in an election.
 
-It is kept in the inventories of the log directories.
+The state is kept in the inventory of each log directory, so it survives a restart.
+
+Invariant: a lost log is recorded as untrusted on disk before it may be created again. Otherwise,
+after a crash, the new empty log would look like a complete replica.
 """
 
 from __future__ import annotations
@@ -20,26 +23,28 @@ from raftlog.storage.side_files.inventory import Inventory
 
 
 class LogTrust:
-    """Change `durable`, `untrusted`, `accepted`, `old_copies` and `broker_epoch`, then call `save`.
+    """The trust in the logs of one node.
 
-    See `Inventory` for their meaning.
+    Change `durable`, `untrusted`, `accepted`, `old_copies` and `broker_epoch`, then call `save`.
+    `Inventory` explains their meaning, and stores `untrusted` as `doubtful`.
     """
 
     def __init__(self, environment: Environment, directories: Sequence[LogDirectory]) -> None:
-        # It identifies this process.
+        # A random id of this process.
         self.incarnation_id = uuid.UUID(int=environment.random.getrandbits(128), version=4)
         self.broker_epoch: BrokerEpoch = NO_BROKER_EPOCH
         self.durable: set[TopicPartition] = set()
         self.untrusted: set[TopicPartition] = set()
         self.accepted: set[TopicPartition] = set()
-        # They have seen a registration that the metadata does not show.
+        # Directories that have recorded a registration which the metadata does not show.
         self.ahead: set[LogDirectory] = set()
+        # Stale clones: directories that lack a registration which the metadata shows for them.
         self.old_copies: set[LogDirectory] = set()
         self._is_new = False
         self._accepting_now: set[TopicPartition] = set()
         self._files = environment.files
         self._directories = directories
-        self._found: dict[LogDirectory, Inventory] = {}  # At the start.
+        self._found: dict[LogDirectory, Inventory] = {}  # The inventories at startup.
         self._saving = asyncio.Lock()
 
     @property
@@ -47,23 +52,26 @@ class LogTrust:
         return [directory for directory in self._directories if directory.failure is None]
 
     def begin(self, *, is_new: bool) -> None:
-        """Take over what the directories say, once they are open.
+        """Read the state from the inventories, once the directories are open.
 
         `is_new` is True if no node has run with any of them.
         """
         self._found = {directory: directory.inventory or Inventory() for directory in self._online}
         self._is_new = is_new or any(found.is_new for found in self._found.values())
         for directory, found in self._found.items():
-            self.durable |= (_names(found.durable) & directory.logs.keys()) - set(
-                directory.untrusted_logs
-            )
-            self.untrusted |= _names(found.doubtful) | set(directory.untrusted_logs)
+            untrusted = set(directory.untrusted_logs)
+            self.durable |= (_names(found.durable) & directory.logs.keys()) - untrusted
+            self.untrusted |= _names(found.doubtful) | untrusted
             self.accepted |= _names(found.accepted)
-            self.old_copies |= {directory} if found.is_old_copy else set()
-        # A replica that was only blocked may have got its log while one of the directories was
-        # offline. The others know that.
-        for known in filter(None, (directory.inventory for directory in self._online)):
-            self.accepted &= self.untrusted | _names(known.accepted)
+            if found.is_old_copy:
+                self.old_copies.add(directory)
+
+        # A blocked replica, whose name a former log still has, is also listed as accepted. It may
+        # have got its log while one directory was offline. So a trusted log stays accepted only if
+        # all inventories list it.
+        for directory in self._online:
+            if directory.inventory is not None:
+                self.accepted &= self.untrusted | _names(directory.inventory.accepted)
 
     def note_registration(
         self,
@@ -72,9 +80,9 @@ class LogTrust:
         incarnation_id: uuid.UUID,
         directories: Container[DirectoryId],
     ) -> bool:
-        """Note an earlier registration with these directories.
+        """Compare the inventories with an earlier registration that named these directories.
 
-        Return True if one of them shows no sign of it, and so is an old copy.
+        Return True if that reveals a stale clone: a directory that has no sign of the registration.
         """
         before = len(self.old_copies)
         self.ahead = {
@@ -94,27 +102,29 @@ class LogTrust:
         return self._is_new or bool(self._accepting())
 
     def _accepting(self) -> list[LogDirectory]:
+        """Return the directories in which the operator has put the acceptance file."""
         found = []
         for directory in self._online:
             try:
-                found += [directory] if inventory.is_accepted(self._files, directory.path) else []
+                if inventory.is_accepted(self._files, directory.path):
+                    found.append(directory)
             except StorageError as error:
                 directory.fail(error)
         return found
 
     async def accept(self, names: Iterable[TopicPartition]) -> None:
-        """Use up the acceptance for these lost logs.
-
-        They are doubtful on disk before they may be created.
-        """
+        """Allow these lost logs to be created again, and use up the operator's acceptance."""
         accepted = set(names)
         self._is_new = False
         self.untrusted |= accepted
         self.durable -= accepted
         self._accepting_now |= accepted
+        # The logs must be untrusted on disk before `accepted` allows their creation.
         await self.save()
         self.accepted |= accepted
         self._accepting_now -= accepted
+
+        # The acceptance files are removed last, so that a crash does not lose the acceptance.
         for directory in self._accepting():
             try:
                 self._files.remove(f"{directory.path}/{inventory.ACCEPTANCE}")
@@ -146,18 +156,24 @@ class LogTrust:
         return found
 
     def inventory_of(self, directory: LogDirectory) -> Inventory:
+        """Return the inventory that this directory should have on disk."""
         found = self._found[directory]
+        # A directory that could not be read keeps the id that it had before.
         unread = {each.path for each in self._directories if each.id == NO_UUID}
         directories = {known: path for known, path in found.directories.items() if path in unread}
         directories |= {each.id.hex: each.path for each in self._directories if each.id != NO_UUID}
-        is_registered = self.broker_epoch != NO_BROKER_EPOCH
+
+        if self.broker_epoch == NO_BROKER_EPOCH:  # This process has not registered yet.
+            broker_epoch = found.broker_epoch
+            starts = found.started(self.incarnation_id.hex).starts
+        else:
+            broker_epoch = self.broker_epoch
+            starts = (self.incarnation_id.hex,)
         return Inventory(
             meta_properties=directory.meta_properties,
             directories=directories,
-            broker_epoch=self.broker_epoch if is_registered else found.broker_epoch,
-            starts=(self.incarnation_id.hex,)
-            if is_registered
-            else found.started(self.incarnation_id.hex).starts,
+            broker_epoch=broker_epoch,
+            starts=starts,
             is_new=self._is_new,
             is_old_copy=directory in self.old_copies,
             durable=tuple(sorted(str(name) for name in self.durable if name in directory.logs)),
@@ -167,8 +183,10 @@ class LogTrust:
 
 
 def _names(texts: Iterable[str]) -> set[TopicPartition]:
-    return {
-        TopicPartition(topic, int(index))
-        for topic, _, index in (text.rpartition("-") for text in texts)
-        if index.isdecimal()
-    }
+    """Parse names of the form `topic-partition`, and ignore other strings."""
+    names = set()
+    for text in texts:
+        topic, _, index = text.rpartition("-")
+        if index.isdecimal():
+            names.add(TopicPartition(topic, int(index)))
+    return names

@@ -1,6 +1,6 @@
-"""Brings the topic ids of new logs to disk.
+"""Syncs the topic ids of new logs in the background.
 
-After a power loss, a log without one is set aside as a stray.
+After a power loss, a log without a topic id is set aside as a stray.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from raftlog.storage.disk.file_systems import worth_syncing
 from raftlog.storage.log.log import Log
 
 LOGS_PER_SLICE: Final = 20  # Written in one turn of the event loop.
-# One by one. Then rolled segments and checkpoints have their turn again.
+# The most logs that one call syncs one by one. Then rolled segments and checkpoints get their turn
+# again.
 SYNCED_AT_ONCE_MAX: Final = 32
 
 logger = logging.getLogger("raftlog.storage.new_logs")  # Operators set its level by this name.
@@ -37,22 +38,24 @@ class NewLogs:
         return len(self._names)
 
     def add(self, name: TopicPartition) -> None:
-        """This log is new, or has got another topic id."""
+        """Note a log that is new, or has got another topic id."""
         self._names[name] = None
 
     async def sync(self, file_system: FileSystem | None) -> None:
-        """Bring topic ids to disk: all if the file system can be synced as a whole, else some.
+        """Sync the topic ids of all logs with one sync of the file system, or else of a few logs.
 
         Raises StorageError.
         """
         whole = worth_syncing(file_system, logs=len(self._names))
         names = list(islice(self._names, None if whole else SYNCED_AT_ONCE_MAX))
+        # Remove the names before the sync, so that an `add` during it is noticed below.
         for name in names:
             del self._names[name]
         try:
-            synced = await (
-                self._sync_each(names) if whole is None else self._sync_whole(names, whole)
-            )
+            if whole is None:
+                synced = await self._sync_each(names)
+            else:
+                synced = await self._sync_whole(names, whole)
         except BaseException:
             self._names.update(dict.fromkeys(names))
             raise
@@ -83,7 +86,7 @@ class NewLogs:
             logger.warning("%s; syncing %d new partitions one by one", error, len(logs))
             return await self._sync_each(names)
         covered = {log.topic_partition for log in logs}
-        # Links to other disks.
+        # That sync does not cover the logs whose directories are links to other disks.
         return logs + await self._sync_each([name for name in names if name not in covered])
 
     async def _sync_each(self, names: Iterable[TopicPartition]) -> list[Log]:

@@ -1,9 +1,13 @@
 """Tells a log that the node has removed from one that has vanished, after a crash.
 
-The node renames a log first, and the checkpoint drops it later. Between the two, only the renamed
-directory explains why the log is missing. So its files are not deleted, and records that were set
-aside are not described, before the checkpoint is written. A stray log stays until somebody removes
-it, so it explains only the checkpoint's entry with its own topic id.
+The node renames a log first, and the checkpoint drops it later. Between the two steps, only the
+renamed directory explains why the log is missing.
+
+Invariant: that evidence stays until the checkpoint is written. Before then, the files of a deleted
+log are not removed, and a log that was set aside gets no description.
+
+A stray log stays until the operator removes it. So it explains only a checkpoint entry that has its
+own topic id.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ from raftlog.storage.side_files import checkpoints
 
 
 class RemovedLogs:
-    """The logs for which there is a renamed directory among these names in a log directory."""
+    """The logs that have a renamed directory among the given names of a log directory."""
 
     def __init__(
         self,
@@ -30,7 +34,7 @@ class RemovedLogs:
         *,
         tags: Mapping[TopicPartition, str] = checkpoints.NO_TAGS,
     ) -> None:
-        """`tags` are those of the recovery points in the checkpoint."""
+        """`tags` are the topic tags of the entries in the checkpoint of the recovery points."""
         self._files = files
         self._tags = tags
         self._paths_by_stem: dict[str, list[str]] = defaultdict(list)
@@ -51,7 +55,8 @@ class RemovedLogs:
         if path.endswith(DELETED_SUFFIX):
             return True
         if set_aside_logs.is_aside(path):
-            # Described records may stay for weeks beside a log with the same name.
+            # Once it has a description, the checkpoint has dropped this log. It may then stay for
+            # weeks next to a new log with the same name.
             return not self._files.exists(f"{path}/{set_aside_logs.DESCRIPTION}")
         return checkpoints.tag_of(self._topic_id_in(path)) == self._tags.get(name, "")
 

@@ -1,8 +1,8 @@
-"""Notices segments that were removed while the node was stopped.
+"""Detects segments that were removed while the node was stopped.
 
-`raftlog-segments-checkpoint` has one number for each log with several segments: where its first
-segment begins, times a million, plus the number of its segments below the recovery point. One
-number keeps the two together through a crash.
+`raftlog-segments-checkpoint` has one number, the "mark", for each log with several segments. The
+mark is the base offset of the first segment, times a million, plus the number of segments below the
+recovery point. As one number, the two values stay consistent through a crash.
 """
 
 from __future__ import annotations
@@ -18,11 +18,15 @@ from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_files import DELETED, LOG_SUFFIX, file_name
 from raftlog.storage.segments.stray_indexes import lost_bases_of
 
+# A mark is `first_offset * COUNTS + count`.
 COUNTS: Final = 1_000_000
 
 
 def mark_of(log: Log, recovery_point: Offset) -> int:
-    """Segments before the log's start do not count: they hold only deleted records."""
+    """Return the mark of a log.
+
+    Segments below the log start offset do not count, because they hold only deleted records.
+    """
     bases = log.segments.bases
     first_offset = bases[max(0, bisect_right(bases, log.log_start_offset) - 1)]
     return first_offset * COUNTS + min(_count(log, first_offset, recovery_point), COUNTS - 1)
@@ -47,37 +51,41 @@ def lacks_segments(
 ) -> bool:
     """True if a log has lost segments before its last one.
 
-    `names` are its files before it was opened after a crash, and None after a clean stop. After a
-    crash, the mark may be older than a deletion by the node, whose files are still there then.
+    After a crash, `names` are the log's files before it was opened. The mark may then be older than
+    a deletion by the node, but the files of that deletion are still there. After a clean shutdown,
+    `names` is None.
+
     Below `cleaned_offset`, compaction has left gaps.
     """
     first_offset, count = divmod(mark, COUNTS)
     bases = [name.removesuffix(f".log{DELETED}") for name in names or ()]
     deleted = sum(base.isdecimal() and int(base) >= first_offset for base in bases)
     if not log.segments.size_bytes:
-        # A follower that fell behind begins again above its former end, and so above the recovery
-        # point. At the recovery point itself, a loss is assumed: the leader's start refutes it.
+        # The log is empty. A follower that fell behind begins again above its former end, and so
+        # above the recovery point. That is not a loss. Exactly at the recovery point a loss is
+        # assumed, and the leader's log start offset can disprove it.
         former_start = max(first_offset, log.earliest_offset)
         return not deleted and former_start < log.log_end_offset <= recovery_point
+
     missing = count - _count(log, first_offset, recovery_point) - deleted
-    # Its end is gone, too. That explains one segment, or any number after a crash during a
-    # truncation.
-    if log.log_end_offset < recovery_point:
-        lacks_first = not deleted and log.segments.bases[0] > first_offset
-        return (
-            lacks_first
-            or (names is None and missing > 1)
-            or (missing > 0 and _has_gap(log, max(first_offset, cleaned_offset)))
-        )
-    return missing > 0
+    if log.log_end_offset >= recovery_point:
+        return missing > 0
+
+    # The end of the log is lost, too. That explains one missing segment after a clean shutdown,
+    # and any number after a crash during a truncation.
+    lacks_first = not deleted and log.segments.bases[0] > first_offset
+    return (
+        lacks_first
+        or (names is None and missing > 1)
+        or (missing > 0 and _has_gap(log, max(first_offset, cleaned_offset)))
+    )
 
 
 def mark_by_stray_indexes(log: Log) -> int | None:
-    """Return the mark that a log would have had, if its indexes show that it lost its first
-    segments.
+    """Return a mark for a log whose stray indexes show that it lost its first segments, or None.
 
-    After a crash, the checkpoint may be older than those segments. Without this, the log would
-    begin later, and make the other replicas delete the records when it leads.
+    After a crash, the checkpoint may be older than those segments. Without this check, the log
+    would simply begin later. As the leader, it would make the other replicas delete those records.
     """
     first_offset = log.segments.bases[0]
     lost_bases = [base for base in lost_bases_of(log.damage.stray_indexes) if base < first_offset]

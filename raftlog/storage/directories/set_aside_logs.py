@@ -1,9 +1,12 @@
-"""Records that a replica has set aside instead of destroying them: their directories, and how they
-are written and removed.
+"""Writes, reads and removes the records that a replica has set aside instead of destroying them.
 
-Format, version 1: `aside+<topic>-<partition>.<32 hex digits>-stray` in a log directory has Kafka's
-segment files, `partition.metadata`, and `aside.json`, which is written last. `restored.json` says
-that the records are in a topic again.
+Format, version 1: the directory `aside+<topic>-<partition>.<32 hex digits>-stray` is in a log
+directory. It has Kafka's segment files, `partition.metadata` and the description, `aside.json`.
+`restored.json` says that the records are in a topic again.
+
+Invariant: the description is written last, after the segments and the directory's name are on disk.
+So a directory with a description is complete. An unfinished copy has the name of a deleted log, and
+a startup removes it.
 
 Kafka refuses to start with an unknown directory, but accepts those that end with `-stray`. It opens
 them with the checkpoints of the partition in their name, and empties one that ends below that
@@ -48,7 +51,8 @@ SEGMENT_OFFSETS_MAX: Final = 2**31 - 1
 UNKNOWN_REASON: Final = "the node stopped before it had noted the reason"
 DAMAGED_REASON: Final = f"the reason is not known, as {DESCRIPTION} is damaged"
 _NAME: Final = re.compile(
-    rf"{re.escape(PREFIX)}([a-zA-Z0-9._-]+)-(\d+)\.[0-9a-f]{{32}}{STRAY_SUFFIX}"
+    rf"{re.escape(PREFIX)}(?P<topic>[a-zA-Z0-9._-]+)-(?P<partition>\d+)"
+    rf"\.[0-9a-f]{{32}}{STRAY_SUFFIX}"
 )
 
 
@@ -76,10 +80,8 @@ class SetAsideInfo(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def offsets(self) -> str:
         """The offsets, for messages."""
-        return (
-            f"offsets {self.start_offset} to "
-            f"{self.end_offset - 1 if self.end_offset >= 0 else 'the end'}"
-        )
+        last = self.end_offset - 1 if self.end_offset >= 0 else "the end"
+        return f"offsets {self.start_offset} to {last}"
 
 
 def is_aside(path: str) -> bool:
@@ -113,18 +115,18 @@ def is_restored(files: Files, path: str) -> bool:
 
 
 def read(files: Files, path: str, *, now_ms: int) -> SetAsideInfo:
-    """Return the description.
+    """Return the description of a directory.
 
-    If it is missing or damaged, return what the files tell. Raises StorageError, also for another
-    version.
+    If it is missing or damaged, derive one from the other files. Raises StorageError, also if the
+    description has another format version.
     """
-    is_described = files.exists(f"{path}/{DESCRIPTION}")
-    if (
-        is_described
-        and (found := _parse(f"{path}/{DESCRIPTION}", files.read(f"{path}/{DESCRIPTION}")))
-        is not None
-    ):
-        return found
+    description = f"{path}/{DESCRIPTION}"
+    is_described = files.exists(description)
+    if is_described:
+        found = _parse(description, files.read(description))
+        if found is not None:
+            return found
+
     match = _NAME.fullmatch(os.path.basename(path))
     if match is None:
         raise StorageError(
@@ -139,8 +141,8 @@ def read(files: Files, path: str, *, now_ms: int) -> SetAsideInfo:
         topic_id = NO_UUID
     segments = segments_in(files, path)
     return SetAsideInfo(
-        topic=match[1],
-        partition=int(match[2]),
+        topic=match["topic"],
+        partition=int(match["partition"]),
         topic_id=format_uuid(topic_id),
         start_offset=int(os.path.basename(segments[0]).removesuffix(LOG_SUFFIX)) if segments else 0,
         end_offset=-1,
@@ -195,7 +197,7 @@ def describe(
 def path_for(log: Log, identity: bytes) -> str:
     """Return the directory for records of this log. The same `identity` gives the same one."""
     unique = hashlib.sha256(identity).hexdigest()[:UNIQUE_CHARACTERS]
-    # It is spelled as for `find`. `dirname` would drop a slash at its end.
+    # The path must be spelled as `find` spells it. `dirname` would drop a trailing slash.
     log_directory = log.directory.rpartition("/")[0] or "."
     return f"{log_directory}/{stem_for(log.topic_partition)}.{unique}{STRAY_SUFFIX}"
 
@@ -232,17 +234,21 @@ async def _sync(files: Files, path: str) -> None:
 async def copy_tail(
     files: Files, log: Log, offset: Offset, *, reason: str, now_ms: int
 ) -> tuple[str, SetAsideInfo]:
-    """Copy the batches that reach `offset` or beyond, and return the path and the description once
-    they are on disk.
+    """Set aside a copy of the batches that reach `offset` or beyond.
 
-    A copy of the same batches from before a crash is used again if it is whole. Raises StorageError
-    if the copy can't be written, KafkaStorageError if the log can't be read.
+    Return its path and description, once it is on disk. A complete copy of the same batches from
+    before a crash is reused.
+
+    Raises StorageError if the copy can't be written, and KafkaStorageError if the log can't be
+    read.
     """
     end_offset = log.log_end_offset
     first = await _read(log, offset)
-    start_offset = max(
-        parse_header(first).base_offset if len(first) else offset, log.log_start_offset
-    )
+    first_header = parse_header(first) if len(first) else None
+    first_offset = offset if first_header is None else first_header.base_offset
+    start_offset = max(first_offset, log.log_start_offset)
+
+    # The path depends only on the batches, so an attempt after a crash finds the earlier copy.
     identity = (
         log.topic_id.int,
         log.topic_partition.partition,
@@ -250,25 +256,19 @@ async def copy_tail(
         end_offset,
         log.epochs.epoch_at(end_offset - 1),
     )
-    path = path_for(
-        log,
-        repr(identity).encode()
-        + (repr(tuple(parse_header(first))).encode() if len(first) else b""),
-    )
+    header_text = "" if first_header is None else repr(tuple(first_header))
+    path = path_for(log, (repr(identity) + header_text).encode())
     if files.exists(f"{path}/{DESCRIPTION}"):
         earlier = read(files, path, now_ms=now_ms)
         if earlier.end_offset == end_offset and earlier.size_bytes <= size_of(files, path):
             await files.sync_directory_later(path)
             return path, earlier
     await remove(files, path)
-    segments = log.segments.from_offset(start_offset)
-    skipped_bytes = (
-        segments[0].index.position_for(start_offset) if segments[0].is_index_loaded else 0
-    )
-    await require_room(
-        files, _parent(path), sum(segment.size_bytes for segment in segments) - skipped_bytes
-    )
-    unfinished = _as_deleted(path)  # Each start removes it, also one of Kafka.
+
+    await require_room(files, _parent(path), _tail_bytes(log, start_offset))
+    # The copy has the name of a deleted log until it is complete. So after a crash, the next
+    # startup removes it, even if that is a startup of Kafka.
+    unfinished = _as_deleted(path)
     await _remove_files(files, unfinished)
     try:
         files.make_directory(unfinished)
@@ -284,11 +284,20 @@ async def copy_tail(
     except Exception:
         await _remove_files(files, unfinished)
         raise
+
     aside = describe(
         log, start_offset=start_offset, size_bytes=size_bytes, reason=reason, now_ms=now_ms
     )
     await complete(files, path, aside)
     return path, aside
+
+
+def _tail_bytes(log: Log, start_offset: Offset) -> int:
+    """Return an upper bound for the size of the batches from `start_offset` on."""
+    segments = log.segments.from_offset(start_offset)
+    first = segments[0]
+    skipped_bytes = first.index.position_for(start_offset) if first.is_index_loaded else 0
+    return sum(segment.size_bytes for segment in segments) - skipped_bytes
 
 
 async def require_room(files: Files, directory: str, size_bytes: int) -> None:
@@ -302,8 +311,8 @@ async def require_room(files: Files, directory: str, size_bytes: int) -> None:
 
 async def _read(log: Log, offset: Offset) -> Buffer:
     offset = max(offset, log.log_start_offset)  # Retention continues meanwhile.
-    # No other replica can repair records that only this one has, so the copy takes them as they
-    # are.
+    # Damaged ranges are copied as they are. No other replica can repair records that only this one
+    # has.
     return await log.read_cold(
         offset,
         size_bytes_max=COPY_BYTES,

@@ -1,10 +1,17 @@
-"""Appends record batches to a log: checks them, gives them offsets, and writes them in one call."""
+"""Appends record batches to a log: checks them, gives them offsets, and writes them in one call.
+
+Invariant: the indexes, leader epochs, producers and log end offset change only after the write has
+succeeded. A failed write is cut off the file again. An append is not synced; see flushing.py.
+
+This module is compiled and is on the path of every produce request. So it reads headers as plain
+tuples, and keeps the usual case in one function.
+"""
 
 from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.compiled import mypyc_attr
 from raftlog.core.log.producers import AppendedBatch
@@ -43,25 +50,39 @@ from raftlog.storage.segments.log_segments import OFFSET_MAX
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.segment import Segment
 
+# Indexes into `HeaderFields`, which has the fields of `BatchHeader`.
+_BASE_OFFSET: Final = 0
+_LENGTH: Final = 1
+_LEADER_EPOCH: Final = 2
+_CRC: Final = 4
+_ATTRIBUTES: Final = 5
+_LAST_OFFSET_DELTA: Final = 6
+_BASE_TIMESTAMP: Final = 7
+_MAX_TIMESTAMP: Final = 8
+_PRODUCER_ID: Final = 9
+_RECORD_COUNT: Final = 12
+# The index of the base offset in `_Placed`.
+_PLACED_OFFSET: Final = 1
+
 
 class AppendOrigin(enum.IntEnum):
-    """Who wrote the batches, and so what is checked."""
+    """The writer of the batches, which decides what is checked."""
 
-    CLIENT = 0  # Everything.
-    COORDINATOR = 1  # No sequences; control batches are allowed.
+    CLIENT = 0  # Everything is checked.
+    COORDINATOR = 1  # Sequence numbers are not checked; control batches are allowed.
 
 
 class UnverifiedBatch(RaftlogError):
-    """A leader has sent a batch that may be damaged where the CRC does not reach.
+    """A leader has sent a batch that may be damaged in a field that the CRC does not cover.
 
-    The leader has to check it.
+    The leader has to verify the batch.
     """
 
 
 class Appended(NamedTuple):
     """The result of an append.
 
-    For a duplicate: where the batch was first appended; nothing was written.
+    For a duplicate batch nothing was written, and the offsets are those of the original batch.
     """
 
     first_offset: Offset
@@ -77,10 +98,10 @@ class Appended(NamedTuple):
 
 
 _Placed: TypeAlias = tuple[HeaderFields, Offset, int, Buffer]
-"""A batch that is about to be written: its header as it came, its base offset, its largest
-timestamp in ms, and its bytes.
+"""A batch that is about to be written.
 
-Only those of a control batch are read, and have to be complete.
+The fields are its header as it was received, its base offset, its largest timestamp in ms, and its
+bytes. The bytes are read only for a control batch, so only then must they be the whole batch.
 """
 
 
@@ -100,10 +121,10 @@ class LogAppends(LogState):
     ) -> Appended:
         """Validate the batches, give them offsets and the leader epoch, and write them in one call.
 
-        `records` is not kept.
+        The log keeps no reference to `records`. `now_ms` is wall time.
 
-        `now_ms` is wall time. Nothing is written when it raises: CorruptMessage, InvalidRecord,
-        MessageTooLarge, RecordListTooLarge, UnsupportedForMessageFormat, OutOfOrderSequenceNumber,
+        Nothing is written if this raises: CorruptMessage, InvalidRecord, MessageTooLarge,
+        RecordListTooLarge, UnsupportedForMessageFormat, OutOfOrderSequenceNumber,
         InvalidProducerEpoch, InvalidTxnState, NotEnoughReplicas, KafkaStorageError.
         """
         view = records if type(records) is memoryview else memoryview(records)
@@ -117,7 +138,8 @@ class LogAppends(LogState):
             )
         if self.earliest_offset < self.log_start_offset and from_client:
             self._refuse_forgotten_producers(headers)
-        stamps = config.message_timestamp_type == "LogAppendTime"
+
+        stamps_time = config.message_timestamp_type == "LogAppendTime"
         if len(headers) == 1:
             header = headers[0]
             if header.producer_id >= 0:
@@ -128,9 +150,11 @@ class LogAppends(LogState):
                     unknown_producers=unknown_producers,
                 )
                 if duplicate is not None:
-                    return self._as_appended(duplicate, stamps=stamps)
+                    return self._as_appended(duplicate, stamps_time=stamps_time)
             first_offset = self.log_end_offset
-            if not stamps:  # Nearly all appends; the general way below costs 1.5 µs more.
+            # Nearly all appends keep their own timestamps. `_append_several` would cost 1.5 µs
+            # more.
+            if not stamps_time:
                 placed = ((header, first_offset, header.max_timestamp_ms, view),)
                 start = patch(header.length, base_offset=first_offset, leader_epoch=leader_epoch)
                 self._append((start, view[EPOCH_END:]), placed, size_bytes, leader_epoch, now_ms)
@@ -149,11 +173,15 @@ class LogAppends(LogState):
                 unknown_producers=unknown_producers,
             )
             if duplicate is not None:
-                return self._as_appended(duplicate, stamps=stamps)
-        return self._append_several(view, headers, leader_epoch, now_ms, stamps=stamps)
+                return self._as_appended(duplicate, stamps_time=stamps_time)
+        return self._append_several(view, headers, leader_epoch, now_ms, stamps_time=stamps_time)
 
     def _refuse_forgotten_producers(self, headers: list[BatchHeader]) -> None:
-        """Let a producer retry if its batch may repeat an archived one that this log has forgotten."""
+        """Raise a retriable error if a batch may be a duplicate of one that is only in the archive.
+
+        The log can't detect such a duplicate while it lacks the producer state of its archived
+        records.
+        """
         if not self.lacks_archived_producers:
             return
         for header in headers:
@@ -170,7 +198,7 @@ class LogAppends(LogState):
         leader_epoch: LeaderEpoch,
         now_ms: int,
         *,
-        stamps: bool,
+        stamps_time: bool,
     ) -> Appended:
         first_offset = base_offset = self.log_end_offset
         placed: list[_Placed] = []
@@ -178,7 +206,7 @@ class LogAppends(LogState):
         position = 0
         for header in headers:
             batch = view[position : position + header.size_bytes]
-            if stamps:
+            if stamps_time:
                 buffers.append(
                     stamp(
                         batch,
@@ -206,7 +234,7 @@ class LogAppends(LogState):
         return Appended(
             first_offset,
             base_offset - 1,
-            now_ms if stamps else NO_TIMESTAMP,
+            now_ms if stamps_time else NO_TIMESTAMP,
             len(view),
             self.earliest_offset,
         )
@@ -214,11 +242,10 @@ class LogAppends(LogState):
     def append_gathered(
         self, batches: Sequence[CheckedBatch], leader_epoch: LeaderEpoch, now_ms: int
     ) -> Appended:
-        """Append single batches of clients in one write, all or none.
+        """Append one batch from each of several produce requests, in one write: all or none.
 
-        They were checked already, fit one segment, and keep their own times.
-
-        `now_ms` is wall time. Raises KafkaStorageError.
+        The caller has checked the batches. They fit into one segment, and keep their own
+        timestamps. `now_ms` is wall time. Raises KafkaStorageError.
         """
         first_offset = base_offset = self.log_end_offset
         size_bytes = 0
@@ -226,21 +253,23 @@ class LogAppends(LogState):
         buffers: list[Buffer] = []
         for header, covered in batches:
             buffers.append(
-                pack_before_crc_start(base_offset, header[1], leader_epoch, MAGIC, header[4])
+                pack_before_crc_start(
+                    base_offset, header[_LENGTH], leader_epoch, MAGIC, header[_CRC]
+                )
             )
             buffers.append(covered)
-            placed.append((header, base_offset, header[8], covered))
-            base_offset += header[12]
-            size_bytes += header[1] + PREFIX_BYTES
+            placed.append((header, base_offset, header[_MAX_TIMESTAMP], covered))
+            base_offset += header[_RECORD_COUNT]
+            size_bytes += header[_LENGTH] + PREFIX_BYTES
         self._append(buffers, placed, size_bytes, leader_epoch, now_ms)
-        # Saves 0.2 µs.
+        # This is 0.2 µs faster than the constructor of a NamedTuple.
         return tuple.__new__(
             Appended,
             (first_offset, base_offset - 1, NO_TIMESTAMP, size_bytes, self.earliest_offset, False),
         )
 
-    def _as_appended(self, duplicate: AppendedBatch, *, stamps: bool) -> Appended:
-        time_ms = duplicate.max_timestamp_ms if stamps else NO_TIMESTAMP
+    def _as_appended(self, duplicate: AppendedBatch, *, stamps_time: bool) -> Appended:
+        time_ms = duplicate.max_timestamp_ms if stamps_time else NO_TIMESTAMP
         return Appended(
             duplicate.first_offset,
             duplicate.last_offset,
@@ -257,14 +286,16 @@ class LogAppends(LogState):
         verified_offset: Offset = OFFSET_MAX,
         leader_epoch: LeaderEpoch = -1,
     ) -> None:
-        """Append a leader's batches as they are, without a cut batch at the end.
+        """Append the leader's batches unchanged. A partial batch at the end is ignored.
 
         The CRC does not cover a batch's offset and epoch. So beyond `verified_offset`, each batch
-        must continue the one before it, or begin `leader_epoch`. The batches before one that does
-        not are appended, and then UnverifiedBatch is raised.
+        must begin where the previous one ends, and have either the same epoch or `leader_epoch`. If
+        a batch breaks this rule, the batches before it are appended, and then UnverifiedBatch is
+        raised.
 
-        If they fill several segments and a later one fails, the earlier ones stay. Raises
-        KafkaStorageError, and CorruptMessage for a wrong CRC or an offset that the log already has.
+        The batches are written in groups that have one epoch and fit into one segment. If a write
+        fails, the earlier groups stay. Raises KafkaStorageError, and CorruptMessage for a wrong CRC
+        or an offset that the log already has.
         """
         view = memoryview(records)
         end = len(view)
@@ -273,27 +304,33 @@ class LogAppends(LogState):
         epoch = self.epochs.latest_epoch
         is_verified = True
         group: list[_Placed] = []
-        unusual: list[BatchHeader] = []  # They understate their time, or have no records.
+        # Batches whose header understates their largest timestamp, or that have no records.
+        unusual: list[BatchHeader] = []
         now_ms = self._clock.wall_ms()
+
         while end - position >= HEADER_BYTES and position + size_at(view, position) <= end:
             header = verify(view, position)
-            base_offset = header[0]
-            size_bytes = header[1] + PREFIX_BYTES
+            base_offset = header[_BASE_OFFSET]
+            size_bytes = header[_LENGTH] + PREFIX_BYTES
             if base_offset < next_offset:
                 raise CorruptMessage(
                     f"{self.topic_partition}: the leader sent offset {base_offset} where "
                     f"{next_offset} is next"
                 )
-            if base_offset != next_offset or (header[2] != epoch and header[2] != leader_epoch):
-                is_verified = base_offset + header[6] < verified_offset
+            if base_offset != next_offset or (
+                header[_LEADER_EPOCH] != epoch and header[_LEADER_EPOCH] != leader_epoch
+            ):
+                is_verified = base_offset + header[_LAST_OFFSET_DELTA] < verified_offset
                 if not is_verified:
                     break
-            next_offset = base_offset + header[6] + 1
+            next_offset = base_offset + header[_LAST_OFFSET_DELTA] + 1
+
+            # Write the group if this batch can't be part of it.
             if group and (
                 header.leader_epoch != epoch
                 or position + size_bytes - group_start > self.config.segment_bytes
-                # After compaction, or with false record counts.
-                or next_offset - group[0][1] > RELATIVE_OFFSET_MAX
+                # Offsets can span this much after compaction, or with false record counts.
+                or next_offset - group[0][_PLACED_OFFSET] > RELATIVE_OFFSET_MAX
             ):
                 self._append(
                     (view[group_start:position],), group, position - group_start, epoch, now_ms
@@ -301,7 +338,7 @@ class LogAppends(LogState):
                 group = []
                 group_start = position
             epoch = header.leader_epoch
-            if header[8] < header[7] or not header[12]:
+            if header[_MAX_TIMESTAMP] < header[_BASE_TIMESTAMP] or not header[_RECORD_COUNT]:
                 unusual.append(header)
             group.append(
                 (
@@ -316,10 +353,12 @@ class LogAppends(LogState):
             self._append(
                 (view[group_start:position],), group, position - group_start, epoch, now_ms
             )
+
         for header in unusual:
             segment = self.segments.holding(header.base_offset)
             segment.note_times(header)
             segment.has_empty_batches |= not header.record_count
+
         if not is_verified:
             raise UnverifiedBatch(
                 f"the batch after offset {next_offset - 1} of {self.topic_partition} has a gap "
@@ -341,19 +380,22 @@ class LogAppends(LogState):
         """Write checked batches of one leader epoch at the end, all or none."""
         if self._failure is not None:
             raise KafkaStorageError(self._failure)
-        # Rare: followers flush after a truncation, before they fetch again.
+        # A truncation must be on disk before new records take the place of the old ones. This is
+        # rare: followers flush after a truncation, before they fetch again.
         if self.flusher.has_unsynced_cut:
             self._sync()
+
         header, base_offset, max_timestamp_ms, _ = placed[-1]
-        last_offset = base_offset + header[6]
+        last_offset = base_offset + header[_LAST_OFFSET_DELTA]
         segments = self.segments
         if segments.must_roll(
             size_bytes, last_offset, max_timestamp_ms=max_timestamp_ms, now_ms=now_ms
         ):
-            # At the log's end even if a leader's compaction left a gap there: after a crash a gap
-            # would be taken for a loss.
+            # The new segment begins at the log end offset, even if the leader's compaction has left
+            # a gap there. After a crash, a gap between segments would look like a loss.
             within_reach = last_offset - self.log_end_offset <= RELATIVE_OFFSET_MAX
-            self.roll(self.log_end_offset if within_reach else placed[0][1])
+            self.roll(self.log_end_offset if within_reach else placed[0][_PLACED_OFFSET])
+
         segment = segments.active
         try:
             segment.write(buffers)
@@ -365,18 +407,21 @@ class LogAppends(LogState):
                 return
             self._undo_write(segment)
             raise KafkaStorageError(str(error)) from error
+
+        # The write has succeeded, so the state in memory may change.
         if leader_epoch != self.epochs.latest_epoch and leader_epoch >= 0:
-            self.epochs.assign(leader_epoch, placed[0][1])
+            self.epochs.assign(leader_epoch, placed[0][_PLACED_OFFSET])
         expiry_ms = None
         for header, base_offset, max_timestamp_ms, batch in placed:
             segment.added(
-                last_offset=base_offset + header[6],
+                last_offset=base_offset + header[_LAST_OFFSET_DELTA],
                 max_timestamp_ms=max_timestamp_ms,
-                size_bytes=header[1] + PREFIX_BYTES,
+                size_bytes=header[_LENGTH] + PREFIX_BYTES,
             )
-            if header[9] >= 0:
+            if header[_PRODUCER_ID] >= 0:
                 expiry_ms = self._clock.expiry_ms() if expiry_ms is None else expiry_ms
-                marker = end_marker(BatchHeader(*header), batch) if header[5] & CONTROL else None
+                is_control = header[_ATTRIBUTES] & CONTROL
+                marker = end_marker(BatchHeader(*header), batch) if is_control else None
                 aborted = self.producers.update(
                     header, base_offset=base_offset, now_ms=expiry_ms, marker=marker
                 )
@@ -385,14 +430,15 @@ class LogAppends(LogState):
         self.log_end_offset = last_offset + 1
 
     def _leave_missing_segment(self) -> bool:
-        """Give new records another file if that of the active segment is gone.
+        """Switch to a new file if the file of the active segment is missing.
 
-        Return False if it is not.
+        Return False if it is not missing.
         """
-        raise NotImplementedError  # See log.py: this class is compiled, and the checks are not.
+        # `Log` implements this. It needs log_checks.py, which is not compiled.
+        raise NotImplementedError
 
     def _undo_write(self, segment: Segment) -> None:
-        """Cut what a failed write may have left behind the log's end."""
+        """Cut off the bytes that a failed write may have left after the end of the log."""
         try:
             segment.file.truncate(segment.size_bytes)
         except StorageError as error:

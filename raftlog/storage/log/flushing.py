@@ -1,4 +1,20 @@
-"""How much of one log is on disk, and how the rest gets there."""
+"""Flushes one log, and tracks how much of it is on disk.
+
+Invariant: everything below the recovery point is on disk. That includes the records, their indexes,
+their leader epochs, the topic id and the names of the files. After a crash, recovery relies on this
+and checks only the rest.
+
+A flush has these steps:
+
+1. Write the checkpoints of the log directory, if they lack a truncation or a new log start.
+2. Write the pending producer snapshot.
+3. Sync the segments and their indexes.
+4. Sync the topic id, the leader epochs and the directory.
+5. Move the recovery point, unless segments were truncated, removed or replaced meanwhile.
+
+`sync` and `sync_later` are cheaper. They leave out indexes and epochs, and move only
+`synced_offset`.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +32,7 @@ from raftlog.storage.side_files.file_damage import read_content, repaired
 
 
 class LogFlusher:
-    """Brings one log to disk: records, indexes, leader epochs, the topic id and the names of all
-    files.
+    """Syncs the records, indexes, leader epochs, topic id and file names of one log.
 
     Every method that writes raises StorageError.
     """
@@ -34,38 +49,45 @@ class LogFlusher:
         recovery_point: Offset,
         end_offset: Offset,
     ) -> None:
-        """Assumes that everything up to `end_offset` is on disk. If not, call `assume_unsynced`."""
+        """Assume that everything below `end_offset` is on disk. If not, call `assume_unsynced`."""
         self.topic_id = topic_id
-        # All below is on disk: a start after a crash only checks what is above.
+        # Everything below this offset is on disk. Recovery after a crash checks only the rest.
         self.recovery_point = recovery_point
-        # The records below are on disk, perhaps without their indexes.
+        # The records below this offset are on disk, perhaps without their indexes.
         self.synced_offset = end_offset
         self.flushed_ms = clock.monotonic_ms()
-        # partition.metadata, which has the log's topic id, is on disk.
+        # True if partition.metadata, which has the log's topic id, is on disk.
         self.is_identity_synced = True
         # Writes the log directory's checkpoints after a log was cut at either end.
         self.write_checkpoints: Callable[[], Awaitable[None]] | None = None
         self.announced_ends: list[Offset] = []  # The log is about to be cut at these offsets.
+        # The number of truncations, and how many of them are on disk.
         self._cuts = self._cuts_synced = 0
         self._directory = directory
         self._segments = segments
         self._epochs = epochs
         self._snapshots = snapshots
         self._clock = clock
+        # The leader epochs that their file has, or None if that is unknown.
         self._written_epochs: object = epochs.entries()
-        # The temporary file that has them, before it is in its place.
+        # The temporary file with new leader epochs, between `write_all` and `replace_epochs`.
         self._new_epochs: str | None = None
 
     @property
     def promised_offset(self) -> Offset:
-        """The recovery point for the checkpoint. A start doubts a log that ends below it."""
+        """The recovery point to write to the checkpoint.
+
+        A log that ends below it at startup is untrusted. So it is lowered before a truncation.
+        """
         if self.announced_ends:
             return min(self.recovery_point, *self.announced_ends)
         return self.recovery_point
 
     def assume_unsynced(self) -> None:
-        """Sync all above the recovery point with the next flush: the files are new, or were read
-        after a crash, perhaps from memory.
+        """Make the next flush sync everything above the recovery point.
+
+        This is for new files, and for files that were read after a crash. Their content may be only
+        in the page cache.
         """
         if self.synced_offset > 0:
             self._written_epochs = None
@@ -79,28 +101,24 @@ class LogFlusher:
         return self._written_epochs is None
 
     def forget_epochs(self) -> None:
-        """Write the leader epochs with the next flush: their file gets other ones."""
+        """Make the next flush write the leader epochs, because their file may be outdated."""
         self._written_epochs = None
 
     async def flush(self, end_offset: Offset, *, on_missing: Callable[[Segment], object]) -> None:
-        """Bring all below the log's end to disk, then move the recovery point there.
+        """Sync everything below `end_offset`, then move the recovery point there.
 
-        The recovery point vouches for records and indexes, the epochs that begin in them, and the
-        names of the files. It stays where it is if segments were cut meanwhile.
-
-        After a cut, the directory's checkpoints come first. The old recovery point would vouch for
-        records that are written in the place of others, and an old log start may be below the first
-        epoch.
-
-        A segment whose file is gone is damage to this log, and no failure of the disk.
+        `on_missing` gets each segment whose file is missing. That is damage to this log, not a
+        failure of the disk.
         """
-        segments, changes, active, cuts = (
-            self._segments,
-            self._segments.changes,
-            self._segments.active,
-            self._cuts,
-        )
+        # The log can change at every `await`. This flush covers only the state as it is here.
+        segments = self._segments
+        changes = segments.changes
+        active = segments.active
+        cuts = self._cuts
         epochs = self._epochs.entries()
+
+        # The checkpoints come first. After a truncation, the old recovery point would cover the
+        # records that replace the removed ones. And an old log start may be below the first epoch.
         if self.write_checkpoints is not None:
             await self.write_checkpoints()
         await self._snapshots.write()
@@ -111,12 +129,13 @@ class LogFlusher:
                 await segment.sync_all()
         if changes != segments.changes:
             return  # The log may have been deleted.
+
         was_identity_synced = self.is_identity_synced
         if not was_identity_synced:
             await self._sync_identity_file()
         if epochs != self._written_epochs:
             path = self._directory.file(checkpoints.LEADER_EPOCHS)
-            # It syncs the directory as well.
+            # This also syncs the directory.
             await self._directory.files.replace_later(
                 path, checkpoints.format_epochs(epochs, self.topic_id)
             )
@@ -126,7 +145,9 @@ class LogFlusher:
         if not was_identity_synced:
             await self._directory.files.sync_directory_later(self._directory.parent)
             self.is_identity_synced = True
+
         if changes == segments.changes:
+            # A roll during the flush has created a file whose name may not be on disk.
             if active is segments.active:
                 segments.are_names_synced = True
             self._cuts_synced = cuts
@@ -134,9 +155,9 @@ class LogFlusher:
             self._synced(max(self.synced_offset, end_offset))
 
     async def write_all(self) -> None:
-        """Write everything that `flush` would bring to disk.
+        """Write everything that `flush` would sync, but do not sync it.
 
-        Next sync the file system, call `replace_epochs`, and sync it again.
+        The caller then syncs the file system, calls `replace_epochs`, and syncs it again.
         """
         await self._snapshots.write()
         for segment in self._segments.ending_at(self.recovery_point):
@@ -158,8 +179,10 @@ class LogFlusher:
             self._new_epochs = None
 
     def _unflushed(self, end_offset: Offset) -> Sequence[Segment]:
-        """The segment before the recovery point is among them: when it was sealed, its time index
-        got one more entry.
+        """Return the segments that a flush has to sync.
+
+        They include the segment that ends at the recovery point, because its time index got one
+        more entry when it was sealed.
         """
         segments = self._segments.ending_at(self.recovery_point)
         if self.recovery_point >= end_offset and not self.has_unsynced_cut:
@@ -186,8 +209,9 @@ class LogFlusher:
             file.close()
 
     def _rewritten_identity(self) -> File:
-        """Open partition.metadata and write it again: its last sync may have failed, see
-        `Segment.recover`.
+        """Open partition.metadata and write its content again, so that the next sync covers it.
+
+        The last sync of the file may have failed. See `Segment.recover`.
         """
         path = self._directory.file(checkpoints.PARTITION_METADATA)
         self._restore_identity(path)
@@ -209,7 +233,10 @@ class LogFlusher:
     async def sync_later(
         self, end_offset: Offset, *, on_missing: Callable[[Segment], object]
     ) -> None:
-        """As `sync`, off the event loop. Nothing counts as synced if the log was cut meanwhile."""
+        """Sync the records off the event loop.
+
+        `synced_offset` does not move if the log was truncated meanwhile.
+        """
         segments = self._segments
         cuts = self._cuts
         active = self._segments.active
@@ -230,9 +257,9 @@ class LogFlusher:
             self._synced(max(self.synced_offset, end_offset))
 
     def sync(self, end_offset: Offset) -> None:
-        """Bring the records to disk, blocking, after a cut.
+        """Sync the records after a truncation. This blocks the event loop.
 
-        The recovery point waits for `flush`.
+        The recovery point does not move until the next `flush`.
         """
         for segment in self._segments.from_offset(self.synced_offset):
             segment.sync()
@@ -259,12 +286,12 @@ class LogFlusher:
         self.flushed_ms = self._clock.monotonic_ms()
 
     def truncated(self, end_offset: Offset) -> None:
-        """The log ends earlier now. The next flush brings the cut to disk."""
+        """Note that the log was truncated. The next flush makes the truncation durable."""
         self.recovery_point = min(self.recovery_point, end_offset)
         self.synced_offset = min(self.synced_offset, self.recovery_point)
         self._cuts += 1
 
     @property
     def has_unsynced_cut(self) -> bool:
-        """True if a power loss may bring back what was cut, in place of what is written there now."""
+        """True if a truncation is not on disk, so a power loss may bring back removed records."""
         return self._cuts != self._cuts_synced

@@ -1,11 +1,24 @@
-"""Opening a log. After a clean shutdown, only its end and its small files are checked.
+"""Loads a log at startup, and recovers it after a crash.
 
-After a crash, every batch of the segments above the recovery point is checked. The log is cut
-before the first bad one, and indexes, leader epochs and producers are rebuilt from the rest. The
-first of these segments is checked only behind its flush mark, if it has one.
+After a clean shutdown, only the end of the log and its small files are checked. After a crash,
+every batch in the segments above the recovery point is checked. The first of these segments is
+checked only after its flush mark, if it has one.
 
-A crash explains only bad batches that were not on disk yet. Any other one is damage: the log is not
-cut there, and the segment is mended (see damage/mending.py).
+Invariant: a crash explains only bad batches that were not on disk yet. The log is truncated before
+the first such batch. Any other bad batch is damage. The log is not truncated there, and the segment
+is repaired instead (see damage/mending.py).
+
+The steps are:
+
+1. Complete or undo an interrupted compaction.
+2. Find the segments and snapshots, and read the leader epochs.
+3. Find where the trusted part ends, which is the part that needs no recovery.
+4. Restore the producer state as of that offset.
+5. Recover the other segments: check their batches, and rebuild indexes, epochs and producers.
+6. After a crash, sync the active segment and the directory, unless the caller does that.
+
+A repair can change batches that were already replayed. Then `SegmentRepaired` is raised, and
+`Log.open` begins again with a new `Loader`.
 """
 
 from __future__ import annotations
@@ -60,7 +73,8 @@ from raftlog.storage.segments.stray_indexes import stray_indexes_in
 from raftlog.storage.side_files import checkpoints, flush_marks
 from raftlog.storage.side_files.checkpoints import LEADER_EPOCHS, RebuiltFile
 
-SEGMENTS_PER_SLICE: Final = 200  # Looked at in one turn of the event loop, 0.01 ms each.
+# Handled in one turn of the event loop, at 0.01 ms each.
+SEGMENTS_PER_SLICE: Final = 200
 
 logger = logging.getLogger("raftlog.storage.loading")  # Operators set its level by this name.
 
@@ -94,7 +108,10 @@ class SegmentRepaired(Exception):
 
 @dataclass(slots=True)
 class Loader:
-    """Opens one log. Use it once."""
+    """Loads one log. Use an instance only once.
+
+    A `number` is an index into `segments`.
+    """
 
     directory: PartitionDirectory
     clock: Clock
@@ -103,7 +120,7 @@ class Loader:
     log_start_offset: Offset
     clean_shutdown: bool
     high_watermark: Offset | None = None
-    cleaned_offset: Offset = 0  # No compaction is known to have come further.
+    cleaned_offset: Offset = 0  # The log is not known to be compacted beyond this offset.
     is_taken_over: bool = False  # Apache Kafka or an earlier release has used the log last.
     topic_id: TopicId = NO_UUID
     # After a crash, the caller syncs the whole file system before the log is used.
@@ -120,13 +137,13 @@ class Loader:
     is_start_unknown: bool = False  # The checkpoint of the log starts is missing or damaged.
     are_epochs_rebuilt: bool = False
     recovered_offset: Offset = 0  # The end of the last batch that the recovery has read.
-    last_gap: _Gap | None = None  # Directly before that batch.
+    last_gap: _Gap | None = None  # The gap directly before that batch, if there is one.
     resumed: Segment | None = None  # This segment ends at its flush mark until it is recovered.
 
     async def load(self) -> Loaded:
         """Return the log's content, repaired if necessary.
 
-        Raises Mended, and StorageError, which names the path.
+        Raises SegmentRepaired, and StorageError, which names the path.
         """
         names = set(await self._finish_replacing())
         await in_slices(self._find_files(names))
@@ -145,25 +162,29 @@ class Loader:
 
     async def _load_segments(self, names: set[str]) -> Loaded:
         closed_offset = self.recovery_point if self.clean_shutdown else None
-        end_offset, first = await self._trusted(names)
+        end_offset, first = await self._find_trusted_part(names)
         await self._repair_flushed(first)
-        marked = (
-            None
-            if self.clean_shutdown or first == len(self.segments)
-            else self._resume(self.segments[first], names)
-        )
+
+        # A flush mark extends the trusted part into the first segment that needs recovery.
+        marked = None
+        if not self.clean_shutdown and first < len(self.segments):
+            marked = self._resume(self.segments[first], names)
         if marked is not None:
             end_offset = marked.end_offset
             self.resumed = self.segments[first]
+
+        # Recovery replays its batches on top of the producers of the trusted part.
         if self.clean_shutdown:
             self.snapshots.truncate(end_offset)
         await self._restore_producers(end_offset)
+
         if first < len(self.segments):
             trusted_offset = end_offset
             end_offset = await self._recover_from(first, names, marked)
             self.snapshots.truncate(max(trusted_offset, self.recovery_point))
         elif self.segments[-1].size_bytes >= flush_marks.AT_START_BYTES_MIN:
             self._mark(self.segments[-1], names)
+
         loaded = self._finish(end_offset, closed_offset=closed_offset)
         if not self.clean_shutdown:
             await self._replace_torn_checksums()
@@ -172,16 +193,17 @@ class Loader:
         return loaded
 
     async def _replace_torn_checksums(self) -> None:
-        """Replace the checksum files that a crash has torn, or a clean start would report them.
+        """Replace the checksum files that a crash has torn.
 
-        Those of the active segment follow with its next flush.
+        Otherwise a later startup after a clean shutdown would report them as damage. The file of
+        the active segment is written with its next flush.
         """
         for segment in self.segments[:-1]:
             if segment.has_damaged_checksums:
                 await segment.sync_all()
 
     def _mark(self, active: Segment, names: set[str]) -> None:
-        """After a clean stop, the whole segment is on disk."""
+        """Write a flush mark at the end of the active segment. It is on disk after a clean stop."""
         mark = active.flush_mark()
         if mark is None:
             return
@@ -207,8 +229,8 @@ class Loader:
 
         Return the names of the files afterwards.
 
-        A `.swap` segment is complete and takes its place. As in Kafka, it does not count at or
-        above a `.cleaned` file.
+        A `.swap` segment is complete, and replaces the segments that it covers. As in Kafka, it is
+        discarded if it begins at or above a `.cleaned` file.
         """
         names = self.directory.names()
         if not any(name.endswith((CLEANED, DELETED, SWAP)) for name in names):
@@ -220,13 +242,11 @@ class Loader:
             for stage in (CLEANED, DELETED, SWAP)
         }
         usable_end = min((_base_of(name) for name in stages[CLEANED]), default=None)
-        logs = {_base_of(name) for name in stages[SWAP] if name.endswith(LOG_SUFFIX + SWAP)}
-        usable = {base for base in logs if usable_end is None or base < usable_end}
-        for name in (
-            *stages[CLEANED],
-            *stages[DELETED],
-            *(name for name in stages[SWAP] if _base_of(name) not in usable),
-        ):
+        swap_bases = {_base_of(name) for name in stages[SWAP] if name.endswith(LOG_SUFFIX + SWAP)}
+        usable = {base for base in swap_bases if usable_end is None or base < usable_end}
+        unusable_swaps = [name for name in stages[SWAP] if _base_of(name) not in usable]
+
+        for name in (*stages[CLEANED], *stages[DELETED], *unusable_swaps):
             self.directory.remove(name)
         for base_offset in sorted(usable):
             await self._finish_swap(base_offset, names)
@@ -235,7 +255,7 @@ class Loader:
         return self.directory.names()
 
     async def _finish_swap(self, base_offset: Offset, names: list[str]) -> None:
-        """Put a `.swap` segment in the place of those that it covers."""
+        """Replace the segments that a `.swap` segment covers with that segment."""
         segment = self._segment(base_offset)
         segment.stage = SWAP
         segment.stat()
@@ -253,12 +273,14 @@ class Loader:
             if is_begun and _base_of(name) == base_offset and not name.endswith(LOG_SUFFIX):
                 continue  # The file belongs to the new segment.
             if name.endswith(LOG_SUFFIX) and _base_of(name) == base_offset and DAMAGE_FILE in names:
-                self._repairer.keep(name)  # It was a repair.
+                # The swap was part of a repair, which keeps the damaged file.
+                self._repairer.keep(name)
             elif name.endswith(SUFFIXES) and base_offset <= _base_of(name) < end_offset:
                 self.directory.remove(name)
         segment.enter("")
 
     def _find_files(self, names: set[str]) -> Generator[None]:
+        """List the segments and snapshots, and remove temporary files. Works in slices."""
         snapshots = []
         for name in names:
             if name.endswith(".tmp"):
@@ -288,13 +310,16 @@ class Loader:
         )
 
     async def _remove_stray_segments(self) -> None:
-        """Remove empty segments that begin inside an earlier one, which would otherwise end there."""
+        """Remove empty segments that begin inside an earlier segment.
+
+        Otherwise the earlier segment would seem to end there.
+        """
         previous: Segment | None = None
         for segment in list(self.segments):
             if segment.size_bytes:
                 previous = segment
                 continue
-            # The usual empty segment. If it is a stray after a crash, the recovery removes it.
+            # An empty last segment is normal. If it is a stray after a crash, recovery removes it.
             is_new = segment is self.segments[-1] and segment.base_offset >= self.recovery_point
             if (
                 previous is not None
@@ -310,7 +335,8 @@ class Loader:
                 self.segments.remove(segment)
 
     async def _reaches(self, segment: Segment, offset: Offset) -> bool:
-        # The segment itself must not keep indexes that were not checked yet.
+        """True if the segment has a batch that ends at or after `offset`."""
+        # Use a second object, so that the segment itself keeps no unchecked indexes.
         probe = self._segment(segment.base_offset)
         try:
             probe.stat()
@@ -327,7 +353,8 @@ class Loader:
         try:
             segment.load_checksums()
         except (ValueError, StorageError) as error:
-            if self.clean_shutdown:  # A crash tears those that were not synced.
+            # After a crash, a torn file is expected and is not reported.
+            if self.clean_shutdown:
                 self._note_rebuilt(segment.path(CHECKSUMS_SUFFIX), error)
 
     def _note_rebuilt(self, path: str, reason: object) -> None:
@@ -385,11 +412,14 @@ class Loader:
         self.are_epochs_rebuilt = True
 
     def _take_start_from_epochs(self) -> None:
-        """Keep deleted records hidden: the first leader epoch begins at the log's start."""
+        """Take the log start offset from the first leader epoch, which begins there.
+
+        This keeps deleted records hidden when the checkpoint of the log starts is lost.
+        """
         first = self.segments[0]
         if not len(self.epochs) or first.size_bytes < HEADER_BYTES:
             return
-        start_offset = self.epochs.entries()[0][1]
+        _, start_offset = self.epochs.entries()[0]
         if start_offset <= first.base_offset:
             return
         try:
@@ -399,23 +429,27 @@ class Loader:
         if header.leader_epoch >= 0 and header.base_offset < start_offset:
             self.log_start_offset = start_offset
 
-    async def _trusted(self, names: set[str]) -> tuple[Offset, int]:
-        """Return where the trusted part of the log ends, and the index of the first segment that
-        must be checked.
+    async def _find_trusted_part(self, names: set[str]) -> tuple[Offset, int]:
+        """Return where the trusted part ends, and the number of the first segment to recover.
+
+        That number is `len(segments)` if no segment needs recovery.
         """
         first = await in_slices(self._first_to_recover(names))
         if first < len(self.segments):
             return self.segments[first].base_offset, first
+
+        # The shutdown was clean, so only the end of the active segment is checked.
         end_offset, problem = await self._load_tail()
         is_end_unexpected = self.recovery_point > 0 and end_offset != self.recovery_point
-        if (
-            problem is not None or is_end_unexpected or not self._has_last_epoch()
-        ) and await self._repair(len(self.segments) - 1):
+        is_suspect = problem is not None or is_end_unexpected or not self._has_last_epoch()
+        if is_suspect and await self._repair(len(self.segments) - 1):
             end_offset, problem = await self._load_tail()
         if problem is None:
             if not self._has_last_epoch():
                 await self._rebuild_epochs("it lacks the epoch of the last batch")
             return end_offset, first
+
+        # The end still can't be read. Recovery of the active segment rebuilds its indexes.
         active = self.segments[-1]
         self._note_rebuilt(active.path(INDEX_SUFFIX), problem)
         return active.base_offset, first - 1
@@ -435,37 +469,35 @@ class Loader:
 
     @property
     def _torn_offset(self) -> Offset:
-        """From here on, a crash explains a bad batch.
+        """The offset from which a bad batch may be a torn write of a crash, and not damage.
 
         A power loss during a truncation can leave zeros below the recovery point, but not below the
         high watermark.
         """
         if self.clean_shutdown:
             return OFFSET_MAX
-        return (
-            self.recovery_point
-            if self.high_watermark is None
-            else min(self.recovery_point, self.high_watermark)
-        )
+        if self.high_watermark is None:
+            return self.recovery_point
+        return min(self.recovery_point, self.high_watermark)
 
     @property
     def _forgotten_offset(self) -> Offset:
-        """Below here, records are deleted, and nothing can correct a false epoch of theirs."""
+        """The offset below which records are deleted, so nothing can correct their epochs."""
         return max(self.log_start_offset, self.stored_epochs.start_offset or 0)
 
     @property
     def _valid_gaps_end(self) -> Offset:
-        """Up to here, a gap may come from compaction, and no crash explains it.
+        """The offset up to which a gap may come from compaction, and does not come from a crash.
 
         Apache Kafka saves its recovery points once a minute, so they can be older than a
         compaction. Its cleaner writes its checkpoint after a round, so its gaps can be anywhere.
         """
         return OFFSET_MAX if self.is_taken_over else max(self.recovery_point, self.cleaned_offset)
 
-    def _expected(self, place: int) -> ExpectedSegment:
-        segment = self.segments[place]
-        is_closed = place < len(self.segments) - 1
-        end_offset = self.segments[place + 1].base_offset if is_closed else self.recovery_point
+    def _expected(self, number: int) -> ExpectedSegment:
+        segment = self.segments[number]
+        is_closed = number < len(self.segments) - 1
+        end_offset = self.segments[number + 1].base_offset if is_closed else self.recovery_point
         return ExpectedSegment(
             base_offset=segment.base_offset,
             end_offset=end_offset,
@@ -476,51 +508,52 @@ class Loader:
             is_end_known=is_closed,
         )
 
-    async def _repair(self, place: int) -> bool:
+    async def _repair(self, number: int) -> bool:
         """Replace a segment if its batches are damaged. Return whether they were."""
-        segment = self.segments[place]
-        expected = self._expected(place)
+        segment = self.segments[number]
+        expected = self._expected(number)
         problem = await self._repairer.problem_of(segment, expected)
         if problem is not None:
-            self.segments[place] = await self._repairer.repair(
+            self.segments[number] = await self._repairer.repair(
                 segment, expected, self.epochs, problem, torn_offset=self._torn_offset
             )
         return problem is not None
 
     async def _repair_flushed(self, first: int) -> None:
-        """Mend the segments that are read again although they were on disk, for example because an
-        index is missing.
+        """Repair damage in the segments that need recovery although they were on disk.
+
+        Such a segment needs recovery because an index is missing, for example.
         """
-        for place in range(first, len(self.segments)):
-            is_closed = place < len(self.segments) - 1
+        for number in range(first, len(self.segments)):
+            is_closed = number < len(self.segments) - 1
             if self.clean_shutdown or (
-                is_closed and self.segments[place + 1].base_offset < self._torn_offset
+                is_closed and self.segments[number + 1].base_offset < self._torn_offset
             ):
-                await self._repair(place)
+                await self._repair(number)
         if first < len(self.segments) and any(
             found.end_offset > self.segments[first].base_offset for found in self.damage.ranges
         ):
             self.damage.replay_from(self.segments[first].base_offset)
 
     async def _repair_unreadable(self) -> None:
-        """Raise Mended if a segment has a bad block.
+        """Repair a segment that has a bad block, if there is one, and then raise SegmentRepaired.
 
-        That is damage to one log, and no failure of the whole disk.
+        A bad block is damage to one log, not a failure of the whole disk.
         """
-        for place, segment in enumerate(self.segments):
-            if segment.base_offset not in self.repaired and (
-                problem := await self._repairer.read_error_of(segment)
-            ):
-                await self._repair_and_begin_again(place, problem)
+        for number, segment in enumerate(self.segments):
+            if segment.base_offset in self.repaired:
+                continue
+            if problem := await self._repairer.read_error_of(segment):
+                await self._repair_and_begin_again(number, problem)
 
-    async def _repair_and_begin_again(self, place: int, problem: str) -> NoReturn:
-        segment = self.segments[place]
+    async def _repair_and_begin_again(self, number: int, problem: str) -> NoReturn:
+        segment = self.segments[number]
         self.repaired.add(segment.base_offset)
         # The next attempt reads the producers without the missing batches.
         self.damage.replay_from(segment.base_offset)
         await self._repairer.repair(
             segment,
-            self._expected(place),
+            self._expected(number),
             self.stored_epochs,
             problem,
             torn_offset=self._torn_offset,
@@ -528,22 +561,22 @@ class Loader:
         raise SegmentRepaired
 
     def _first_to_recover(self, names: set[str]) -> Generator[None, None, int]:
-        for place, segment in enumerate(self.segments):
-            if place % SEGMENTS_PER_SLICE == SEGMENTS_PER_SLICE - 1:
+        """Return the number of the first segment that needs recovery. Works in slices."""
+        for number, segment in enumerate(self.segments):
+            if number % SEGMENTS_PER_SLICE == SEGMENTS_PER_SLICE - 1:
                 yield
-            is_active = place == len(self.segments) - 1
+            is_active = number == len(self.segments) - 1
             # A segment that ends at the recovery point may have got its last time index entry after
             # the flush.
             if not self.clean_shutdown and (
-                is_active or self.segments[place + 1].base_offset >= self.recovery_point
+                is_active or self.segments[number + 1].base_offset >= self.recovery_point
             ):
-                return place
+                return number
             stem = file_name(segment.base_offset, "")
-            if segment.size_bytes and not (
-                stem + INDEX_SUFFIX in names and stem + TIME_INDEX_SUFFIX in names
-            ):
+            has_indexes = stem + INDEX_SUFFIX in names and stem + TIME_INDEX_SUFFIX in names
+            if segment.size_bytes and not has_indexes:
                 self._note_rebuilt(segment.path(INDEX_SUFFIX), "an index of the segment is missing")
-                return place
+                return number
             if stem + ABORTED_INDEX_SUFFIX in names or stem + CHECKSUMS_SUFFIX in names:
                 try:
                     segment.load_aborted()
@@ -551,15 +584,13 @@ class Loader:
                     # A crash explains a torn checksum file, so that is no sign of a bad disk.
                     if self.clean_shutdown or not segment.has_damaged_checksums:
                         self._note_rebuilt(segment.path(ABORTED_INDEX_SUFFIX), error)
-                    return place
+                    return number
         return len(self.segments)
 
     # --- producers --------------------------------------------------------------------------------
 
     async def _restore_producers(self, end_offset: Offset) -> None:
-        """Read the producers as of `end_offset` from the newest snapshot and the trusted batches
-        after it.
-        """
+        """Restore the producers as of `end_offset`, from a snapshot and the batches after it."""
         self.producers, position = await in_slices(
             self.snapshots.read(now_ms=self.clock.expiry_ms(), offset_max=end_offset)
         )
@@ -570,47 +601,51 @@ class Loader:
     async def _batches(
         self, start_offset: Offset, end_offset: Offset
     ) -> AsyncGenerator[list[Found]]:
-        """Yield the trusted batches from `start_offset` to the end of the last segment that begins
-        before `end_offset`.
+        """Yield the trusted batches from `start_offset` on, and note the damage among them.
+
+        They reach to the end of the last segment that begins before `end_offset`.
         """
-        for place, segment in enumerate(self.segments):
+        for number, segment in enumerate(self.segments):
             if segment.base_offset >= end_offset or start_offset >= end_offset:
                 break
             if (
-                place + 1 < len(self.segments)
-                and self.segments[place + 1].base_offset <= start_offset
+                number + 1 < len(self.segments)
+                and self.segments[number + 1].base_offset <= start_offset
             ):
                 continue
             await segment.load_indexes()
-            scan = Scan(
-                await run_cold(segment, segment.start_for(start_offset)),
-                segment.size_bytes,
-                crc=True,
-            )
+            start = await run_cold(segment, segment.start_for(start_offset))
+            scan = Scan(start, segment.size_bytes, crc=True)
             intact_offset = segment.base_offset
             async for found in segment.chunks(scan):
-                intact_offset = found[-1][1].end_offset if found else intact_offset
-                yield [item for item in found if item[1].base_offset >= start_offset]
+                if found:
+                    _, last_header, _ = found[-1]
+                    intact_offset = last_header.end_offset
+                yield [
+                    (position, header, batch)
+                    for position, header, batch in found
+                    if header.base_offset >= start_offset
+                ]
             if scan.problem is not None:
-                self._suspect(place, intact_offset, scan.problem)
+                self._suspect(number, intact_offset, scan.problem)
             elif segment is not self.segments[-1] and segment is not self.resumed:
-                self._suspect_early_end(place, intact_offset)
+                self._suspect_early_end(number, intact_offset)
 
-    def _suspect_early_end(self, place: int, end_offset: Offset) -> None:
+    def _suspect_early_end(self, number: int, end_offset: Offset) -> None:
         """Suspect a closed segment if its batches end at `end_offset` without a reason."""
-        next_offset = self.segments[place + 1].base_offset
-        problem = self.segments[place].end_problem(end_offset=end_offset, next_offset=next_offset)
+        next_offset = self.segments[number + 1].base_offset
+        problem = self.segments[number].end_problem(end_offset=end_offset, next_offset=next_offset)
         if problem is not None:
-            self._suspect(place, end_offset, problem)
-            self.segments[place].note_lost_end(self.segments[place + 1])
+            self._suspect(number, end_offset, problem)
+            self.segments[number].note_lost_end(self.segments[number + 1])
 
-    def _suspect(self, place: int, offset: Offset, problem: str) -> None:
-        """Leave a segment from `offset` on to the repair, which also reads its producers again."""
-        base_offset = self.segments[place].base_offset
+    def _suspect(self, number: int, offset: Offset, problem: str) -> None:
+        """Mark a segment as damaged from `offset` on. Its repair also replays the producers."""
+        base_offset = self.segments[number].base_offset
         end_offset = (
-            self.segments[place + 1].base_offset if place + 1 < len(self.segments) else OFFSET_MAX
+            self.segments[number + 1].base_offset if number + 1 < len(self.segments) else OFFSET_MAX
         )
-        # No CRC covers an offset.
+        # No CRC covers the offset of a batch, so `offset` may lie outside the segment.
         start_offset = offset if base_offset <= offset < end_offset else base_offset
         self.damage.add(
             DamagedRange(start_offset=start_offset, end_offset=end_offset, reason=problem)
@@ -618,10 +653,10 @@ class Loader:
         self.damage.replay_from(base_offset)
 
     def _add_producers(self, found: list[Found], *, recovered: Segment | None = None) -> None:
-        """Replay batches.
+        """Apply batches to the producer state.
 
-        Aborted transactions are added to the index of a `recovered` segment. The others have
-        theirs.
+        If they are from a `recovered` segment, aborted transactions are added to its index. Other
+        segments have their index already.
         """
         now_ms = self.clock.expiry_ms()
         for _, header, batch in found:
@@ -640,10 +675,10 @@ class Loader:
     async def _recover_from(
         self, first: int, names: set[str], marked: BatchHeader | None
     ) -> Offset:
-        """Check the segments from `first` on, cut the log before the first bad batch, and return
-        its end offset.
+        """Recover the segments from number `first` on, and return the log end offset.
 
-        `marked` is the last batch of the first of them that is trusted.
+        The log is truncated before the first bad batch. `marked` is the last batch before the flush
+        mark of the first segment, if it has one.
         """
         end_offset = self.segments[first].base_offset
         epochs = RecoveredEpochs(
@@ -653,8 +688,8 @@ class Loader:
             recovery_point=self.recovery_point,
             torn_offset=self._torn_offset,
         )
-        for place in range(first, len(self.segments)):
-            segment = self.segments[place]
+        for number in range(first, len(self.segments)):
+            segment = self.segments[number]
             # A gap means that the crash has lost a segment, unless Kafka's compaction has left it.
             is_after_loss = (
                 segment.base_offset > max(end_offset, self._valid_gaps_end)
@@ -662,76 +697,97 @@ class Loader:
             )
             if segment.base_offset < end_offset or is_after_loss:
                 self._cut(
-                    place,
+                    number,
                     f"{segment.path()} does not begin where the segment before it ends",
                     offset=end_offset,
                 )
                 break
-            if place > first:
-                self._suspect_early_end(place - 1, end_offset)
-            behind = marked if place == first else None
-            if (
-                behind is None
-                and (aborted := file_name(segment.base_offset, ABORTED_INDEX_SUFFIX)) in names
-            ):
-                self.directory.remove(aborted)
-            self.recovered_offset = segment.base_offset if behind is None else behind.end_offset
-            self.last_gap = None
-            problem = await segment.recover(
-                partial(self._recovered, segment, epochs),
-                behind=behind,
-                forgotten_offset=self._forgotten_offset,
-            )
+            if number > first:
+                self._suspect_early_end(number - 1, end_offset)
+
+            behind = marked if number == first else None
+            problem = await self._recover_segment(segment, epochs, names, behind=behind)
             last_offset = segment.last_offset
             end_offset = segment.base_offset if last_offset is None else last_offset + 1
-            self._drop_outdated_layout(place, end_offset)
+            self._drop_outdated_layout(number, end_offset)
+
+            # Each of these checks may raise SegmentRepaired, so they come before the truncation.
             if problem is not None:
-                await self._before_cut(place, end_offset)
-            await self._check_last_offset(place)
-            await self._check_last_epoch(place)
+                await self._before_cut(number, end_offset)
+            await self._check_last_offset(number)
+            await self._check_last_epoch(number)
             if problem is not None:
                 self.cut_bytes += segment.file.size() - segment.size_bytes
                 segment.file.truncate(segment.size_bytes)
                 segment.file.sync()
-                self._cut(place + 1, problem, offset=end_offset)
+                self._cut(number + 1, problem, offset=end_offset)
                 break
-            if place < len(self.segments) - 1:
-                segment.seal()
-                if (
-                    self.segments[place + 1].base_offset < self.recovery_point
-                    or self.clean_shutdown
-                ):
-                    # An index was missing. The next flush begins at the recovery point.
-                    await segment.sync_all()
-                else:
-                    segment.write_indexes()
+            if number < len(self.segments) - 1:
+                await self._seal_recovered(number)
+
         epochs.finish(end_offset)
         self.recovery_point = min(self.recovery_point, end_offset)
         return end_offset
 
-    def _drop_outdated_layout(self, place: int, end_offset: Offset) -> None:
-        """Drop a layout from before a truncation. The crash has lost the newer one.
+    async def _recover_segment(
+        self,
+        segment: Segment,
+        epochs: RecoveredEpochs,
+        names: set[str],
+        *,
+        behind: BatchHeader | None,
+    ) -> str | None:
+        """Replay a segment's batches: all of them, or those after the batch `behind`.
 
-        It stays if it shows that a flushed segment has lost its end. In a compacted log, nothing
-        else tells that from a gap.
+        Return what is wrong with the first bad batch, or None.
         """
-        segment = self.segments[place]
+        if behind is None:
+            # The replay builds this index again.
+            aborted_index = file_name(segment.base_offset, ABORTED_INDEX_SUFFIX)
+            if aborted_index in names:
+                self.directory.remove(aborted_index)
+        self.recovered_offset = segment.base_offset if behind is None else behind.end_offset
+        self.last_gap = None
+        return await segment.recover(
+            partial(self._recovered, segment, epochs),
+            behind=behind,
+            forgotten_offset=self._forgotten_offset,
+        )
+
+    async def _seal_recovered(self, number: int) -> None:
+        """Write the rebuilt indexes of a segment that is not the last one."""
+        segment = self.segments[number]
+        segment.seal()
+        next_offset = self.segments[number + 1].base_offset
+        if next_offset < self.recovery_point or self.clean_shutdown:
+            # An index was missing. Sync it here, because a flush begins at the recovery point.
+            await segment.sync_all()
+        else:
+            segment.write_indexes()
+
+    def _drop_outdated_layout(self, number: int, end_offset: Offset) -> None:
+        """Drop a segment's layout if it is from before a truncation, and a crash lost the new one.
+
+        The layout stays if it shows that a flushed segment has lost its end. In a compacted log,
+        nothing else can tell such a loss from a gap.
+        """
+        segment = self.segments[number]
         layout = segment.layout
         if layout is None or layout.size_bytes == segment.size_bytes:
             return
-        is_last = place == len(self.segments) - 1
-        is_followed = not is_last and self.segments[place + 1].base_offset == layout.end_offset
+        is_last = number == len(self.segments) - 1
+        is_followed = not is_last and self.segments[number + 1].base_offset == layout.end_offset
         is_shorter = segment.size_bytes < layout.size_bytes and end_offset < layout.end_offset
         if not (is_followed and is_shorter and layout.end_offset <= self._valid_gaps_end):
             segment.layout = None
 
-    async def _before_cut(self, place: int, end_offset: Offset) -> None:
-        """Save what is intact behind the first bad batch, at `end_offset`.
+    async def _before_cut(self, number: int, end_offset: Offset) -> None:
+        """Save the intact bytes after the first bad batch, which is at `end_offset`.
 
-        Raises Mended if no crash explains that batch.
+        Raises SegmentRepaired if a crash does not explain that batch.
         """
-        segment = self.segments[place]
-        expected = self._expected(place)
+        segment = self.segments[number]
+        expected = self._expected(number)
         may_repair = segment.base_offset not in self.repaired
         if may_repair and (
             end_offset < self._torn_offset
@@ -739,7 +795,7 @@ class Loader:
         ):
             problem = await self._repairer.problem_of(segment, expected)
             if problem is not None:
-                await self._repair_and_begin_again(place, problem)
+                await self._repair_and_begin_again(number, problem)
         last = segment.last_header()
         if may_repair and last is not None and self._is_epoch_contradicted(segment, last):
             logger.warning(
@@ -747,14 +803,14 @@ class Loader:
                 self.directory,
                 last.base_offset,
             )
-            await self._cut_and_begin_again(place, segment.size_bytes - last.size_bytes)
+            await self._cut_and_begin_again(number, segment.size_bytes - last.size_bytes)
         await self._repairer.keep_tail(segment, expected)
 
     def _is_epoch_contradicted(self, segment: Segment, last: BatchHeader) -> bool:
-        """True if only `last` vouches for its epoch, and the batch that follows it has a lower one.
+        """True if `last` begins an epoch that is not stored, and the next batch has a lower one.
 
-        Either of the two may be damaged. With a false epoch, this log would win an election against
-        longer ones.
+        Either of the two batches may be damaged. With a false epoch, this log would win an election
+        against longer logs.
         """
         if self.clean_shutdown:
             return False
@@ -765,59 +821,64 @@ class Loader:
         if len(rest) < HEADER_BYTES:
             return False
         following = parse_header(rest)
-        # Zeros are not.
+        # The bytes may be zeros or garbage, and then say nothing about the epoch.
         is_next = following.magic == MAGIC and following.base_offset == last.end_offset
         return is_next and following.leader_epoch < last.leader_epoch
 
-    async def _cut_and_begin_again(self, place: int, position: int) -> NoReturn:
-        """Cut a segment before an intact batch that can't be believed, and keep its bytes aside."""
-        segment = self.segments[place]
+    async def _cut_and_begin_again(self, number: int, position: int) -> NoReturn:
+        """Truncate a segment before a batch whose offset or epoch can't be trusted.
+
+        The removed bytes are saved first.
+        """
+        segment = self.segments[number]
         segment.size_bytes = position
-        await self._repairer.keep_tail(segment, self._expected(place))
+        await self._repairer.keep_tail(segment, self._expected(number))
         segment.file.truncate(position)
         segment.file.sync()
         self.repaired.add(segment.base_offset)
         raise SegmentRepaired
 
-    async def _check_last_offset(self, place: int) -> None:
-        """Raise Mended if the last batch of a recovered segment follows a gap, and nothing vouches
-        for its offset.
+    async def _check_last_offset(self, number: int) -> None:
+        """Check the offset of a recovered segment's last batch, if a gap comes before it.
 
-        No CRC covers that offset, and the log would continue from it. A true gap is in a compacted
-        log that this replica was copying, so it can fetch the batch again.
+        No CRC covers that offset, and the log would continue from it. If nothing confirms it, the
+        segment is repaired or truncated, and SegmentRepaired is raised.
+
+        The truncation is safe. A true gap is in a compacted log that this replica was fetching from
+        the leader, so it can fetch the batch again.
         """
-        segment = self.segments[place]
+        segment = self.segments[number]
         gap = self.last_gap
         if gap is None or self.clean_shutdown or segment.base_offset in self.repaired:
             return
-        expected = self._expected(place)
+        expected = self._expected(number)
         if expected.end_offset == self.recovered_offset:
             return
         problem = await self._repairer.problem_of(segment, expected)
         if problem is not None and (expected.is_closed or gap.start_offset < self.recovery_point):
-            await self._repair_and_begin_again(place, problem)
-        vouched_offset = self._valid_gaps_end if expected.is_closed else self.recovery_point
-        if self.recovered_offset <= vouched_offset:
+            await self._repair_and_begin_again(number, problem)
+        confirmed_offset = self._valid_gaps_end if expected.is_closed else self.recovery_point
+        if self.recovered_offset <= confirmed_offset:
             return
 
         logger.warning(
             "%s: cut at offset %d: the last batch follows a gap", self.directory, gap.start_offset
         )
-        await self._cut_and_begin_again(place, gap.position)
+        await self._cut_and_begin_again(number, gap.position)
 
-    async def _check_last_epoch(self, place: int) -> None:
-        """Raise Mended if the last batch was on disk with another epoch.
+    async def _check_last_epoch(self, number: int) -> None:
+        """Repair a segment whose last batch was flushed with another epoch than it has.
 
-        No later batch contradicts it.
+        No later batch could reveal that damage. Raises SegmentRepaired after a repair.
         """
-        segment = self.segments[place]
+        segment = self.segments[number]
         last = segment.last_header()
         if last is None or self.clean_shutdown or segment.base_offset in self.repaired:
             return
         if last.end_offset <= self._torn_offset and not has_known_epoch(last, self.stored_epochs):
-            problem = await self._repairer.problem_of(segment, self._expected(place))
+            problem = await self._repairer.problem_of(segment, self._expected(number))
             if problem is not None:
-                await self._repair_and_begin_again(place, problem)
+                await self._repair_and_begin_again(number, problem)
 
     def _recovered(self, segment: Segment, epochs: RecoveredEpochs, found: list[Found]) -> None:
         for position, header, _ in found:
@@ -827,18 +888,21 @@ class Loader:
             epochs.add(header)
         self._add_producers(found, recovered=segment)
 
-    def _cut(self, place: int, problem: str, *, offset: Offset | None = None) -> None:
-        """Remove the segments from `place` on, and log how much was lost."""
-        for segment in self.segments[place:]:
+    def _cut(self, number: int, problem: str, *, offset: Offset | None = None) -> None:
+        """Remove the segments from `number` on, and log how much was lost."""
+        for segment in self.segments[number:]:
             self.cut_bytes += segment.size_bytes
             segment.remove()
-        del self.segments[place:]
+        del self.segments[number:]
         logger.warning(
             "%s: cut %d bytes at offset %s: %s", self.directory, self.cut_bytes, offset, problem
         )
 
     def _finish(self, end_offset: Offset, *, closed_offset: Offset | None) -> Loaded:
-        """`closed_offset` is where the log ended at a clean stop, or None after a crash."""
+        """Reconcile the start, the end and the leader epochs of the log, and return its content.
+
+        `closed_offset` is where the log ended at a clean shutdown, or None after a crash.
+        """
         if self.log_start_offset > end_offset == closed_offset:
             # The log ends where it was closed. So the start is wrong, perhaps that of a former
             # topic.
@@ -882,16 +946,17 @@ class Loader:
         )
 
     def _unconfirmed_epoch_starts(self) -> set[Offset]:
-        """Return the offsets at which only the batches say that one epoch follows another."""
+        """Return the start offsets of the epochs that come only from batches, not from the file."""
         stored = set(self.stored_epochs.entries())
         later = self.epochs.entries()[1:]
         return {start for epoch, start in later if (epoch, start) not in stored}
 
 
 async def sync_recovered(active: Segment, directory: PartitionDirectory) -> None:
-    """A log may have been cut just before the crash, or by its recovery.
+    """Sync the active segment and the directory of a log after a crash.
 
-    A power loss must not undo this below newer records.
+    The log may have been truncated just before the crash, or by its recovery. A power loss must not
+    undo that truncation after newer records were appended.
     """
     await active.file.sync_later()
     await directory.sync_later()

@@ -1,11 +1,13 @@
-"""The log of one partition, from its creation or opening to its close, and how it gets to disk.
+"""The log of one partition: how it is created, opened, flushed and closed.
 
-Start here. A log is made of parts with one task each: `segments` (LogSegments), `epochs`,
-`producers`, their snapshots, and `flusher` (LogFlusher), which knows what is on disk. Its other
-methods are in appending.py, reading.py, removal.py, tiered.py, log_checks.py and rebuilding.py.
+A log has parts with one task each: `segments` (LogSegments), `epochs`, `producers`, their
+snapshots, and `flusher` (LogFlusher), which knows what is on disk. Its other methods are in
+appending.py, reading.py, removal.py, tiered.py, log_checks.py and rebuilding.py.
 
 Appends, reads from the page cache and truncations are synchronous and run on the event loop, so
-they are never interleaved. What may wait for the disk is a coroutine.
+they are never interleaved. A method that may wait for the disk is a coroutine. Segments may be
+truncated, removed or replaced while it waits. So it notes `segments.changes` first, and compares
+that counter after an `await`.
 """
 
 from __future__ import annotations
@@ -50,8 +52,8 @@ class Log(LogAppends, LogRebuilds, TieredLog):
     ) -> Log:
         """Return a new, empty log and create its directory. Raises StorageError.
 
-        Nothing is synced: after a power loss the metadata log tells again which partitions there
-        are.
+        Nothing is synced here. After a power loss, the metadata log says which partitions to create
+        again.
         """
         directory.files.make_directory(directory.path)
         checkpoints.replace_unsynced(
@@ -64,7 +66,13 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         )
         segment.create(config.segment_bytes if config.preallocate else 0)
         loaded = Loaded(
-            [segment], EpochCache(), ProducerStates(), ProducerSnapshots(directory), 0, 0, 0
+            segments=[segment],
+            epochs=EpochCache(),
+            producers=ProducerStates(),
+            snapshots=ProducerSnapshots(directory),
+            log_start_offset=0,
+            log_end_offset=0,
+            recovery_point=0,
         )
         log = cls(
             directory,
@@ -95,13 +103,10 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         is_start_unknown: bool = False,
         identity: LogIdentity | None = None,
     ) -> Log:
-        """Return the log in `directory`, checked above `recovery_point` unless the shutdown was
-        clean.
+        """Return the log in `directory`. After a crash, recover it above `recovery_point`.
 
-        Raises StorageError.
-
-        The topic id is zero if no file has it. See `Loader` for `is_synced_later` and
-        `is_start_unknown`.
+        Its topic id is NO_UUID if no file has one. `Loader` explains the other arguments. Raises
+        StorageError.
         """
         topic_id, stated_id = identity or identify(directory, clean_shutdown=clean_shutdown)
         loader = partial(
@@ -121,7 +126,8 @@ class Log(LogAppends, LogRebuilds, TieredLog):
             repaired=set(),
         )
         loaded = None
-        while loaded is None:  # Each segment is mended at most once.
+        # This loop ends, because all attempts share `repaired`: a segment causes at most one retry.
+        while loaded is None:
             try:
                 loaded = await loader().load()
             except SegmentRepaired:
@@ -138,7 +144,7 @@ class Log(LogAppends, LogRebuilds, TieredLog):
             log.flusher.forget_epochs()
         if not clean_shutdown:
             log.flusher.assume_unsynced()
-            # Then there is no partition.metadata to sync.
+            # A log without a topic id has no partition.metadata to sync.
             log.flusher.is_identity_synced = topic_id.int == 0
         if stated_id == NO_UUID and topic_id != NO_UUID:
             log.restore_topic_id(topic_id)
@@ -149,7 +155,7 @@ class Log(LogAppends, LogRebuilds, TieredLog):
     def set_topic_id(self, topic_id: TopicId) -> None:
         """Write the topic id, which was lost in a crash or damaged. Raises StorageError."""
         if topic_id != self.topic_id and len(self.epochs):
-            self.flusher.forget_epochs()  # Their file names the id.
+            self.flusher.forget_epochs()  # The file of the epochs also has the topic id.
         self.topic_id = self.flusher.topic_id = topic_id
         self.overruled_topic_id = NO_UUID
         self.write_topic_id()
@@ -178,12 +184,10 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         self.segments.close()
 
     async def write_all(self) -> bool:
-        """Write everything that `close` would bring to disk, and take no more records.
+        """Write everything that `close` would sync, and refuse further appends.
 
-        Raises KafkaStorageError.
-
-        Return False, and write nothing, if the log has failed or is closed. closing.py shows what
-        comes next.
+        closing.py has the steps that follow. Return False, and write nothing, if the log has failed
+        or is closed. Raises KafkaStorageError.
         """
         if self._failure is not None:
             return False
@@ -202,27 +206,26 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         self.segments.close()
 
     def abandon(self) -> None:
-        """Close the files without writing anything: the log is deleted, or the process crashes in a
-        simulation.
+        """Close the files without writing anything.
+
+        This is for a log that is taken out of use, and for a simulated crash.
         """
         self._snapshots.abandon()
         self.segments.abandon()
         self.refuse_appends("it is closed")
 
     def moved(self, path: str) -> None:
-        """The directory was renamed. The next sync also brings its new name to disk."""
+        """Note that the directory was renamed. The next sync makes its new name durable."""
         self._directory.path = path
         self.segments.are_names_synced = self.flusher.is_identity_synced = False
 
     def take_over(self, former: Log) -> None:
-        """Take the state of a log with the same records, which this one replaces.
+        """Adopt the state of a log with the same records, which this log replaces.
 
-        Some of it is not in the records any more.
+        Some of that state can't be derived from the remaining records.
         """
-        assert (self.log_start_offset, self.log_end_offset) == (
-            former.log_start_offset,
-            former.log_end_offset,
-        )
+        assert self.log_start_offset == former.log_start_offset
+        assert self.log_end_offset == former.log_end_offset
         self.earliest_offset = former.earliest_offset
         self.epochs.clear()
         for epoch, start_offset in former.epochs.entries():
@@ -249,12 +252,12 @@ class Log(LogAppends, LogRebuilds, TieredLog):
             try:
                 await self.flusher.flush(self.log_end_offset, on_missing=self._suspect_missing)
             except StorageError as error:
-                # Else the files may be gone, and nobody relies on them.
+                # The files of an abandoned log may be gone, and nothing relies on them.
                 if not self.segments.is_abandoned:
                     raise self._fail(error) from error
 
     async def flush_completely(self) -> None:
-        """Repeat `flush`, which gives up if segments are removed or replaced meanwhile."""
+        """Repeat `flush` until no segment is removed or replaced during it."""
         changes = None
         while changes != self.segments.changes:
             changes = self.segments.changes
@@ -264,9 +267,9 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         self.suspect(segment.base_offset, f"{segment.path()} is missing", is_confirmed=True)
 
     def _leave_missing_segment(self) -> bool:
-        """One lost file is damage to this log, and no failure of the disk.
+        """Switch to a new file if the file of the active segment is missing, and return True.
 
-        Raises KafkaStorageError.
+        One lost file is damage to this log, not a failure of the disk. Raises KafkaStorageError.
         """
         segment = self.segments.active
         try:
@@ -287,19 +290,17 @@ class Log(LogAppends, LogRebuilds, TieredLog):
 
     @property
     def is_mark_due(self) -> bool:
-        """True if a start after a crash would have much to check."""
-        return (
-            self.segments.active.size_bytes - self.segments.active.marked_bytes
-            >= flush_marks.GROWTH_BYTES_MIN
-        )
+        """True if the active segment has grown so much that it needs a new flush mark."""
+        active = self.segments.active
+        return active.size_bytes - active.marked_bytes >= flush_marks.GROWTH_BYTES_MIN
 
     async def flush_and_mark(self) -> None:
-        """Flush, and note that a start after a crash need not check these records.
+        """Flush, then write a flush mark, so that recovery need not check these records.
 
-        See flush_marks.py. Raises KafkaStorageError.
+        See side_files/flush_marks.py. Raises KafkaStorageError.
         """
         if self._failure is None and self._snapshots.is_begun:
-            # Otherwise the mark's producer snapshot would take the place of that of a roll.
+            # Write the pending snapshot of a roll first. The mark's snapshot would replace it.
             await self.flush()
         if self._failure is not None or self._snapshots.is_begun:
             return
@@ -310,6 +311,7 @@ class Log(LogAppends, LogRebuilds, TieredLog):
             mark = active.flush_mark()
             self._snapshots.begin(self.producers, self.log_end_offset)
             await self.flush()
+            # The mark is written after the flush, and only if it still describes the segment.
             if mark is not None and changes == self.segments.changes and self._failure is None:
                 flush_marks.write(self._directory, mark)
                 active.marked_bytes = mark.size_bytes

@@ -1,7 +1,8 @@
-"""The methods of a log that check its stored bytes, and close damaged ones to readers.
+"""The methods of a log that check its stored bytes, and close damaged ranges to readers.
 
-A read that meets something wrong only suspects it: the whole segment is closed at once. The repair
-then inspects the segment, and opens what is intact. So a false alarm costs a moment, and no data.
+A read that finds something wrong only suspects damage, and the whole segment is closed to readers
+at once. The repair then inspects the segment, and opens the part that is intact. So a false alarm
+delays readers briefly, but loses no data.
 """
 
 from __future__ import annotations
@@ -42,7 +43,8 @@ from raftlog.storage.segments.segment_files import INDEX_SUFFIX, TIME_INDEX_SUFF
 from raftlog.storage.segments.segment_reader import SegmentReader
 from raftlog.storage.segments.stepwise_reads import run_blocking
 
-# After an inspection. A reader needs one for each segment, not for each read.
+# How long the gaps of a segment are trusted after an inspection. So a reader causes one inspection
+# for each segment, not one for each read.
 GAPS_TRUSTED_MS: Final = 60_000
 
 logger = logging.getLogger("raftlog.storage.log_checks")  # Operators set its level by this name.
@@ -52,9 +54,9 @@ class LogChecks(LogState):
     """Checks batches that were read, and whole segments."""
 
     def suspect(self, offset: Offset, reason: str, *, is_confirmed: bool = False) -> ApiError:
-        """Close the segment with this offset until it is inspected.
+        """Close the segment that has this offset to readers, until it is inspected.
 
-        Return the error for the reader.
+        Return the error to raise to the reader.
         """
         segment = self.segments.holding(offset)
         offsets = self.offsets_of(segment)
@@ -93,13 +95,13 @@ class LogChecks(LogState):
         end_offset: Offset,
         checks_gaps: bool = True,
     ) -> None:
-        """Check the result of a read of this range, before anything acts on it.
+        """Check the batches that a read of this range has returned, before anything uses them.
 
-        Raises RecordsDamaged, KafkaStorageError. If segments have changed since the read began, bad
-        batches may raise nothing. So compare `segments.changes`, and read again as `read_checked`
-        does.
+        A gap between offsets causes an inspection of its whole segment, unless `checks_gaps` is
+        False. Raises RecordsDamaged, KafkaStorageError.
 
-        A gap needs an inspection of its whole segment. Without `checks_gaps`, gaps pass.
+        If segments have changed since the read began, bad batches may raise nothing. So the caller
+        must compare `segments.changes` and read again, as `read_checked` does.
         """
         changes = self.segments.changes
         check = BatchCheck(batches, start_offset, self.epochs)
@@ -112,6 +114,7 @@ class LogChecks(LogState):
             if changes == self.segments.changes:
                 raise self.suspect(start_offset, str(error)) from None
             return
+
         is_nothing_found = not len(batches) and start_offset < min(end_offset, self.log_end_offset)
         if not has_gaps and not is_nothing_found:
             return
@@ -141,7 +144,7 @@ class LogChecks(LogState):
         return check.count
 
     async def _is_end_confirmed(self, check: BatchCheck, end_offset: Offset) -> bool:
-        """Return False if the batches should be followed by another one, and it begins elsewhere."""
+        """Return False if the check needs the next batch, and that begins at another offset."""
         offset = check.next_offset
         if not check.needs_next_batch or offset in (end_offset, self.log_end_offset):
             return True
@@ -157,25 +160,22 @@ class LogChecks(LogState):
             await self.require_intact(segment)
 
     def check_cut(self, offset: Offset) -> None:
-        """Check the few batches in which a cut at `offset` finds its place.
+        """Check the few batches that a truncation at `offset` reads to find its position.
 
-        Raises RecordsDamaged, KafkaStorageError. May block.
+        Without this check, the log would be truncated at the damage, and an in-sync replica would
+        lose committed records.
 
-        Otherwise the log would be cut at the damage, and would lose committed records while it is
-        in sync.
+        This may block. Raises RecordsDamaged, KafkaStorageError.
         """
         segment = self.segments.holding(offset)
         if not segment.base_offset < offset < self.log_end_offset:
             return
         try:
-            scan = Scan(
-                run_blocking(segment, segment.start_for(offset - 1)), segment.size_bytes, crc=True
-            )
+            position = run_blocking(segment, segment.start_for(offset - 1))
+            scan = Scan(position, segment.size_bytes, crc=True)
             while (wanted := scan.wanted()) is not None:
-                if any(
-                    header.end_offset >= offset
-                    for _, header, _ in scan.feed(segment.file.read_at(*wanted))
-                ):
+                found = scan.feed(segment.file.read_at(*wanted))
+                if any(header.end_offset >= offset for _, header, _ in found):
                     return
         except StorageError as error:
             raise self.suspect(offset, str(error)) from error
@@ -193,7 +193,7 @@ class LogChecks(LogState):
         await self._confirm_end(segment)
         if segment.is_removed or segment is self.segments.active:
             return
-        # Damage at the end of a segment may stand for whole segments, which were younger.
+        # Damage at the end of a segment may cover whole lost segments, with newer timestamps.
         next_offset = self.offsets_of(segment).stop
         if self.damage.closed_within(range(next_offset - 1, next_offset)):
             segment.note_lost_end(self.segments.holding(next_offset))
@@ -229,10 +229,10 @@ class LogChecks(LogState):
         return not all(self.damage.covers(offsets) for offsets in missing if offsets)
 
     async def inspect(self, segment: Segment, *, pace: Pace | None = None) -> Inspection | None:
-        """Read a segment and its indexes. Return None if it is no longer part of the log.
+        """Read and check a segment and its indexes. Return None if it has left the log.
 
-        With a `pace`, this reads the disk itself where it can. Raises StorageError if a file can't
-        be opened.
+        With a `pace`, this bypasses the page cache where it can. Raises StorageError if a file
+        can't be opened.
         """
         while not segment.is_removed and self._failure is None:
             cut_count = segment.cut_count
@@ -259,7 +259,7 @@ class LogChecks(LogState):
         if segment.is_removed:
             raise StorageError(f"{segment.path()} was removed")
         expected = self.expected(segment)
-        # To bypass the cache would write the newest records to disk first, and stall the appends.
+        # Bypassing the cache would force unflushed records to disk, and stall the appends.
         bypasses_cache = pace is not None and expected.end_offset <= self.flusher.recovery_point
         reader = SegmentReader.open(
             self._directory.files, segment.path(), bypasses_cache=bypasses_cache
@@ -270,9 +270,7 @@ class LogChecks(LogState):
         return expected, found
 
     async def _stored_indexes(self, segment: Segment) -> tuple[SegmentIndexes, bool]:
-        """Return the indexes as their files have them, and False if a file is missing or
-        unreadable.
-        """
+        """Return the indexes as their files have them, and whether those files are complete."""
         written = segment.written_entry_counts()
         is_required = segment.size_bytes > 0 and (
             segment is not self.segments.active or any(written)
@@ -281,11 +279,13 @@ class LogChecks(LogState):
             await segment.read_index(suffix) for suffix in (INDEX_SUFFIX, TIME_INDEX_SUFFIX)
         ]
         if segment.has_stale_index_files or written != segment.written_entry_counts():
-            # The next flush writes them.
+            # The files are outdated, which is not damage. The next flush writes them.
             contents = [None, None]
             is_required = False
-        offsets = OffsetIndex.parse(segment.base_offset, contents[0] or b"")
-        times = TimeIndex.parse(segment.base_offset, contents[1] or b"")
+
+        offset_content, time_content = contents
+        offsets = OffsetIndex.parse(segment.base_offset, offset_content or b"")
+        times = TimeIndex.parse(segment.base_offset, time_content or b"")
         offset_count, time_count = written
         is_short = len(offsets) < offset_count or len(times) < time_count
         are_files_whole = not is_required or (None not in contents and not is_short)
@@ -313,9 +313,9 @@ class LogChecks(LogState):
     def _note_valid_gaps(
         self, segment: Segment, expected: ExpectedSegment, found: Inspection
     ) -> None:
-        """Let the gaps of an intact segment count as valid.
+        """Accept the gaps of a segment that an inspection has found intact.
 
-        From now on, a checksum vouches for them.
+        A closed segment also gets a checksum of its gaps, so that a later change is detected.
         """
         if found.problem is not None:
             segment.gaps_checked_ms = None

@@ -1,4 +1,4 @@
-"""The parts of one log, which its methods share, and whether it still takes records."""
+"""The state that all methods of a log share, and the few changes that several of them need."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ logger = logging.getLogger("raftlog.storage.log_state")  # Operators set its lev
 
 
 def _nobody_repairs(name: TopicPartition) -> None:
-    """For a log that is in no log directory."""
+    """Ignore damage. This is the default for a log that is in no log directory."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -42,7 +42,8 @@ class LogState:
     ) -> None:
         self.topic_partition = topic_partition
         self.topic_id = topic_id
-        # partition.metadata has this other id, until the metadata decides. See log_identity.py.
+        # The id in partition.metadata, if other files contradict it. It is kept until the cluster
+        # metadata decides. See log_identity.py.
         self.overruled_topic_id = NO_UUID
         self.config = config
         self.log_start_offset: Offset = loaded.log_start_offset
@@ -50,11 +51,12 @@ class LogState:
         self.earliest_offset: Offset = loaded.earliest_offset
         self.log_end_offset: Offset = loaded.log_end_offset  # Exclusive.
         self.epochs: EpochCache = loaded.epochs
-        # After a crash, other replicas confirm these. See broker/repair/epoch_starts.py.
+        # Epoch starts that recovery found only in the batches. Other replicas confirm them. See
+        # broker/repair/epoch_starts.py.
         self.unconfirmed_epoch_starts: set[Offset] = loaded.unconfirmed_epoch_starts
         self.producers: ProducerStates = loaded.producers
         self.damage: LogDamage = loaded.damage
-        self.compacted_offset: Offset = 0  # At the start, the cleaner's checkpoint had this offset.
+        self.compacted_offset: Offset = 0  # From the cleaner's checkpoint, as it was at startup.
         self.segments = LogSegments(directory, loaded.segments, config=config, clock=clock)
         self.flusher = LogFlusher(
             directory,
@@ -66,8 +68,8 @@ class LogState:
             recovery_point=loaded.recovery_point,
             end_offset=loaded.log_end_offset,
         )
-        # The manager is told when a segment is complete and may be flushed, when the log ends
-        # earlier, and when it begins later.
+        # The log directory sets these callbacks. They report a completed segment that may be
+        # flushed, a truncation, a higher start offset, a coming truncation, and damage.
         self.on_rolled: Callable[[TopicPartition], None] | None = None
         self.on_truncated: Callable[[TopicPartition], None] | None = None
         self.on_start_moved: Callable[[], None] | None = None
@@ -80,41 +82,42 @@ class LogState:
         self._replaying = asyncio.Lock()
         # Why nothing can be appended any more: the disk failed, or the log is closed.
         self._failure: str | None = None
-        # To another disk. Compaction waits: it could remove a tombstone, but not the older record
-        # in the copy.
+        # True while the log is copied to another disk. Compaction waits meanwhile: it could remove
+        # a tombstone here, while the copy already has the older record of that key.
         self.is_copied = False
-        # And markers, while the whole log is read for the archive. A round that has begun may still
-        # remove some.
+        # True while the whole log is read for a backup. Compaction then keeps tombstones and
+        # transaction markers. A round that has already begun may still remove some.
         self.keeps_tombstones = False
-        # While a moment is uploaded, no record from this offset on replaces another.
+        # Compaction stops at this offset while a moment of the archive is uploaded.
         self.compaction_limit: Offset | None = None
-        # Grows when compaction removes tombstones or markers. A reader that has begun may miss
-        # them.
+        # Grows when compaction removes tombstones or markers. A reader that began earlier may have
+        # missed them.
         self.purge_count = 0
         # Sockets may refer to the pages of records below it. See zero_copy.py.
         self.zero_copy_end_offset: Offset = 0
         self.allows_zero_copy = True  # False while the log is prepared for a truncation.
-        self.failed = False  # The disk refused something that can't be undone.
+        # True after a disk error that may have left the files different from the state in memory.
+        self.failed = False
 
     def reconfigure(self, config: TopicConfig) -> None:
-        """The new settings apply from the next append, roll and retention check on."""
+        """Apply new settings, from the next append, roll and retention check on."""
         self.config = config
         self.segments.configure(config)
+        # Without tiered storage, the log begins at its first local record.
         if not config.remote_storage_enable:
             self.advance_log_start(self.log_start_offset)
 
     def advance_log_start(self, offset: Offset) -> bool:
-        """Hide what is below `offset`, at most up to the log's end.
+        """Hide the records below `offset`, at most up to the end of the log.
 
-        Return whether the log begins later now.
-
-        The next retention check deletes the segments below. A crash may undo it until the manager's
-        next checkpoint.
+        Return True if the start has moved. The next retention check deletes the segments below it.
+        Until the next checkpoint, a crash may undo the change.
         """
         offset = min(offset, self.log_end_offset)
         if offset <= self.earliest_offset:
             return False
-        self.earliest_offset, self.log_start_offset = offset, max(self.log_start_offset, offset)
+        self.earliest_offset = offset
+        self.log_start_offset = max(self.log_start_offset, offset)
         self.epochs.truncate_from_start(offset)
         self._forget_removed_damage()
         if self.on_start_moved is not None:
@@ -127,7 +130,7 @@ class LogState:
 
     @property
     def lacks_archived_producers(self) -> bool:
-        """True if the snapshot is lost that stands in for the archived records. See tiered.py."""
+        """True if the producer snapshot for the archived records is lost. See tiered.py."""
         local_offset = self.segments.bases[0]
         if self.earliest_offset >= local_offset or not self.config.remote_storage_enable:
             return False
@@ -142,8 +145,9 @@ class LogState:
         self._failure = self._failure or f"{self.topic_partition} takes no more records: {reason}"
 
     def _fail(self, error: StorageError) -> KafkaStorageError:
-        """The log on disk may differ from what is known here: refuse appends, and return the error
-        to raise.
+        """Refuse further appends after a disk error, and return the error to raise.
+
+        The files may differ from the state in memory.
         """
         self.failed = True
         self.refuse_appends(str(error))
@@ -151,10 +155,10 @@ class LogState:
         return KafkaStorageError(str(error))
 
     def roll(self, base_offset: Offset | None = None) -> None:
-        """Begin a new segment at the log's end (or a later `base_offset`), unless an empty one
-        begins there.
+        """Begin a new segment at the end of the log, or at a later `base_offset`.
 
-        Raises KafkaStorageError; then the old segment stays active.
+        Nothing happens if the active segment begins there. Raises KafkaStorageError; then the old
+        segment stays active.
         """
         base_offset = self.log_end_offset if base_offset is None else base_offset
         if self.segments.active.base_offset == base_offset:

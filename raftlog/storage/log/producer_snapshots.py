@@ -1,5 +1,10 @@
-"""The producer snapshots of one log: with them, an opening log need not read all batches to know
-its producers.
+"""The producer snapshots of one log.
+
+With a snapshot, a log that is opened need not read all its batches to know its producers.
+
+A snapshot is normally only a cache. It is not synced, and a damaged one is removed when it is read.
+The exception is the snapshot at the first local segment of a tiered log. The batches before it are
+not on this disk, so `pin` syncs it.
 """
 
 from __future__ import annotations
@@ -34,6 +39,7 @@ class ProducerSnapshots:
         self._offsets = sorted(offsets)
         # Snapshots are not synced, so a power loss may have damaged these.
         self._unread = set(offsets)
+        # The snapshot that waits for `write`: its offset, and the generator that encodes it.
         self._begun: tuple[Offset, Generator[None, None, Buffer | None]] | None = None
 
     @property
@@ -46,9 +52,10 @@ class ProducerSnapshots:
         return offset in self._offsets
 
     def begin(self, producers: ProducerStates, end_offset: Offset) -> None:
-        """Keep the producers as of the log's end for a snapshot, which `write` makes.
+        """Capture the producers as of the log end offset. `write` stores the snapshot later.
 
-        One that is there, but was never read, is replaced.
+        An existing snapshot at that offset is replaced only if it was never read, because it may be
+        damaged.
         """
         newest = self._offsets[-1] if self._offsets else 0
         if end_offset > newest or (end_offset == newest and newest in self._unread):
@@ -67,10 +74,9 @@ class ProducerSnapshots:
         if self._begun is not begun:
             return  # The log was truncated or has begun a newer one.
         if content is not None:
-            name = os.path.basename(
-                checkpoints.write_temporary(self._directory.files, self._path(offset), content)
-            )
-            # A log can do without a snapshot.
+            path = checkpoints.write_temporary(self._directory.files, self._path(offset), content)
+            name = os.path.basename(path)
+            # If the file stays locked, the snapshot is skipped. The log works without it.
             await locked_files.retry(
                 lambda: self._begun is not begun or self._try_finish(name, offset)
             )
@@ -78,9 +84,9 @@ class ProducerSnapshots:
             self._begun = None
 
     async def pin(self, offset: Offset, content: Buffer, is_wanted: Callable[[], bool]) -> bool:
-        """Bring a snapshot to disk that stands in for batches.
+        """Write and sync a snapshot for batches that the log will not have locally.
 
-        Return True if it is there, and `is_wanted` is still true.
+        Return True if the snapshot is on disk, and `is_wanted` is still true.
         """
         path = checkpoints.write_temporary(self._directory.files, self._path(offset), content)
         file = self._directory.files.open(path)
@@ -106,12 +112,10 @@ class ProducerSnapshots:
     def read(
         self, *, now_ms: int, offset_max: Offset | None = None
     ) -> Generator[None, None, tuple[ProducerStates, Offset]]:
-        """Return the producers of the newest usable snapshot up to `offset_max` and its offset, or
-        none and 0.
+        """Return the producers of the newest intact snapshot up to `offset_max`, and its offset.
 
+        Without such a snapshot, return no producers and offset 0. Damaged snapshots are removed.
         Works in slices.
-
-        Damaged snapshots are removed.
         """
         while usable := [
             offset for offset in self._offsets if offset_max is None or offset <= offset_max
@@ -134,12 +138,11 @@ class ProducerSnapshots:
     async def remove_damaged(self) -> list[str]:
         """Remove the snapshots that are damaged, and return their paths.
 
-        The batches have what they had.
-
-        Those of an earlier process are not returned: a power loss may have torn them, which is no
-        fault of the disk.
+        Their content can be read from the batches again. Unread snapshots of an earlier process are
+        removed but not returned: a power loss may have torn them, which is not a fault of the disk.
         """
         damaged = []
+        # Other tasks can remove snapshots at each `await`, so each step checks the offset again.
         for offset in self._offsets.copy():
             try:
                 if offset in self._offsets:
@@ -160,35 +163,33 @@ class ProducerSnapshots:
     def truncate(self, end_offset: Offset) -> None:
         """Remove the snapshots above the log's new end."""
         self._remove([offset for offset in self._offsets if offset > end_offset])
-        if self._begun is not None and self._begun[0] > end_offset:
-            self._begun = None
+        if self._begun is not None:
+            begun_offset, _ = self._begun
+            if begun_offset > end_offset:
+                self._begun = None
 
     def keep(self, bases: Collection[Offset], *, is_marked: bool) -> None:
-        """Remove those where no segment begins: each clean shutdown and each flush mark leaves one.
+        """Remove the snapshots that are not at one of `bases`, the base offsets of the segments.
 
-        Held ones stay for now.
+        Each clean shutdown and each flush mark leaves such a snapshot. The newest one stays. So do
+        locked files, until a later call.
 
-        The newest stays. An active segment that `is_marked` is large, and keeps the one before it,
-        too. Otherwise a cut below the newest would read the whole segment.
-
-        None stays below the first segment. The batches that would bring it up to date are gone, so
-        it would refuse a producer's next sequence, or keep a finished transaction open.
+        If `is_marked`, the active segment is large, and the second newest snapshot in it also
+        stays. Otherwise a truncation below the newest one would have to read the whole segment.
         """
+        # Even the newest snapshot is removed if it is below the first segment. The batches that
+        # would bring it up to date are gone. So it would reject a producer's next sequence number,
+        # or keep a finished transaction open.
         first_offset = min(bases, default=0)
         outdated = [offset for offset in self._offsets if offset < first_offset]
         self._remove([offset for offset in outdated if not self._is_held(offset)])
-        kept = (
-            2
-            if is_marked and len(self._offsets) > 1 and self._offsets[-2] > max(bases, default=0)
-            else 1
+
+        keeps_two = (
+            is_marked and len(self._offsets) > 1 and self._offsets[-2] > max(bases, default=0)
         )
-        self._remove(
-            [
-                offset
-                for offset in self._offsets[:-kept]
-                if offset not in bases and not self._is_held(offset)
-            ]
-        )
+        older = self._offsets[:-2] if keeps_two else self._offsets[:-1]
+        unused = [offset for offset in older if offset not in bases and not self._is_held(offset)]
+        self._remove(unused)
 
     def are_held_above(self, end_offset: Offset) -> bool:
         return any(self._is_held(offset) for offset in self._offsets if offset > end_offset)

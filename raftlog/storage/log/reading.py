@@ -5,9 +5,7 @@ from __future__ import annotations
 from raftlog.environment import Buffer, Records, head_of
 from raftlog.errors import CorruptMessage, OffsetOutOfRange, StorageError
 from raftlog.ids import LeaderEpoch, Offset, ProducerId
-from raftlog.protocol.batches import (
-    parse_header,
-)
+from raftlog.protocol.batches import parse_header
 from raftlog.storage.log.log_checks import LogChecks
 from raftlog.storage.segments.log_segments import EndsEarly
 
@@ -23,15 +21,17 @@ class LogReads(LogChecks):
         end_offset: Offset,
         minimum_one_batch: bool = False,
     ) -> Buffer | None:
-        """Return whole batches from the one that holds `start_offset`, none beyond `end_offset`;
-        None where the disk is needed.
+        """Return whole batches from the page cache, or None if the read would wait for the disk.
 
-        They are of one segment. With `minimum_one_batch` the first comes even if it is larger than
-        `size_bytes_max`. Raises OffsetOutOfRange if the log does not have `start_offset`,
-        RecordsDamaged, KafkaStorageError.
+        The batches are from one segment. The first one contains `start_offset`, and none reaches
+        beyond `end_offset`. With `minimum_one_batch`, the first batch is returned even if it is
+        larger than `size_bytes_max`.
 
         The batches are not checked. A reader that acts on them calls `check`, or uses
         `read_checked`.
+
+        Raises OffsetOutOfRange if the log does not have `start_offset`, RecordsDamaged,
+        KafkaStorageError.
         """
         if not self.log_start_offset <= start_offset < end_offset:
             self._check_range(start_offset)
@@ -57,6 +57,7 @@ class LogReads(LogChecks):
 
         With `passes_damage`, this also reads what is closed to readers.
         """
+        # If segments change during a read, neither its result nor its error counts: read again.
         while True:
             self._check_range(start_offset)
             if start_offset >= end_offset:
@@ -84,7 +85,7 @@ class LogReads(LogChecks):
                 return data
 
     async def _require_valid_end(self, early: EndsEarly) -> None:
-        """Let a read pass the gap before the next segment only if it is no damage."""
+        """Inspect a segment that ends before the next one begins. Raise if the gap is damage."""
         changes = self.segments.changes
         await self.require_intact(early.segment)
         if changes == self.segments.changes and not early.segment.ends_early:
@@ -119,8 +120,9 @@ class LogReads(LogChecks):
                 return batches
 
     def aborted_in(self, records: Records) -> list[tuple[ProducerId, Offset]]:
-        """Return the aborted transactions of batches that `read` has returned: the producer and the
-        first offset of each.
+        """Return the aborted transactions of batches that `read` has returned.
+
+        Each one is a producer id and the first offset of its transaction.
         """
         if not self.segments.with_aborted():
             return []
@@ -135,7 +137,8 @@ class LogReads(LogChecks):
             )
 
     def end_offset_for_epoch(self, epoch: LeaderEpoch) -> tuple[LeaderEpoch, Offset]:
-        """Return the largest epoch at or below `epoch` and where it ends, (-1, -1) if that is
-        unknown (OffsetForLeaderEpoch).
+        """Return the largest epoch at or below `epoch`, and its end offset.
+
+        This answers OffsetForLeaderEpoch. The result is (-1, -1) if the epoch is unknown.
         """
         return self.epochs.end_offset_for(epoch, self.log_end_offset)

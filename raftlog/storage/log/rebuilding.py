@@ -1,5 +1,8 @@
-"""The methods of a log that build its derived files again: indexes, leader epochs, producers and
-the topic id.
+"""The methods of a log that rebuild its derived files.
+
+These are the indexes, the leader epochs, the producer state and the topic id. They are built from
+the batches or from the state in memory, while the log stays in use. A rebuild that finds the log
+truncated after an `await` discards its result.
 """
 
 from __future__ import annotations
@@ -32,7 +35,9 @@ from raftlog.storage.side_files.checkpoints import RebuiltFile
 
 
 class LogRebuilds(LogReads):
-    """Each method raises StorageError and KafkaStorageError, and returns early if the log is cut
+    """The methods of a log that rebuild files.
+
+    Each method raises StorageError and KafkaStorageError, and returns early if the log is truncated
     meanwhile.
     """
 
@@ -45,19 +50,13 @@ class LogRebuilds(LogReads):
     async def rebuild_segment_files(
         self, segment: Segment, found: Inspection
     ) -> AsyncIterator[RebuiltFile]:
-        """Write the files again that belong to an intact segment, and yield those that were
-        damaged.
-        """
-        # An index that lacks entries is valid, and so is one that was written with another
-        # interval.
-        is_sparse = found.longest_unindexed_bytes > 2 * max(
-            self.config.index_interval_bytes, segment.index_interval_bytes
-        )
-        if (
-            (found.are_indexes_wrong or is_sparse)
-            and await self._rebuild_indexes(segment)
-            and found.are_indexes_wrong
-        ):
+        """Rewrite the derived files of an intact segment, and yield those that were damaged."""
+        # A sparse index is rebuilt, but is not reported as damage. It is valid, and may have been
+        # written with another interval.
+        interval_bytes = max(self.config.index_interval_bytes, segment.index_interval_bytes)
+        is_sparse = found.longest_unindexed_bytes > 2 * interval_bytes
+        needs_indexes = found.are_indexes_wrong or is_sparse
+        if needs_indexes and await self._rebuild_indexes(segment) and found.are_indexes_wrong:
             yield RebuiltFile(
                 segment.path(INDEX_SUFFIX),
                 "the offset index or the time index did not match the segment",
@@ -68,7 +67,7 @@ class LogRebuilds(LogReads):
             )
         if segment.is_removed:
             return
-        # An idle log may not be flushed for a long time.
+        # Do not wait for the next flush: an idle log may not have one for a long time.
         if segment.has_stale_index_files or segment.has_damaged_checksums:
             segment.write_indexes()
         for suffix in (ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX):
@@ -83,6 +82,8 @@ class LogRebuilds(LogReads):
             await segment.sync_all()
 
     async def _rebuild_indexes(self, segment: Segment) -> bool:
+        """Build a segment's indexes from its batches. Return False if that was not possible."""
+        # Roll first, so that no batch is appended to the segment during the scan.
         if segment is self.segments.active:
             self.roll()
         if segment.is_removed or segment is self.segments.active:
@@ -105,13 +106,14 @@ class LogRebuilds(LogReads):
         rebuilt.seal()
         segment.adopt_indexes(rebuilt)
         segment.write_indexes()
-        await self.segments.load_indexes(segment)  # So they count among those that are in memory.
+        # This makes the new indexes count among those that are in memory.
+        await self.segments.load_indexes(segment)
         return True
 
     async def rebuild_epochs(self) -> bool:
-        """Take the epochs of the local records from their batches.
+        """Read the leader epochs of the local records from their batches.
 
-        Return whether they were others.
+        Return True if that has changed the epochs.
         """
         changes = self.segments.changes
         end_offset = self.log_end_offset
@@ -119,6 +121,7 @@ class LogRebuilds(LogReads):
         found = await epochs_in(self._directory.files, paths)
         if changes != self.segments.changes:
             return False
+        # Keep the epochs of the archived records, and of those appended during the scan.
         before = self.epochs.entries()
         older = [(epoch, start) for epoch, start in before if start < self.segments.bases[0]]
         newer = [(epoch, start) for epoch, start in before if start >= end_offset]
@@ -151,7 +154,7 @@ class LogRebuilds(LogReads):
         self.suspect(header.base_offset, reason, is_confirmed=True)
 
     def add_lost_epochs(self, headers: Iterable[BatchHeader]) -> None:
-        """Note the epochs that begin in copies of lost batches.
+        """Add the epochs that begin in lost batches, which a repair has fetched from elsewhere.
 
         Flush the log before the batches are stored. Otherwise their epochs would count as damaged.
         """
@@ -168,9 +171,7 @@ class LogRebuilds(LogReads):
     # --- the files of the log ---
 
     async def rebuild_log_files(self) -> list[RebuiltFile]:
-        """Write the small files of the log again that differ from what is known here, and return
-        them.
-        """
+        """Rewrite the small files of the log that differ from memory, and return them."""
         rebuilt = [
             RebuiltFile(path, "its checksum does not match")
             for path in await self._snapshots.remove_damaged()
@@ -197,9 +198,7 @@ class LogRebuilds(LogReads):
         return rebuilt
 
     def _has_stored_epochs(self) -> bool:
-        """True if the file has the epochs of the records that are on disk, or is about to be
-        written.
-        """
+        """True if the file has the epochs of the flushed records, or will be written anyway."""
         if self.flusher.are_epochs_unknown or self.flusher.has_unsynced_cut:
             return True
         try:
@@ -213,19 +212,18 @@ class LogRebuilds(LogReads):
         end_offset = self.flusher.recovery_point
         stored.truncate_from_start(self.earliest_offset)
         stored.truncate_from_end(end_offset)
-        return stored.entries() == [
-            (epoch, start) for epoch, start in self.epochs.entries() if start < end_offset
-        ]
+        flushed = [(epoch, start) for epoch, start in self.epochs.entries() if start < end_offset]
+        return stored.entries() == flushed
 
     def _has_stored_topic_id(self) -> bool:
         path = self._directory.file(checkpoints.PARTITION_METADATA)
         try:
-            return (
-                checkpoints.read(self._directory.files, path, checkpoints.parse_partition_metadata)
-                == self.topic_id
+            stored_id = checkpoints.read(
+                self._directory.files, path, checkpoints.parse_partition_metadata
             )
         except StorageError:
             return False
+        return stored_id == self.topic_id
 
     def write_topic_id(self) -> None:
         """Write partition.metadata. The next flush brings it to disk."""
@@ -238,7 +236,7 @@ class LogRebuilds(LogReads):
     # --- producers and transactions ---
 
     async def snapshot_before(self, offset: Offset) -> tuple[ProducerStates, Offset]:
-        """Return the producers of the last snapshot up to `offset`, and the offset to replay from."""
+        """Return the producers of the last snapshot up to `offset`, and where a replay begins."""
         reading = self._snapshots.read(now_ms=self._clock.expiry_ms(), offset_max=offset)
         producers, next_offset = await in_slices(reading)
         return producers, max(next_offset, self.log_start_offset)
@@ -258,16 +256,17 @@ class LogRebuilds(LogReads):
             return await self._replay(producers, next_offset, start_offset=start_offset)
 
     async def _begin_replay(self, offset: Offset) -> tuple[ProducerStates, Offset]:
-        """As `snapshot_before`, but a replay also reads the deleted batches of the first segment."""
+        """As `snapshot_before`, but also replay the deleted batches of the first segment."""
         reading = self._snapshots.read(now_ms=self._clock.expiry_ms(), offset_max=offset)
         producers, snapshot_offset = await in_slices(reading)
         return producers, max(snapshot_offset, self.segments.bases[0])
 
     async def restore_archived_producers(self, offset: Offset, snapshot: Buffer) -> bool:
-        """Take the lost snapshot of the first segment, at `offset`, and replay the log on top of
-        it.
+        """Rebuild the producers from a snapshot of the archive, and store that snapshot.
 
-        Return False if the log was changed meanwhile. Raises CorruptMessage.
+        It replaces the lost snapshot at `offset`, where the first local segment begins. The local
+        batches are replayed on top of it. Return False if the log was changed meanwhile. Raises
+        CorruptMessage.
         """
         changes = self.segments.changes
 
@@ -293,7 +292,9 @@ class LogRebuilds(LogReads):
     async def _replay(
         self, producers: ProducerStates, next_offset: Offset, *, start_offset: Offset
     ) -> bool:
-        """Add the batches from `next_offset` on, and replace what was derived from `start_offset`
+        """Apply the batches from `next_offset` on to `producers`, and make them the log's state.
+
+        This also replaces the indexes of aborted transactions and the snapshots from `start_offset`
         on.
         """
         changes = self.segments.changes
@@ -305,13 +306,14 @@ class LogRebuilds(LogReads):
         if changes != self.segments.changes or self._failure is not None:
             return False
 
-        # There is no pause from the last batch to here, so no append is missed.
+        # There is no `await` between the last batch and this line, so no append is missed.
         self.producers = producers
         for segment in self.segments.from_offset(start_offset):
             aborted.write_to(segment)
         self.segments.aborted_changed()
         self._snapshots.truncate(start_offset)
         self._snapshots.begin(producers, self.log_end_offset)
+
         for segment in self.segments.from_offset(start_offset):
             if segment.has_unsynced_indexes:
                 await segment.sync_all()
@@ -363,6 +365,7 @@ class LogRebuilds(LogReads):
             return offset
         if changes != self.segments.changes:
             return offset
+
         now_ms = self._clock.expiry_ms()
         for header, batch in checked:
             offset = header.end_offset

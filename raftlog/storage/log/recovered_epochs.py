@@ -1,8 +1,8 @@
-"""Decides the leader epochs of the batches that a start reads again.
+"""Decides the leader epochs of the batches that recovery reads.
 
 No CRC covers the epoch of a batch, and damage may have removed the batch that began an epoch.
-`leader-epoch-checkpoint` has a checksum, so it counts for the offsets that were on disk with it.
-As in an inspection, only two batches in a row can prove that the file is wrong.
+`leader-epoch-checkpoint` has a checksum, so it is trusted for the offsets that were flushed with
+it. As in an inspection, only two batches in a row can prove that the file is wrong.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ class RecoveredEpochs:
         self._overruled: BatchHeader | None = None  # The last batch, if the file contradicts it.
 
     def add(self, header: BatchHeader) -> None:
+        """Add the epoch of the next batch."""
         epoch = self._epoch_of(header)
         if self._corrects_previous_batch(epoch):
             self._epochs.truncate_from_end(self._previous_offset)
@@ -68,9 +69,9 @@ class RecoveredEpochs:
         return all(earlier_epoch <= epoch for earlier_epoch, _ in earlier)
 
     def _go_back_if_confirmed(self, epoch: LeaderEpoch, header: BatchHeader) -> None:
-        """Believe a lower `epoch` that the batch before it or the file has, too.
+        """Accept a lower `epoch` if the previous batch or the file confirms it.
 
-        The higher one is then false, or is from before the log was given to another topic.
+        The higher epoch is then false, or is from before the log was given to another topic.
         """
         is_flushed = header.end_offset <= self._torn_offset
         if epoch == self._previous_epoch:
@@ -79,10 +80,11 @@ class RecoveredEpochs:
             self._epochs.assign(epoch, header.base_offset)
 
     def _epoch_of(self, header: BatchHeader) -> LeaderEpoch:
+        """Return the epoch that counts for a batch: its own, or the one that the file has."""
         previous = self._overruled
         self._overruled = None
         if previous is not None and previous.leader_epoch != header.leader_epoch:
-            previous = None  # They do not vouch for each other.
+            previous = None  # The two batches do not confirm each other.
         if previous is None and header.end_offset > self._torn_offset:
             return header.leader_epoch
         if has_known_epoch(header, self._stored):
@@ -92,13 +94,14 @@ class RecoveredEpochs:
             self._overruled = header
             return self._stored.epoch_at(header.last_offset)
 
+        # Two batches in a row have the same epoch and contradict the file. So the file is wrong.
         self._stored = EpochCache()
         if previous.leader_epoch > NO_LEADER_EPOCH:
             self._epochs.assign(previous.leader_epoch, previous.base_offset)
         return header.leader_epoch
 
     def _fill_gap(self, *, end_offset: Offset, epoch_max: LeaderEpoch) -> None:
-        """Add the stored epochs that begin after the last batch. No batch tells about them."""
+        """Add the stored epochs that begin after the last batch, where no batch shows them."""
         end_offset = min(end_offset, self._recovery_point)
         for start_offset in self._stored.starts_between(self._next_offset - 1, end_offset):
             epoch = self._stored.epoch_at(start_offset)

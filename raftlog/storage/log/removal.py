@@ -1,5 +1,18 @@
-"""Removes records from a log: at its end after a change of leaders, at its start when they are old,
-in between by compaction.
+"""Removes records from a log: by truncation, by retention and by compaction.
+
+A truncation (a "cut" in names) removes records at the end, after a change of leaders. `truncate_to`
+itself is synchronous. These methods prepare for it:
+
+- `end_after_cut` checks the batches at the truncation point, so that damage does not move it.
+- `prepare_cut` reads the producer state as of that point, without blocking the event loop.
+- `announced_cut` lowers the recovery point on disk, so that a startup after a crash does not take
+  the truncation for lost records.
+
+Retention removes whole segments at the start, and only below the high watermark. The log start
+offset moves first, then the segments are renamed. The log directory removes their files later,
+after it has written its checkpoints.
+
+Compaction replaces segments so that a crash leaves either the old ones or the new one.
 """
 
 from __future__ import annotations
@@ -8,7 +21,7 @@ import asyncio
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.core.log.producers import ProducerStates
 from raftlog.errors import (
@@ -30,15 +43,23 @@ from raftlog.storage.segments.stepwise_reads import run_cold
 REREAD_AT_ONCE_BYTES_MAX: Final = 256 * 1024
 
 
+class _PreparedCut(NamedTuple):
+    """The producers as of the offset of a coming truncation."""
+
+    offset: Offset
+    changes: int  # They are valid while `segments.changes` has this value.
+    producers: ProducerStates
+
+
 class LogRemovals(LogChecks):
     """The methods of a log that remove records."""
 
-    # An offset, `segments.changes`, and the producers as of that offset.
-    _prepared: tuple[Offset, int, ProducerStates] | None = None
+    _prepared: _PreparedCut | None = None
 
     def require_free(self, offset: Offset = -1) -> None:
-        """Raise FilesHeld if cutting the log at `offset`, or emptying it, would block until another
-        program closes a file.
+        """Raise FilesHeld if another program has locked a file that a truncation would remove.
+
+        Without `offset`, this checks for emptying the whole log.
         """
         if offset < self.log_end_offset and (
             not self.segments.are_free_above(offset) or self._snapshots.are_held_above(offset)
@@ -69,10 +90,10 @@ class LogRemovals(LogChecks):
 
     @asynccontextmanager
     async def announced_cut(self, end_offset: Offset) -> AsyncIterator[None]:
-        """Keep the recovery point on disk at or below `end_offset` while the caller cuts the log.
+        """Keep the recovery point on disk at or below `end_offset` while the caller truncates.
 
-        Otherwise a start after a crash could take the cut for lost records, and the log would
-        prove nothing in an election. Raises StorageError.
+        Otherwise a startup after a crash could take the truncation for lost records, and the log
+        would be untrusted in an election. Raises StorageError.
         """
         flusher = self.flusher
         flusher.announced_ends.append(end_offset)
@@ -86,9 +107,7 @@ class LogRemovals(LogChecks):
             flusher.announced_ends.remove(end_offset)
 
     def needs_preparation(self, offset: Offset) -> bool:
-        """Return True if a cut at `offset` may hold the event loop for long, unless `prepare_cut`
-        comes first.
-        """
+        """Return True if a truncation may block the event loop for long without `prepare_cut`."""
         is_inside = self.segments.bases[0] <= offset < self.log_end_offset
         return (
             is_inside
@@ -97,29 +116,30 @@ class LogRemovals(LogChecks):
         )
 
     async def prepare_cut(self, offset: Offset) -> None:
-        """Read the producers as of `offset` in slices, if `truncate_to` needs them.
+        """Read the producers as of `offset` in slices, if `truncate_to` will need them.
 
-        It reads them itself if this fails or segments change.
+        If this fails, or segments change, `truncate_to` reads them itself.
         """
         changes = self.segments.changes
         if self.needs_preparation(offset) and self._prepared_for(offset) is None:
             with suppress(StorageError, RecordsDamaged):
                 producers = await self._producers_at(offset)
-                self._prepared = None if producers is None else (offset, changes, producers)
+                if producers is None:
+                    self._prepared = None
+                else:
+                    self._prepared = _PreparedCut(offset, changes, producers)
 
     def _prepared_for(self, offset: Offset) -> ProducerStates | None:
-        return (
-            self._prepared[2]
-            if self._prepared is not None and self._prepared[:2] == (offset, self.segments.changes)
-            else None
-        )
+        prepared = self._prepared
+        if prepared is None or prepared.offset != offset:
+            return None
+        return prepared.producers if prepared.changes == self.segments.changes else None
 
     async def _producers_at(self, offset: Offset) -> ProducerStates | None:
-        """Return the producers of the batches that end at or below `offset`, or None if the log was
-        changed or closed meanwhile.
+        """Return the producers of the batches that end at or below `offset`.
 
-        The result is also None while the log `lacks_archived_producers`.
-        Raises RecordsDamaged, KafkaStorageError, StorageError.
+        Return None if the log was changed or closed meanwhile, and while it
+        `lacks_archived_producers`. Raises RecordsDamaged, KafkaStorageError, StorageError.
         """
         changes = self.segments.changes
         now_ms = self._clock.expiry_ms()
@@ -134,6 +154,7 @@ class LogRemovals(LogChecks):
         )
         if self.lacks_archived_producers:  # The read has found the snapshot damaged.
             return None
+
         for segment, segment_end in self.segments.with_ends(self.log_end_offset):
             offsets = range(max(segment.base_offset, start_offset), min(segment_end, offset))
             if not offsets:
@@ -164,9 +185,8 @@ class LogRemovals(LogChecks):
         Return what is wrong with them, or None.
         """
         now_ms = self._clock.expiry_ms()
-        scan = Scan(
-            await run_cold(segment, segment.start_for(offsets.start)), segment.size_bytes, crc=True
-        )
+        position = await run_cold(segment, segment.start_for(offsets.start))
+        scan = Scan(position, segment.size_bytes, crc=True)
         end_offset = offsets.start
         while not is_changed() and (wanted := scan.wanted()) is not None:
             for _, header, batch in scan.feed(await read_warm(segment.file, *wanted)):
@@ -191,20 +211,18 @@ class LogRemovals(LogChecks):
         return segment.end_problem(end_offset=end_offset, next_offset=self.offsets_of(segment).stop)
 
     def truncate_to(self, offset: Offset) -> None:
-        """Cut all batches that reach `offset` or beyond; the end is at or below `offset`
-        afterwards.
+        """Remove all batches that reach `offset` or beyond.
 
-        Raises KafkaStorageError.
-
-        A leader epoch that begins at the end is forgotten even if nothing is cut: this node led it
-        without an append, and batches of an older epoch may follow. Raises FilesHeld, and changes
-        nothing, if the batches were lent and not taken back.
+        Afterwards the log ends at or below `offset`. Raises KafkaStorageError. Raises FilesHeld,
+        and changes nothing, if a socket may still refer to the batches: see reads/zero_copy.py.
         """
         if offset >= self.log_end_offset:
+            # No batch is removed, but an epoch that begins at the end is. This node was its leader
+            # without an append, and batches of an older epoch may follow.
             self.epochs.truncate_from_end(self.log_end_offset)
             return
         if offset < self.segments.bases[0]:
-            # A tiered log must not forget its remote records.
+            # A tiered log must keep its start offset, which covers its archived records.
             self.truncate_fully_and_start_at(min(offset, self.earliest_offset))
             return
         if offset < self.zero_copy_end_offset:
@@ -212,6 +230,7 @@ class LogRemovals(LogChecks):
                 f"the log can't be cut now: records in {self.directory} may be on their "
                 "way to a client"
             )
+
         prepared = self._prepared_for(offset)
         self._prepared = None
         try:
@@ -239,6 +258,7 @@ class LogRemovals(LogChecks):
         self.flusher.recovery_point = offset
 
     def _truncated(self, end_offset: Offset) -> None:
+        """Bring the state in memory in line with the new end, and tell the log directory."""
         self.log_end_offset = end_offset
         self.zero_copy_end_offset = min(self.zero_copy_end_offset, end_offset)
         self.log_start_offset = min(self.log_start_offset, end_offset)
@@ -281,22 +301,39 @@ class LogRemovals(LogChecks):
         return producers
 
     def delete_old_segments(self, now_ms: int, high_watermark: Offset) -> int:
-        """Delete segments below `high_watermark` that are below the log's start, too old, or too
-        much.
+        """Apply retention, and return the number of segments that were deleted.
 
-        Return how many.
+        A segment below `high_watermark` is deleted if it is below the log start offset, older than
+        `retention.ms`, or beyond `retention.bytes`. Only the oldest segments are deleted: the first
+        one that stays ends the search.
 
-        Age and size count only if `cleanup.policy` has `delete`. `now_ms` is wall time. Old
-        segments behind a young one are left to the next call. Raises KafkaStorageError.
+        Age and size count only if `cleanup.policy` has `delete`. For a tiered log they count only
+        if its uploads are off and all its records are local. Otherwise `broker/archive` applies
+        them.
 
-        Those of a tiered log do not count here, unless its uploads are off and all its records are
-        local. See `broker/archive`.
+        `now_ms` is wall time. Raises KafkaStorageError.
         """
+        segments = self.segments
+        count = self._count_deletable(now_ms, high_watermark)
+        if self.config.remote_storage_enable:
+            hidden_count = bisect_right(segments.bases, self.log_start_offset) - 1
+            if count > hidden_count:
+                is_partial = count < len(segments)
+                start_offset = segments.bases[count] if is_partial else self.log_end_offset
+                # Only hide the other segments, and delete them after the next checkpoint.
+                # Otherwise, after a crash, the log would look for their records in the archive.
+                if self.advance_log_start(start_offset):
+                    count = hidden_count
+        if count:
+            self._delete_oldest(count)
+        return count
+
+    def _count_deletable(self, now_ms: int, high_watermark: Offset) -> int:
+        """Return how many of the oldest segments retention may delete."""
         config = self.config
         segments = self.segments
-        surplus_bytes = (
-            segments.size_bytes - config.retention_bytes if config.retention_bytes >= 0 else -1
-        )
+        has_size_limit = config.retention_bytes >= 0
+        surplus_bytes = segments.size_bytes - config.retention_bytes if has_size_limit else -1
         is_local = not config.remote_storage_enable or (
             config.remote_log_copy_disable and self.earliest_offset == self.log_start_offset
         )
@@ -306,28 +343,17 @@ class LogRemovals(LogChecks):
         for segment, end_offset in segments.with_ends(self.log_end_offset):
             if end_offset > high_watermark or segments.is_empty_active(segment):
                 break
-            # `check_expired` has ended at the first young one.
+            # Age counts only up to the first young segment, where `check_expired` has stopped.
             is_old = is_old and segment.is_older_than(now_ms - config.retention_ms)
-            is_surplus = (
-                deletes and surplus_bytes >= segment.size_bytes and config.retention_bytes >= 0
-            )
+            is_surplus = deletes and has_size_limit and surplus_bytes >= segment.size_bytes
             if not (is_old or is_surplus or end_offset <= self.log_start_offset):
                 break
             surplus_bytes -= segment.size_bytes
             count += 1
-        if config.remote_storage_enable and count > (
-            hidden_count := bisect_right(segments.bases, self.log_start_offset) - 1
-        ):
-            start_offset = segments.bases[count] if count < len(segments) else self.log_end_offset
-            # They go after a checkpoint. Otherwise a crash would leave them to be sought in the
-            # archive.
-            if self.advance_log_start(start_offset):
-                count = hidden_count
-        if count:
-            self._delete_oldest(count)
         return count
 
     def _delete_oldest(self, count: int) -> None:
+        # A log always has an active segment.
         if count == len(self.segments):
             self.roll()
         self.advance_log_start(self.segments.bases[count])
@@ -341,11 +367,12 @@ class LogRemovals(LogChecks):
             raise KafkaStorageError(str(error)) from error
 
     async def replace_segments(self, cleaned: Segment, replaced: Sequence[Segment]) -> bool:
-        """Put `cleaned` in the place of adjacent rolled segments.
+        """Replace adjacent closed segments with `cleaned`.
 
-        Return False, and remove it, if the log was cut meanwhile or they stay held.
+        Return False, and remove `cleaned`, if the log was truncated meanwhile or the old files stay
+        locked.
 
-        A crash at any point leaves either `cleaned` or the others. Raises StorageError,
+        A crash at any point leaves either `cleaned` or the old segments. Raises StorageError,
         KafkaStorageError.
         """
         if not await self.segments.prepare_swap(cleaned, replaced):
@@ -356,5 +383,5 @@ class LogRemovals(LogChecks):
                 self.segments.bases, is_marked=self.segments.active.marked_bytes > 0
             )
         except StorageError as error:
-            raise self._fail(error) from error  # The next start completes it.
+            raise self._fail(error) from error  # The next startup completes the swap.
         return True

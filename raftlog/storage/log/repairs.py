@@ -2,6 +2,14 @@
 
 Invariant: a range is closed to readers, on disk too, before its segment is replaced. It is opened
 only after the new segment is on disk. So after a crash at any point, the repair begins again.
+
+A replacement has these steps:
+
+1. Save the damaged ranges, and flush the log.
+2. Write a new segment from this replica's intact batches and from other sources. Offsets that no
+   source has get a placeholder.
+3. Sync the new segment, read it again, and swap it in.
+4. Keep the old file as `*.damaged`, or remove it.
 """
 
 from __future__ import annotations
@@ -28,7 +36,7 @@ Piece: TypeAlias = Salvaged | range
 """An intact batch, or offsets of which no intact copy was found."""
 
 Copies: TypeAlias = Callable[[range], AsyncIterator[Piece]]
-"""Yields what other copies of a log have for these offsets, in order."""
+"""Yields what other sources, such as other replicas, have for these offsets, in order."""
 
 NO_ROOM: Final = "the disk has no room for a copy of the segment"
 
@@ -39,9 +47,9 @@ class RepairPostponed(RaftlogError):
 
 @dataclass(frozen=True, kw_only=True)
 class Replacement:
-    """How a segment is written again."""
+    """The options for replacing one segment."""
 
-    # It is asked only for the offsets whose batches are not taken from this replica.
+    # This source is asked only for offsets whose batches are not taken from this replica.
     copies: Copies
     is_copied_whole: bool = False  # No batch of this replica is used.
     unfound: Placeholder = Placeholder.MISSING  # For the offsets that `copies` does not have.
@@ -58,7 +66,7 @@ class SegmentRepairs:
         self._clock = clock
 
     async def close_segment(self, segment: Segment) -> None:
-        """Let new records go to another segment, and make sure that this one has a file."""
+        """Roll the log if this segment is active, and make sure that the segment has a file."""
         log = self._log
         if segment.is_removed:  # A new file with its name would become a segment at the next start.
             raise RepairPostponed("the log was cut")
@@ -69,11 +77,10 @@ class SegmentRepairs:
         await self._restore_name(segment)
 
     async def _restore_name(self, segment: Segment) -> None:
-        """Create the file of a segment again if somebody has deleted it, or put a shorter one
-        there.
+        """Create the file of a segment again if it was deleted, or replaced by a shorter one.
 
-        If this node still has the former file open, it copies that. What it can't copy, for example
-        to a full disk, counts as damage.
+        If this node still has the former file open, its content is copied. What can't be copied,
+        for example because the disk is full, counts as damage.
         """
         path = segment.path()
         stored_bytes = self._files.size(path) if self._files.exists(path) else -1
@@ -90,9 +97,10 @@ class SegmentRepairs:
     async def replace(self, segment: Segment, how: Replacement) -> list[range]:
         """Write a closed segment again, and return the offsets that are still missing."""
         log = self._log
-        await log.save_damage()  # First: after a crash, readers must not pass the new placeholders.
-        # As in a compaction: a start after a crash must not check the new segment against the old
-        # one's checkpoints.
+        # This comes first: after a crash, readers must not pass the new placeholders.
+        await log.save_damage()
+        # As in a compaction: recovery after a crash must not check the new segment against the
+        # checkpoints of the old one.
         await log.flush()
         if segment.is_removed or segment is log.segments.active:
             raise RepairPostponed("the log was cut")
@@ -121,7 +129,7 @@ class SegmentRepairs:
             if not await log.replace_segments(writer.segment, [segment]):
                 raise RepairPostponed("the log was cut, or its files are open in another program")
         except StorageError:
-            # The files of a deleted log are gone, which is no error of the disk.
+            # The files of a deleted log are gone, which is not a disk error.
             self._require_unchanged(changes)
             raise
         finally:
@@ -171,7 +179,7 @@ class SegmentRepairs:
         how: Replacement,
         changes: int,
     ) -> None:
-        """Write batches and placeholders up to the end of `offsets`, or until the segment is full."""
+        """Write batches and placeholders up to the end of `offsets`, or until `writer` is full."""
         own = _all_missing(offsets) if how.is_copied_whole else self._own_pieces(segment)
         async for own_piece in own:
             self._require_unchanged(changes)
@@ -185,7 +193,7 @@ class SegmentRepairs:
         writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, offsets.stop))
 
     async def _own_pieces(self, segment: Segment) -> AsyncIterator[Piece]:
-        """Yield this replica's intact batches, and the offsets that need another copy."""
+        """Yield this replica's intact batches, and the offsets that need another source."""
         expected = self._log.expected(segment)
         with closing(SegmentReader.open(self._files, segment.path())) as reader:
             pieces = salvage(reader, expected, ends_early=False, is_dense=expected.is_dense)
@@ -198,11 +206,11 @@ class SegmentRepairs:
     async def _fill_from_copies(
         self, writer: SegmentWriter, offsets: range, how: Replacement
     ) -> bool:
-        """Write what the other copies have for these offsets.
+        """Write what the other sources have for these offsets.
 
         Return False if the segment is full.
         """
-        # The records before it were deleted.
+        # Records below the log start offset are deleted, and are not requested.
         start_offset = max(offsets.start, self._log.log_start_offset)
         wanted = range(min(start_offset, offsets.stop), offsets.stop)
         if not wanted:
@@ -216,7 +224,8 @@ class SegmentRepairs:
             if isinstance(piece, range):
                 writer.append_placeholder(how.unfound, piece)
             elif first_offset < writer.end_offset or piece.header.end_offset > offsets.stop:
-                # The batch reaches into this replica's own. Only an empty one can be left out.
+                # The batch overlaps this replica's own batches. It may be skipped only if it is
+                # empty.
                 if piece.header.record_count:
                     raise RepairPostponed(
                         f"the other copy has another batch at offset {first_offset}"

@@ -1,12 +1,14 @@
 """The methods of a log whose first records are only in the archive.
 
 `log_start_offset` is where the local records begin, and `earliest_offset` is what clients know as
-the start. The leader epochs reach back to `earliest_offset`. A producer snapshot at the first local
-segment stands in for the batches that are gone.
+the start. The leader epochs reach back to `earliest_offset`.
 
-If that snapshot is lost, the log may have forgotten producers and transactions. Until the broker
-has read them from the archive, the log makes no snapshots for others, keeps its segments, and
-takes no batches of unknown producers.
+Invariant: a producer snapshot at the first local segment has the state of all batches before it.
+That snapshot and the leader epochs are on disk before a local segment is deleted.
+
+If the snapshot is lost, the log may have forgotten producers and transactions. Until the broker has
+read them from the archive, the log makes no snapshots for others, keeps its segments, and accepts
+no batches of unknown producers.
 """
 
 from __future__ import annotations
@@ -23,12 +25,14 @@ from raftlog.storage.side_files import checkpoints
 
 
 class TieredLog(LogRemovals):
-    """Each method returns False or None if the log was changed or closed while it waited, and
-    raises KafkaStorageError.
+    """The methods of a log for tiered storage. Each one raises KafkaStorageError.
 
-    So do those that need the producers while the log `lacks_archived_producers`.
+    A method returns False or None if the log was changed or closed while it waited. A method that
+    needs the producers also does so while the log `lacks_archived_producers`.
     """
 
+    # The last result of `open_transactions_at`, after the offset and the `segments.changes` for
+    # which it is valid.
     _open_at: tuple[tuple[Offset, int], Mapping[ProducerId, Offset]] | None = None
 
     async def open_transactions_at(self, offset: Offset) -> Mapping[ProducerId, Offset] | None:
@@ -62,24 +66,25 @@ class TieredLog(LogRemovals):
             return None
 
     async def drop_oldest(self, *, is_archived: Callable[[], bool] = lambda: True) -> bool:
-        """Delete the first segment, which is below the recovery point, if `is_archived` is true at
-        that moment.
+        """Delete the first local segment. Its records stay part of the log, in the archive.
 
-        Its records stay part of the log.
+        The segment must be below the recovery point. It is deleted only if `is_archived` is still
+        true at that moment.
         """
         changes = self.segments.changes
         offset = self.segments.bases[1]
-        # So the leader epochs of the segment are on disk.
+        # This guarantees that the leader epochs of the segment are on disk.
         assert offset <= self.flusher.recovery_point
         snapshot = await self.snapshot_at(offset)
 
         async def drop(is_unchanged: Callable[[], bool]) -> bool:
-            if (
-                snapshot is None
-                or not await self._snapshots.pin(offset, snapshot, is_unchanged)
-                or self.is_copied
-            ):
+            if snapshot is None:
                 return False
+            # The snapshot must be on disk before the batches are deleted.
+            is_pinned = await self._snapshots.pin(offset, snapshot, is_unchanged)
+            if not is_pinned or self.is_copied:
+                return False
+
             self.segments.delete_oldest(1)
             self.log_start_offset = max(self.log_start_offset, self.segments.bases[0])
             self._forget_removed_damage()
@@ -92,9 +97,10 @@ class TieredLog(LogRemovals):
             await self._directory.sync_later()
             return self.segments.bases[0] == offset
 
-        return await self._change_start(
-            changes, lambda: self.config.remote_storage_enable and is_archived(), drop
-        )
+        def may_drop() -> bool:
+            return self.config.remote_storage_enable and is_archived()
+
+        return await self._change_start(changes, may_drop, drop)
 
     async def continue_at(
         self,
@@ -104,12 +110,12 @@ class TieredLog(LogRemovals):
         *,
         is_wanted: Callable[[], bool],
     ) -> bool:
-        """Let an empty log end at `offset`, because the archive has all records before it.
+        """Move the end of an empty log to `offset`, because the archive has all earlier records.
+
+        `epochs` and `snapshot` are as of that offset. They are synced before the log moves. A crash
+        in between is safe, because a startup ignores them until the log ends at `offset`.
 
         Raises ValueError for a damaged snapshot.
-
-        `epochs` and `snapshot` are as of that offset. They reach the disk first: a start ignores
-        them until the log ends there.
         """
         changes = self.segments.changes
         start_offset = self.earliest_offset
@@ -118,7 +124,7 @@ class TieredLog(LogRemovals):
                 snapshot, end_offset=offset, now_ms=self._clock.expiry_ms()
             )
         )
-        history = [entry for entry in epochs if entry[1] < offset]
+        history = [(epoch, start) for epoch, start in epochs if start < offset]
 
         async def move(is_unchanged: Callable[[], bool]) -> bool:
             self.flusher.forget_epochs()
@@ -129,24 +135,23 @@ class TieredLog(LogRemovals):
             if not is_unchanged() or not await self._snapshots.pin(offset, snapshot, is_unchanged):
                 self._snapshots.truncate(self.log_end_offset)
                 return False
+
             self.segments.start_at(offset)
             self.log_start_offset = self.log_end_offset = offset
             self.producers = producers
             self.epochs.clear()
-            for entry in history:
-                self.epochs.assign(*entry)
+            for epoch, start in history:
+                self.epochs.assign(epoch, start)
             self.epochs.truncate_from_start(start_offset)
-            # If a power loss brings back the former segment, a start cuts the log at the gap.
+            # If a power loss brings back the former segment, recovery truncates the log at the gap.
             self.flusher.truncated(start_offset)
             return True
 
-        return await self._change_start(
-            changes,
-            lambda: (
-                is_wanted() and self.earliest_offset == self.log_end_offset == start_offset < offset
-            ),
-            move,
-        )
+        def may_move() -> bool:
+            is_empty = self.earliest_offset == self.log_end_offset == start_offset
+            return is_wanted() and is_empty and start_offset < offset
+
+        return await self._change_start(changes, may_move, move)
 
     async def _change_start(
         self,
@@ -154,9 +159,9 @@ class TieredLog(LogRemovals):
         is_wanted: Callable[[], bool],
         work: Callable[[Callable[[], bool]], Awaitable[bool]],
     ) -> bool:
-        """Do `work` while no flush writes the same files.
+        """Run `work` while no flush writes the same files.
 
-        It gets a function that tells whether it may still go on.
+        `work` gets a function that returns True while it may continue.
         """
 
         def is_unchanged() -> bool:

@@ -1,12 +1,15 @@
-"""Reading a log for consumers: a read below the end has at least one record.
+"""Reads a log for consumers. A read below the end returns at least one record.
 
 A compacted log has batches without records, and batches whose last records are gone. Java's
-consumer moves on by the last offset of a batch. Others need a record: kafkajs stays at its offset,
-with fetch after fetch, and librdkafka takes the response for a batch that was cut off, and doubles
-its fetch size up to an error. All of them also move on by control records and by records of aborted
-transactions. Followers need the batches without records as well and read the log itself.
+consumer advances by the last offset of a batch. Other clients need a record to advance:
 
-kafka-go panics at two batches without records in a row, so those between records are left out, too.
+- kafkajs fetches the same offset again and again.
+- librdkafka takes the response for a partial batch, and doubles its fetch size until it fails.
+
+All of them also advance by control records and by records of aborted transactions. kafka-go panics
+at two empty batches in a row, so empty batches between records are left out, too.
+
+Followers need the empty batches, so they read the log directly.
 """
 
 from __future__ import annotations
@@ -34,8 +37,8 @@ from raftlog.protocol.partial_batches import place_records
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.unpacking import unpack
 
-HEADERS_SEEN_MAX: Final = 32  # By `has_record`.
-# In one turn of the event loop: 1000 batches without records, or 1 ms.
+HEADERS_SEEN_MAX: Final = 32  # `has_record` looks at no more batches than this.
+# Skipped in one turn of the event loop. That is 1,000 empty batches, or 1 ms.
 SKIPPED_BYTES: Final = 64 * 1024
 BATCHES_PER_SLICE: Final = 1000
 
@@ -51,6 +54,7 @@ def has_record(batches: Buffer, offset: Offset) -> bool:
         base_offset, _, _, last_offset_delta, record_count = _unpack_header(batches)
     except struct.error:
         return True  # The file is damaged. The consumer will find out.
+    # If no record was removed from the first batch, it has the one at `offset`.
     if record_count and (base_offset >= offset or record_count > last_offset_delta):
         return True
     headers = itertools.islice(iterate_headers(batches), 1, HEADERS_SEEN_MAX)
@@ -88,11 +92,11 @@ async def read_records(
     minimum_one_batch: bool,
     is_checked: bool = False,
 ) -> Buffer:
-    """As `Log.read_cold`, but begin with the first batch that has a record at or after `offset`,
-    however far away it is.
+    """As `Log.read_cold`, but skip ahead to the first batch with a record at or after `offset`.
 
-    If there is none below `end_offset`, return a control record before it, so that the consumer
-    continues there. With `is_checked`, all batches are checked, also those that are skipped.
+    If there is no such batch below `end_offset`, return a control record at the last skipped
+    offset, so that the consumer continues after it. With `is_checked`, all batches are checked,
+    also those that are skipped.
     """
     read = log.read_checked if is_checked else log.read_cold
     batches = await read(
@@ -105,26 +109,26 @@ async def read_records(
         return batches  # The response may have no room.
     if len(batches) and has_record(batches, offset):
         return batches
-    next_offset, is_record = await _skip(log, offset, end_offset, is_checked=is_checked)
-    if is_record:
+
+    next_offset, is_record_next = await _skip(log, offset, end_offset, is_checked=is_checked)
+    if is_record_next:
         return await read(
             next_offset,
             size_bytes_max=size_bytes_max,
             end_offset=end_offset,
             minimum_one_batch=minimum_one_batch,
         )
-    return (
-        encode_skip(next_offset - 1, epoch=log.epochs.epoch_at(next_offset - 1))
-        if next_offset > offset
-        else b""
-    )
+    if next_offset > offset:
+        return encode_skip(next_offset - 1, epoch=log.epochs.epoch_at(next_offset - 1))
+    return b""
 
 
 async def _skip(
     log: Log, offset: Offset, end_offset: Offset, *, is_checked: bool
 ) -> tuple[Offset, bool]:
-    """Return how far there is no record from `offset` on, and whether a batch with one follows
-    there.
+    """Skip the offsets that have no record, from `offset` on.
+
+    Return the offset after them, and whether a batch with a record is there.
     """
     read = log.read_checked if is_checked else log.read_cold
     next_offset = offset
@@ -163,14 +167,11 @@ async def reaches(log: Log, offset: Offset, header: BatchHeader, batch: memoryvi
     """Return whether a batch that begins before `offset` has a record at or after it."""
     if header.record_count > header.last_offset_delta:
         return True
+
+    def has_later_record(content: bytes) -> bool:
+        return any(record.offset >= offset for record in place_records(header, content))
+
     try:
-        return await unpack(
-            header,
-            batch,
-            log.config,
-            lambda content: any(
-                record.offset >= offset for record in place_records(header, content)
-            ),
-        )
+        return await unpack(header, batch, log.config, has_later_record)
     except (CorruptMessage, MessageTooLarge):
         return True  # The consumer will find out.

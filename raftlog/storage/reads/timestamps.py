@@ -1,8 +1,10 @@
-"""Finding records of a log by their timestamps, for ListOffsets. Not bounded by the high watermark.
+"""Finds records of a log by their timestamps, for ListOffsets.
+
+The search does not stop at the high watermark.
 
 The time index is built from the headers of batches. If a header understates the time of its
-records, the index of that segment is not used: its batches are opened once, and the result stays in
-memory.
+records, the index of that segment is not used. Instead, its batches are decoded once, and the
+result stays in memory as `Segment.record_times`.
 """
 
 from __future__ import annotations
@@ -24,7 +26,8 @@ from raftlog.storage.segments.stepwise_reads import run_cold
 from raftlog.storage.segments.unpacking import unpack
 
 READ_BYTES: Final = 64 * 1024
-READS_PER_ENTRY: Final = 16  # In `Segment.record_times`, which so has an entry for about each MiB.
+# So `Segment.record_times` has an entry for about each MiB.
+READS_PER_ENTRY: Final = 16
 
 
 class TimestampOffset(NamedTuple):
@@ -44,7 +47,7 @@ async def offset_for_timestamp(log: Log, timestamp_ms: int) -> TimestampOffset |
         except StorageError:
             if changes == log.segments.changes:
                 raise
-            continue  # The files may be gone, which is no error of the disk.
+            continue  # The files may be gone, which is not a disk error.
         if changes == log.segments.changes:
             return found
 
@@ -54,46 +57,43 @@ async def _search(log: Log, timestamp_ms: int) -> TimestampOffset | None:
         newest_ms, _ = await _newest_in(log, segment, end_offset)
         if segment.is_removed or newest_ms < timestamp_ms:
             continue
-        found = await _first_record(log, await _start_for(log, segment, timestamp_ms), timestamp_ms)
+        start_offset = await _start_for(log, segment, timestamp_ms)
+        found = await _first_record(log, start_offset, timestamp_ms)
         if found is not None:
             return found
     return None
 
 
 async def _start_for(log: Log, segment: Segment, timestamp_ms: int) -> Offset:
-    """Return the offset from which to search a segment that has a record at or after
-    `timestamp_ms`.
-    """
+    """Return the offset from which to search a segment for `timestamp_ms`."""
     if segment.has_understated_times:
-        return _opened_start_for(segment, timestamp_ms)
+        return _start_by_record_times(segment, timestamp_ms)
     await log.segments.load_indexes(segment)
     with suppress(StorageError):  # The read of the batches finds out why.
         return await run_cold(segment, segment.offset_for(timestamp_ms))
     return segment.base_offset
 
 
-def _opened_start_for(segment: Segment, timestamp_ms: int) -> Offset:
+def _start_by_record_times(segment: Segment, timestamp_ms: int) -> Offset:
     times = segment.record_times
     index = bisect_left(times, timestamp_ms, key=lambda entry: entry.largest_ms)
     return times[index].start_offset if index < len(times) else segment.base_offset
 
 
 async def _newest_in(log: Log, segment: Segment, end_offset: Offset) -> tuple[int, Offset]:
-    """Return the largest timestamp of a segment, or NO_TIMESTAMP, and an offset from which to
-    search for it.
-    """
+    """Return a segment's largest timestamp or NO_TIMESTAMP, and an offset to search it from."""
     await log.check_newest(segment)
     if segment.has_understated_times:
-        await _open_batches(log, segment, end_offset)
+        await _extend_record_times(log, segment, end_offset)
     if segment.is_removed or not segment.size_bytes:
         return NO_TIMESTAMP, segment.base_offset
     if not segment.has_understated_times:
         return segment.newest()
     largest_ms = segment.record_times[-1].largest_ms if segment.record_times else NO_TIMESTAMP
-    return largest_ms, _opened_start_for(segment, largest_ms)
+    return largest_ms, _start_by_record_times(segment, largest_ms)
 
 
-async def _open_batches(log: Log, segment: Segment, end_offset: Offset) -> None:
+async def _extend_record_times(log: Log, segment: Segment, end_offset: Offset) -> None:
     """Extend `segment.record_times` to `end_offset`.
 
     Several searches may do this at the same time.
@@ -101,14 +101,14 @@ async def _open_batches(log: Log, segment: Segment, end_offset: Offset) -> None:
     while not segment.is_removed:
         times = segment.record_times  # A truncation replaces the list.
         count = len(times)
-        last = (
-            times[-1]
-            if times
-            else RecordTimes(segment.base_offset, segment.base_offset, NO_TIMESTAMP)
-        )
+        if times:
+            last = times[-1]
+        else:
+            last = RecordTimes(segment.base_offset, segment.base_offset, NO_TIMESTAMP)
         entry = await _times_after(log, last, end_offset)
         if entry.end_offset <= entry.start_offset:
             return
+        # Another search may have added the same entry meanwhile.
         if len(times) == count:
             times.append(entry)
 
@@ -126,9 +126,8 @@ async def _times_after(log: Log, last: RecordTimes, end_offset: Offset) -> Recor
             start_offset, size_bytes_max=READ_BYTES, end_offset=limit, minimum_one_batch=True
         )
         for header, batch in iterate_batches(data):
-            largest_ms = max(
-                largest_ms, await largest_in_batch(log, header, batch, start_offset=start_offset)
-            )
+            batch_ms = await largest_in_batch(log, header, batch, start_offset=start_offset)
+            largest_ms = max(largest_ms, batch_ms)
             offset = header.end_offset
             await asyncio.sleep(0)
     return RecordTimes(last.end_offset, offset, largest_ms)
@@ -141,25 +140,24 @@ async def offset_of_max_timestamp(log: Log) -> TimestampOffset | None:
     largest_ms, offset = max(found, key=lambda newest: newest[0], default=(NO_TIMESTAMP, 0))
     if largest_ms == NO_TIMESTAMP:
         return None
-    return await _first_record(
-        log, max(offset, log.log_start_offset), largest_ms
-    ) or await _newest_after_start(log)
+    record = await _first_record(log, max(offset, log.log_start_offset), largest_ms)
+    return record or await _newest_after_start(log)
 
 
 async def _newest_after_start(log: Log) -> TimestampOffset | None:
-    """Read the segments whose largest timestamp belongs to a record before the log's start, or to
-    one that compaction has removed.
+    """Return the record with the largest timestamp, if the one that the index names is gone.
+
+    That record may be below the log start offset, or compaction may have removed it. The segments
+    where this is the case are read batch by batch.
     """
     offset = log.log_start_offset
     largest_ms = NO_TIMESTAMP
     for segment, end_offset in list(log.segments.with_ends(log.log_end_offset)):
         if segment.base_offset >= offset and segment.size_bytes and not segment.is_removed:
             newest_ms, newest_offset = await _newest_in(log, segment, end_offset)
-            if (
-                newest_ms <= largest_ms
-                or await _first_record(log, max(newest_offset, log.log_start_offset), newest_ms)
-                is not None
-            ):
+            search_offset = max(newest_offset, log.log_start_offset)
+            # Skip the segment if it has nothing newer, or if its newest record still exists.
+            if newest_ms <= largest_ms or await _first_record(log, search_offset, newest_ms):
                 largest_ms = max(largest_ms, newest_ms)
                 offset = end_offset
         while (offset := max(offset, log.log_start_offset)) < min(end_offset, log.log_end_offset):
@@ -171,10 +169,10 @@ async def _newest_after_start(log: Log) -> TimestampOffset | None:
             )
             offset = end_offset
             for header, batch in iterate_batches(data):
-                largest_ms = max(
-                    largest_ms,
-                    await largest_in_batch(log, header, batch, start_offset=log.log_start_offset),
+                batch_ms = await largest_in_batch(
+                    log, header, batch, start_offset=log.log_start_offset
                 )
+                largest_ms = max(largest_ms, batch_ms)
                 offset = header.end_offset
             await asyncio.sleep(0)
     return None if largest_ms == NO_TIMESTAMP else await offset_for_timestamp(log, largest_ms)
@@ -183,9 +181,7 @@ async def _newest_after_start(log: Log) -> TimestampOffset | None:
 async def _first_record(
     log: Log, start_offset: Offset, timestamp_ms: int
 ) -> TimestampOffset | None:
-    """Return the first record at or after `timestamp_ms`, from the batch that holds `start_offset`
-    on.
-    """
+    """Return the first record at or after `timestamp_ms`, from the batch at `start_offset` on."""
     while (start_offset := max(start_offset, log.log_start_offset)) < log.log_end_offset:
         data = await log.read_checked(
             start_offset,
@@ -219,7 +215,9 @@ def may_reach(header: BatchHeader, timestamp_ms: int) -> bool:
 async def first_in_batch(
     log: Log, header: BatchHeader, batch: Buffer, timestamp_ms: int, *, start_offset: Offset
 ) -> TimestampOffset | None:
-    """A batch that can't be opened counts as found with its first offset: a consumer that begins
+    """Return a batch's first record at or after both `timestamp_ms` and `start_offset`, or None.
+
+    A batch that can't be decoded counts as a match at its first offset. A consumer that begins
     there skips nothing.
     """
     start_offset = max(header.base_offset, start_offset)
@@ -243,14 +241,9 @@ async def largest_in_batch(
     """Return the largest timestamp of the records from `start_offset` on, or NO_TIMESTAMP."""
 
     def largest_in(content: bytes) -> int:
-        return max(
-            (
-                _time_of(header, record)
-                for record in place_records(header, content)
-                if record.offset >= start_offset
-            ),
-            default=NO_TIMESTAMP,
-        )
+        records = place_records(header, content)
+        times = (_time_of(header, record) for record in records if record.offset >= start_offset)
+        return max(times, default=NO_TIMESTAMP)
 
     if not header.record_count or header.last_offset < start_offset:
         return NO_TIMESTAMP
@@ -263,8 +256,6 @@ async def largest_in_batch(
 
 
 def _time_of(header: BatchHeader, record: PlacedRecord) -> int:
-    return (
-        header.max_timestamp_ms
-        if header.is_log_append_time
-        else header.base_timestamp_ms + record.timestamp_delta_ms
-    )
+    if header.is_log_append_time:
+        return header.max_timestamp_ms
+    return header.base_timestamp_ms + record.timestamp_delta_ms

@@ -1,7 +1,8 @@
-"""Holds back the batches of transactions whose marker may be among damaged offsets.
+"""Holds back the batches of transactions whose marker may be in a damaged range.
 
-While a log waits for a replay, its index may lack the aborts of such markers. The transaction then
-seems to end like the producer's next one, so a reader could get aborted records.
+Until the log is repaired and replayed, its index of aborted transactions may lack such a marker.
+The transaction then seems to end with the producer's next marker, so a reader could get aborted
+records.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ async def decided_part(log: Log, batches: Buffer) -> Buffer:
     starts = await log.open_transactions_at(damaged.start_offset)
 
     def is_undecided(header: BatchHeader) -> bool:
+        # The open transactions are unknown, so every transactional batch is held back.
         if starts is None:
             return header.is_transactional
         start_offset = starts.get(header.producer_id)

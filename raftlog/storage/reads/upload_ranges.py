@@ -1,14 +1,17 @@
-"""Prepares a range of a log for the archive.
+"""Prepares a range of a log for an upload to the archive.
 
-The range is read twice. The first pass checks each batch and builds the indexes anew, so that
-nothing damaged on this disk becomes the only copy. The second pass sends the bytes, and compares
-their checksums with those of the first.
+Invariant: damaged bytes on this disk never reach the archive, where they could become the only
+copy. So the range is read twice:
+
+1. `upload_range` checks each batch, builds new indexes, and computes a checksum for each block.
+2. `content_of` yields the bytes, and compares their checksums with those of the first pass.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.core.archive.objects import (
@@ -36,14 +39,14 @@ from raftlog.storage.log.log import Log
 from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX
 from raftlog.storage.segments.markers import end_marker
 
-READ_BYTES: Final = 128 * 1024  # In one slice, which takes about a tenth of a millisecond.
+READ_BYTES: Final = 128 * 1024  # Read in one slice, which takes about a tenth of a millisecond.
 SEND_BYTES: Final = 256 * 1024  # The same in the second pass.
 BATCHES_PER_SLICE: Final = 32
 # Readers load whole blocks, so more entries would save nothing.
 INDEX_INTERVAL_BYTES: Final = 64 * 1024
 
 Pause: TypeAlias = Callable[[], Awaitable[None]]
-"""It is awaited between two slices."""
+"""A function that is awaited between two slices."""
 
 
 class RangeChanged(RaftlogError):
@@ -71,18 +74,23 @@ async def upload_range(
     size_bytes_max: int = sys.maxsize,
     pause: Pause = others_run,
 ) -> UploadRange | None:
-    """Describe the batches of a range of committed records. Return None if it has none.
+    """Check and describe the batches of a range of committed records.
 
-    `producers` are as of `start_offset`, and are changed. `is_valid` must return False once the
-    range may have been truncated. The segment begins earlier if its first batch does, and ends
-    earlier if its last batch would reach beyond the range, or soon after `size_bytes_max`. Raises
-    RangeChanged, KafkaStorageError, and CorruptMessage if the disk has a damaged batch.
+    Return None if the range has no batches. The result begins earlier than the range if its first
+    batch does. It ends earlier if its last batch would reach beyond the range, or soon after
+    `size_bytes_max` is reached.
+
+    `producers` must be as of `start_offset`, and this function changes them. `is_valid` must return
+    False once the range may have been truncated.
+
+    Raises RangeChanged, KafkaStorageError, and CorruptMessage if the disk has a damaged batch.
     """
     scan = _Scan(producers, start_offset)
     checksums = _Checksums()
 
     def feed(chunk: Buffer) -> Generator[None, None, Offset]:
         offset = yield from scan.feed(chunk)
+        # Returning `end_offset` ends the scan.
         return offset if scan.size_bytes < size_bytes_max else end_offset
 
     try:
@@ -94,15 +102,22 @@ async def upload_range(
         raise CorruptMessage(str(error)) from None
     if not scan.size_bytes:
         return None
+
+    # Leave out the producers that the log itself has forgotten.
     await in_slices(producers.forget(lambda producer_id, _: log.producers.get(producer_id) is None))
     snapshot = await in_slices(producers.to_snapshot())
     assert snapshot is not None
     if not is_valid() or log.earliest_offset > start_offset:
         raise RangeChanged(f"{log.topic_partition} has changed")
-    history = [entry for entry in log.epochs.entries() if entry[1] < scan.end_offset]
+
+    # The epochs of the whole log up to the end of the range, and those within the range.
+    history = [(epoch, start) for epoch, start in log.epochs.entries() if start < scan.end_offset]
     first_epoch = log.epochs.epoch_at(start_offset)
-    first = (scan.first_epoch if first_epoch == NO_LEADER_EPOCH else first_epoch, scan.start_offset)
-    epochs = (first, *(entry for entry in history if entry[1] > start_offset))
+    if first_epoch == NO_LEADER_EPOCH:
+        first_epoch = scan.first_epoch
+    later_epochs = [(epoch, start) for epoch, start in history if start > start_offset]
+    epochs = ((first_epoch, scan.start_offset), *later_epochs)
+
     scan.note_time()
     # A segment without a largest timestamp is searched completely, and its retention counts from
     # now.
@@ -123,12 +138,10 @@ async def upload_range(
 async def content_of(
     log: Log, found: UploadRange, *, is_valid: Callable[[], bool], pause: Pause = others_run
 ) -> AsyncIterator[Buffer]:
-    """Yield the batches of an extract in parts of about a block.
+    """Yield the batches of an upload range, in parts of about one block.
 
-    Raises RangeChanged, KafkaStorageError.
-
-    The parts are known to be right only when the last one comes, so the caller must not publish any
-    before.
+    The checksums are compared just before the last part. So the caller must not publish the object
+    until it has that part. Raises RangeChanged, KafkaStorageError.
     """
     segment = found.segment
     checksums = _Checksums()
@@ -149,13 +162,13 @@ async def content_of(
             yield b"".join(parts)
             parts = []
             sent_bytes = checksums.size_bytes
-    if (checksums.size_bytes, tuple(checksums.blocks)) != (segment.size_bytes, found.blocks):
+    if checksums.size_bytes != segment.size_bytes or tuple(checksums.blocks) != found.blocks:
         raise RangeChanged(f"{log.topic_partition} has changed")
     yield b"".join(parts)
 
 
 class MergedSegment:
-    """The batches of adjacent remote segments, with the indexes of one segment that has them all."""
+    """The batches of adjacent remote segments, with the indexes of one segment for them all."""
 
     def __init__(self, start_offset: Offset) -> None:
         self.chunks: list[Buffer] = []
@@ -176,7 +189,8 @@ class MergedSegment:
             yield
         yield from self._scan.feed(content)
         self.chunks += blocks
-        # The scan does not know where the transactions began that were open at its start.
+        # Take the aborted transactions from the stored indexes. The scan does not know where the
+        # transactions began that were open at its start.
         self._aborted += indexes.aborted
         self._last = indexes
 
@@ -204,16 +218,13 @@ async def _chunks(
     """Yield whole batches. `feed` looks at each chunk, and returns the offset after it."""
     read = log.read_checked if is_checked else log.read_cold
     while offset < end_offset:
-        try:
-            chunk = (
-                await read(
+        chunk = None
+        with suppress(OffsetOutOfRange):
+            if is_valid():
+                chunk = await read(
                     offset, size_bytes_max=size_bytes, end_offset=end_offset, minimum_one_batch=True
                 )
-                if is_valid()
-                else None
-            )
-        except OffsetOutOfRange:
-            chunk = None
+        # Check again, because the log may have been truncated during the read.
         if chunk is None or not is_valid():
             raise RangeChanged(f"{log.topic_partition} has changed")
         if not len(chunk):
@@ -236,7 +247,8 @@ class _Checksums:
             filled_bytes = self.size_bytes % BLOCK_BYTES
             part = rest[: BLOCK_BYTES - filled_bytes]
             rest = rest[BLOCK_BYTES - filled_bytes :]
-            self.blocks.append(extend(self.blocks.pop() if filled_bytes else 0, part))
+            checksum = self.blocks.pop() if filled_bytes else 0
+            self.blocks.append(extend(checksum, part))
             self.size_bytes += len(part)
 
 
@@ -252,7 +264,7 @@ def _end_of(chunk: Buffer) -> Generator[None, None, Offset]:
 
 
 class _Scan:
-    """The first pass."""
+    """The first pass: checks the batches, and builds their indexes."""
 
     def __init__(self, producers: ProducerStates, start_offset: Offset) -> None:
         self.start_offset = self.end_offset = start_offset
@@ -260,7 +272,10 @@ class _Scan:
         self.size_bytes = self.record_count = 0
         self.max_timestamp_ms = self._noted_ms = NO_TIMESTAMP
         self.has_understated_times = False
-        self.offsets, self.times, self.aborted = bytearray(), bytearray(), bytearray()
+        # The offset index, the time index and the index of aborted transactions.
+        self.offsets = bytearray()
+        self.times = bytearray()
+        self.aborted = bytearray()
         self._producers = producers
         self._max_timestamp_offset = start_offset
         self._indexed_bytes = 0
@@ -272,43 +287,38 @@ class _Scan:
         while position < len(view):
             header = verify(view, position)
             if not self.size_bytes:
-                self.start_offset, self.first_epoch = (
-                    min(self.start_offset, header.base_offset),
-                    header.leader_epoch,
-                )
+                self.start_offset = min(self.start_offset, header.base_offset)
+                self.first_epoch = header.leader_epoch
             elif header.base_offset < self.end_offset:
                 raise CorruptMessage(
                     f"offset {header.base_offset} follows offset {self.end_offset - 1}"
                 )
+
             size_bytes = header.size_bytes
             last_offset = header.last_offset
             if header.understates_time:
                 self.has_understated_times = True
             if header.max_timestamp_ms > self.max_timestamp_ms:
-                self.max_timestamp_ms, self._max_timestamp_offset = (
-                    header.max_timestamp_ms,
-                    last_offset,
-                )
-            if (
-                self.size_bytes - self._indexed_bytes >= INDEX_INTERVAL_BYTES
-                and last_offset - self.start_offset <= RELATIVE_OFFSET_MAX
-            ):
+                self.max_timestamp_ms = header.max_timestamp_ms
+                self._max_timestamp_offset = last_offset
+            is_entry_due = self.size_bytes - self._indexed_bytes >= INDEX_INTERVAL_BYTES
+            if is_entry_due and last_offset - self.start_offset <= RELATIVE_OFFSET_MAX:
                 self.offsets += OFFSET_ENTRY.pack(last_offset - self.start_offset, self.size_bytes)
                 self._indexed_bytes = self.size_bytes
                 self.note_time()
             if header.producer_id >= 0:
                 marker = end_marker(header, view[position : position + size_bytes])
-                if (
-                    aborted := self._producers.update(
-                        header, base_offset=header.base_offset, now_ms=0, marker=marker
-                    )
-                ) is not None:
+                aborted = self._producers.update(
+                    header, base_offset=header.base_offset, now_ms=0, marker=marker
+                )
+                if aborted is not None:
                     self.aborted += ABORTED_ENTRY.pack(0, *aborted)
+
             self.size_bytes += size_bytes
             self.record_count += header.record_count
             self.end_offset = last_offset + 1
-            position = position + size_bytes
-            count = count + 1
+            position += size_bytes
+            count += 1
             if count % BATCHES_PER_SLICE == 0:
                 yield
         return self.end_offset

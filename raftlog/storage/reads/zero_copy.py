@@ -1,18 +1,20 @@
-"""Lends large ranges of a log's files to connections, which send them without a copy.
+"""Zero-copy reads: large ranges of a log's files that a connection sends from the page cache.
 
-Takes them back before the log is cut.
+A socket refers to the pages of a file until the peer has read them. That can take any time, and can
+outlast this process. The peer would get wrong bytes if the file were truncated there, or written
+again. Appending to a file, renaming it or removing it does no harm.
 
-A socket refers to the pages of a file until the peer has read them. That can take any time, and
-outlasts this process. The peer would see it if the file were cut there, or written again. To
-append, rename or remove a file does no harm. So:
+Invariant: a file is never truncated where a socket may refer to it.
 
-- Only committed records are lent. The usual truncation after a change of leaders removes none of
-  them.
-- Before records are cut that may have been committed, `take_back` makes sure that no socket refers
-  to their pages. If one does, the file is replaced by a copy.
-- A range that is not sent yet keeps its file open. The number of such files is limited; beyond it,
-  fetches get copies.
-- `Log.truncate_to` refuses to cut what this process has lent and not taken back.
+- Only committed records are sent with zero-copy. The usual truncation after a change of leaders
+  removes none of them.
+- Before records are truncated that may have been committed, `take_back` makes sure that no socket
+  refers to their pages. If one does, the file is replaced by a copy.
+- `Log.truncate_to` refuses to remove what this process has sent with zero-copy, until `take_back`
+  has run.
+
+A range that is not sent yet keeps its file open. The number of such files is limited. Beyond the
+limit, fetches get copies.
 """
 
 from __future__ import annotations
@@ -35,7 +37,8 @@ from raftlog.storage.segments.segment_checks import SEARCH_BYTES
 from raftlog.storage.segments.segment_files import IndexedRange
 from raftlog.storage.segments.stepwise_reads import Steps, run_cached, run_cold
 
-ZERO_COPY_BYTES_MIN: Final = 128 * 1024  # To copy less is cheaper than the additional system calls.
+# Copying a smaller range is cheaper than the additional system calls.
+ZERO_COPY_BYTES_MIN: Final = 128 * 1024
 COPY_BYTES: Final = 1024 * 1024  # In one turn of the event loop.
 
 
@@ -47,12 +50,11 @@ def read_range(
     end_offset: Offset,
     high_watermark: Offset,
 ) -> Records | None:
-    """Return what `Log.read` would, as a range of the file; None where the disk is needed.
+    """Return what `Log.read` would, as a range of the file.
 
-    Raises as `Log.read`.
-
-    The result is empty if the batches must be copied: they are few, not all committed, or the first
-    one is larger than `size_bytes_max`.
+    Return None if the read would wait for the disk. Return an empty result if the caller must copy
+    the batches: they are too few, some are not committed, or the first one is larger than
+    `size_bytes_max`. Raises as `Log.read`.
     """
     if log.damage.ranges:
         return b""  # `Log.read` stops at the damage.
@@ -64,10 +66,11 @@ def read_range(
         if not segment.is_index_loaded:
             return None
         found = _indexed_range(segment, start_offset, size_bytes_max, committed_end)
-        found = found or run_cached(
-            segment,
-            _committed_range(segment, start_offset, size_bytes_max, end_offset, high_watermark),
-        )
+        if found is None:
+            steps = _committed_range(
+                segment, start_offset, size_bytes_max, end_offset, high_watermark
+            )
+            found = run_cached(segment, steps)
         if found is None:
             return None
         position, size_bytes, head = found
@@ -82,13 +85,10 @@ def read_range(
 
 
 def look_ahead(log: Log, offset: Offset, high_watermark: Offset) -> None:
-    """Find the range after the one that was just lent at `offset`, while the consumer receives
-    that.
+    """Find the next range while the consumer receives the one that begins at `offset`.
 
-    This never waits for the disk.
-
-    The next `read_range` uses what the segment and its file remember of this, if that is still
-    true. It also finds any error again.
+    The segment and its file cache the result, and the next `read_range` uses it if it is still
+    valid. Errors are ignored, because that read finds them again. This never waits for the disk.
     """
     segment = log.segments.holding(offset)
     last = segment.last_range
@@ -99,18 +99,17 @@ def look_ahead(log: Log, offset: Offset, high_watermark: Offset) -> None:
         and log.allows_zero_copy
     ):
         with contextlib.suppress(StorageError, CorruptMessage):
-            if found := _indexed_range(
-                segment, last.next_offset, last.size_bytes_max, high_watermark
-            ):
+            found = _indexed_range(segment, last.next_offset, last.size_bytes_max, high_watermark)
+            if found is not None:
                 segment.file.zero_copy_range(*found)
 
 
 def _large_segment(
     log: Log, start_offset: Offset, size_bytes_max: int, end_offset: Offset
 ) -> Segment | None:
-    """Return the segment of `start_offset`, unless it surely has too little to lend.
+    """Return the segment of `start_offset`, or None if zero-copy is impossible or does not pay.
 
-    This is asked in every read. Raises StorageError.
+    Every read calls this. Raises StorageError.
     """
     if (
         size_bytes_max < ZERO_COPY_BYTES_MIN
@@ -120,21 +119,17 @@ def _large_segment(
         return None
     segment = log.segments.holding(start_offset)
     position = segment.index.position_for(start_offset) if segment.is_index_loaded else 0
-    return (
-        segment
-        if segment.size_bytes - position >= ZERO_COPY_BYTES_MIN
-        and segment.file.supports_zero_copy()
-        else None
-    )
+    if segment.size_bytes - position >= ZERO_COPY_BYTES_MIN and segment.file.supports_zero_copy():
+        return segment
+    return None
 
 
 def _indexed_range(
     segment: Segment, offset: Offset, size_bytes_max: int, end_offset: Offset
 ) -> tuple[int, int, Buffer] | None:
-    """As `_committed_range`, but return None unless the index has both ends, as it does for large
-    batches.
+    """As `_committed_range`, but read only two headers.
 
-    This reads only two headers.
+    Return None unless the offset index has both ends of the range, as it does for large batches.
     """
     last = segment.last_range
     if (
@@ -144,6 +139,7 @@ def _indexed_range(
         and last.next_offset <= end_offset
     ):
         return last.place
+
     index = segment.index
     file = segment.file
     start = index.position_reaching(offset)
@@ -152,6 +148,7 @@ def _indexed_range(
     end = index.boundary_before(start + size_bytes_max)
     if not start < end <= index.position_for(end_offset):
         return None
+
     head = file.read_at_cached(start, HEAD_BYTES)
     if head is None or len(head) < HEADER_BYTES:
         return None
@@ -162,17 +159,20 @@ def _indexed_range(
     following = file.read_at_cached(end, HEADER_BYTES)
     if following is None or len(following) < HEADER_BYTES:
         return None
+    # Index entries that were not checked yet must match the batches that they point to.
     if start <= index.unchecked_position and not (
         names_batch(index, start, head, segment.size_bytes)
         and names_batch(index, end, following, segment.size_bytes)
     ):
         return None
+    # If the following batch also fits, the range is shorter than that of `Log.read`.
     if end + size_at(following) <= start + size_bytes_max:
         return None
-    segment.last_range = IndexedRange(
-        offset, size_bytes_max, READING_HEADER.unpack_from(following)[0], (start, end - start, head)
-    )
-    return start, end - start, head
+
+    next_offset, _, _, _, _ = READING_HEADER.unpack_from(following)
+    place = (start, end - start, head)
+    segment.last_range = IndexedRange(offset, size_bytes_max, next_offset, place)
+    return place
 
 
 def _committed_range(
@@ -188,38 +188,39 @@ def _committed_range(
     """
     start = yield from segment.find(offset)
     end = yield from segment.find_before(end_offset, start + size_bytes_max)
-    if end - start < ZERO_COPY_BYTES_MIN or (
-        high_watermark < end_offset and end > (yield from segment.find_before(high_watermark, end))
-    ):
+    if end - start < ZERO_COPY_BYTES_MIN:
         return start, 0, b""
-    return start, end - start, (yield start, HEAD_BYTES)
+    if high_watermark < end_offset:
+        committed_end = yield from segment.find_before(high_watermark, end)
+        if end > committed_end:
+            return start, 0, b""
+    head = yield start, HEAD_BYTES
+    return start, end - start, head
 
 
 async def load(
     log: Log, start_offset: Offset, *, size_bytes_max: int, ahead_bytes: int, end_offset: Offset
 ) -> None:
-    """Bring what `read_range` needs into the page cache, and at least `ahead_bytes`, off the event
-    loop.
+    """Load what `read_range` needs into the page cache, off the event loop.
 
-    Errors are left to the next read.
+    At least `ahead_bytes` are loaded. Errors are left to the next read.
     """
     with contextlib.suppress(StorageError, CorruptMessage):
         segment = _large_segment(log, start_offset, size_bytes_max, end_offset)
-        if segment is not None:
-            changes = log.segments.changes
-            await log.segments.load_indexes(segment)
-            start = (
-                await run_cold(segment, segment.find(start_offset))
-                if changes == log.segments.changes
-                else 0
-            )
-            if changes == log.segments.changes:
-                await segment.file.load(start, max(size_bytes_max, ahead_bytes) + SEARCH_BYTES)
+        if segment is None:
+            return
+        changes = log.segments.changes
+        await log.segments.load_indexes(segment)
+        if changes != log.segments.changes:
+            return
+        start = await run_cold(segment, segment.find(start_offset))
+        if changes == log.segments.changes:
+            await segment.file.load(start, max(size_bytes_max, ahead_bytes) + SEARCH_BYTES)
 
 
 @contextlib.contextmanager
 def suspended(log: Log) -> Iterator[None]:
-    """Lend nothing of a log meanwhile. Only one task at a time may do this."""
+    """Disable zero-copy reads of a log within the block. Only one task at a time may do this."""
     assert log.allows_zero_copy
     log.allows_zero_copy = False
     try:
@@ -229,11 +230,12 @@ def suspended(log: Log) -> Iterator[None]:
 
 
 async def take_back(files: Files, log: Log, offset: Offset) -> None:
-    """Make it safe to cut the log at `offset`, whatever this process or an earlier one has lent.
+    """Make it safe to truncate the log at `offset`, although sockets may refer to its pages.
 
-    Lending must be `suspended` until the cut.
+    This also covers the sockets of an earlier process. Zero-copy reads must stay `suspended` until
+    the truncation.
 
-    Raises StorageError if the copy can't be made, KafkaStorageError if the log's file fails,
+    Raises StorageError if the copy can't be made, KafkaStorageError if the log's file fails, and
     FilesHeld if the log was changed meanwhile.
     """
     segments = log.segments
@@ -259,13 +261,16 @@ async def take_back(files: Files, log: Log, offset: Offset) -> None:
     except StorageError as error:
         require_unchanged()
         raise KafkaStorageError(str(error)) from error
+
+    # The sockets keep the pages of the old file, and the truncation changes only the copy.
     try:
         if is_in_flight:
             await require_room(files, log.directory, segment.size_bytes)
             await _replace(files, segment, require_unchanged)
             await files.sync_directory_later(log.directory)
     finally:
-        require_unchanged()  # It also explains an error: the files of a deleted log are gone.
+        # If the log was deleted, this replaces the error that its missing files have caused.
+        require_unchanged()
     log.zero_copy_end_offset = min(log.zero_copy_end_offset, offset)
 
 
@@ -294,8 +299,7 @@ async def _replace(files: Files, segment: Segment, require_unchanged: Callable[[
 async def _copy(original: File, copy: File, size_bytes: int) -> None:
     copy.truncate(0)
     for position in range(0, size_bytes, COPY_BYTES):
-        copy.write_at(
-            position, (await read_warm(original, position, min(COPY_BYTES, size_bytes - position)),)
-        )
+        chunk = await read_warm(original, position, min(COPY_BYTES, size_bytes - position))
+        copy.write_at(position, (chunk,))
         await asyncio.sleep(0)
     await copy.sync_later()

@@ -10,6 +10,7 @@ from storage_helpers import TOPIC_ID
 from test_manager import CLUSTER, NAME, fill, manager_in
 
 from raftlog.ids import NO_BROKER_EPOCH, TopicPartition
+from raftlog.storage.directories.directory import _DeletedSegment
 from raftlog.storage.directories.segment_counts import first_offset_in, lacks_segments, mark_of
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.side_files.checkpoints import (
@@ -255,7 +256,7 @@ def test_only_a_start_that_no_deletion_explains_is_suspicious(tmp_path, cause):
         if cause.startswith("deleted"):
             log.on_start_moved = None  # The checkpoint in the background is late.
             log.segments.on_deleted = lambda segment, _: directory._to_remove.append(
-                (0, 0, segment)
+                _DeletedSegment(0, 0, segment)
             )
             log._delete_oldest(1)
         if cause == "deleted and removed":
