@@ -1,49 +1,60 @@
-"""Tiered storage on a broker (KIP-405). Only a broker with `archive.url` imports this package.
+"""The archive on a broker: tiered storage (KIP-405), and backups of all other partitions.
 
-docs/reference/archive-reference.md explains the terms: keeper, claim, moment, cut, copy, piece,
-head.
+Only a broker with `archive.url` imports this package. Start reading in `manager.py`.
 
-manager.py          puts the parts together, and looks at each tiered partition regularly. Start
-                    here
-archive.py          what the parts share: the store, the claim, the catalog, the settings and the
-                    counters
-claim.py            which cluster may write to the archive
-archive_coordinator.py           one broker writes the cluster's metadata to the archive, and runs
-                                 the next two
-renewals.py         claims the archive, and renews the claim
-deleted_topics.py   keeps deleted topics for a time, and then deletes their objects
-recorder.py         the keeper records the moments that a restore can return to
-cuts.py             each broker's part in a moment: it cuts its partitions, and uploads their
-                    records
-history.py          what the moments still need, so that it is not deleted
-claim_overrides.py         decides whether the operator's request in `archive.claim` counts
-take_losses.py      finds what `archive.claim=take` would give up
-operator_requests.py  what `raftlog cluster archive` and other commands ask for
-questions.py        works on those requests in the background
-freeing.py          makes room in a full store
-previews.py         remembers what was shown before that
-metadata_topic.py   writes `__remote_log_metadata`, and reads it into the catalog
-snapshots.py        the catalog's snapshots, on the disk and in the archive
-replica_state.py             how far one replica is in the archive; its local retention
-uploads.py          a leader copies ranges of its log
-pace.py             spreads the work of uploads over time
-removals.py         a leader applies the retention, and deletes the segments that nobody needs
-merges.py           a leader merges small remote segments
-successors.py       a rehearsal finds the merged segment in place of one that is gone
-checks.py           compares the catalog with the store
-backup_scheduler.py           looks at each partition that this broker leads, and gives their copies
-                              turns
-partition_progress.py              how one such partition gets into the archive, and how far it is
-                                   there
-partition_backup.py             a leader keeps the copy of a partition that is not tiered
-schemas.py          keeps records out of the archive until it has their schemas
-progress.py         tells a later restore where the partitions begin and end
-shutdown_report.py          says at a stop whether the archive has all records
-status.py           describes how far one partition is in the archive
-archived_logs.py      serves fetches, searches by time and new followers
-lost_producers.py   reads the producers of archived records again after their snapshot was damaged
-segment_objects.py     the objects of remote segments, checked and cached
-report.py           the state of the archive, for the doctor and the metrics
-unexpected.py       shows errors of background work that no code expects, and logs each once
-cache.py            a cache of limited size whose loads outlive their callers
+The *store* is the object store that holds the archive. The *catalog* lists the remote segments of
+tiered topics. The *claim* says which cluster may write to the archive. A *moment* is a consistent
+state of the whole cluster that a restore can return to, and a *cut* is one partition's range of
+offsets in it. A backup consists of *pieces* with records, and of *heads* that list the pieces.
+
+Shared parts:
+    manager.py              creates the parts, and starts the work that is due for tiered replicas
+    archive.py              the store, claim, catalog, settings and counters that all parts use
+    metadata_topic.py       writes `__remote_log_metadata`, and reads it into the catalog
+    snapshots.py            snapshots of the catalog, on the disk and in the archive
+    partition_progress.py   how much of a partition that this broker leads is archived
+    progress.py             writes that progress to the archive, for a later restore
+    schemas.py              delays uploads until the archive has the schemas of their records
+    pace.py                 spreads the CPU work of uploads over time
+
+Tiered topics:
+    replica_state.py        how much of one replica is archived; its local retention
+    uploads.py              the leader uploads ranges of its log as remote segments
+    removals.py             the leader applies the retention, and deletes remote segments
+    merges.py               the leader merges small remote segments
+    checks.py               checks that the store has the segments of the catalog
+
+Other topics:
+    backup_scheduler.py     decides when each partition is backed up, and limits the concurrency
+    partition_backup.py     the leader writes, renews and deletes the backup of one partition
+
+Reading:
+    archived_logs.py        serves fetches, searches by time and new followers
+    segment_objects.py      reads and verifies the objects of remote segments
+    cache.py                the cache of those objects
+    lost_producers.py       rebuilds a lost producer snapshot from the archive
+    successors.py           a read-only cluster finds the merged segment that replaced a missing one
+
+Ownership, and the cluster's metadata:
+    claim.py                checks that this cluster may write to the archive
+    renewals.py             claims the archive, and renews the claim
+    claim_overrides.py      decides whether the operator's `archive.claim` takes effect
+    archive_coordinator.py  one broker writes the cluster's metadata to the archive
+    deleted_topics.py       keeps deleted topics for a time, and then deletes their objects
+
+Moments:
+    recorder.py             the archive coordinator records moments, and deletes expired ones
+    cuts.py                 each broker cuts its partitions, and uploads their records
+    history.py              what the moments still need, so that it is not deleted
+
+Commands and diagnostics:
+    operator_requests.py    dispatches the requests of `raftlog cluster archive` and other commands
+    questions.py            runs those requests in the background
+    freeing.py              makes room in a full store (`--free`)
+    previews.py             remembers what `--free` has shown to the operator
+    take_losses.py          finds what `archive.claim=take` would give up
+    status.py               the status of one partition
+    report.py               the state of the archive, for `raftlog doctor` and the metrics
+    shutdown_report.py      says at shutdown whether the archive has all records
+    unexpected.py           logs and shows unexpected errors of background work
 """

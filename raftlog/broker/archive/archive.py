@@ -1,11 +1,18 @@
-"""What the parts of tiered storage share on one broker."""
+"""The state that all parts of the archive share on one broker, and their writes to the store.
+
+A write counts only after three steps: write the object, confirm the claim, and read the object's
+size back. Without the second step, both the write and its check could have gone to the mount point
+of a drive that was not mounted.
+
+A restore uses each segment that has a manifest. So the manifest is written last, and deleted first.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.broker.archive.claim import ArchiveMissing, Claim, Refused
 from raftlog.broker.archive.history import History
@@ -20,20 +27,32 @@ from raftlog.core.replication.follower import backoff_ms
 from raftlog.core.replication.throttle import Throttle
 from raftlog.environment import Buffer, Environment, ObjectStore
 from raftlog.errors import CorruptMessage, StoreError, StoreFull
+from raftlog.protocol import archive_report as problem_kinds
 from raftlog.storage.reads.upload_ranges import UploadRange
 
 PARTITIONS_PER_SLICE: Final = 50
-RETRY_MS_MAX: Final = 30_000  # After failed work. At most a tenth of `archive.interval.ms` is used.
-# So many attempts in a row may fail without a report: leaders change now and then.
+# The longest backoff after failed work. It is also limited to a tenth of `archive.interval.ms`.
+RETRY_MS_MAX: Final = 30_000
+# This many attempts in a row may fail without a report, because leader changes are normal.
 QUIET_FAILURES: Final = 2
-PROBLEMS_MAX: Final = 100  # More are counted, but neither kept nor logged.
+PROBLEMS_MAX: Final = 100  # Further problems are neither kept nor logged.
 
 # Operators set its level by this name.
 logger = logging.getLogger("raftlog.broker.tiering.archive")
 
 
+class _Cause(NamedTuple):
+    """Why some work fails."""
+
+    error_type: type[Exception]
+    kind: str  # One of the kinds of problems in `protocol/archive_report.py`.
+
+
 class Archive:
-    """`problems` has the last error of each work that has not succeeded since."""
+    """The store, the claim, the catalog, the settings, the quotas and the current problems.
+
+    `problems` maps the name of each failing piece of work to its last error.
+    """
 
     def __init__(
         self,
@@ -53,16 +72,19 @@ class Archive:
         self.topic = topic
         self.history = history
         self.unexpected = unexpected
-        self.copies, self.fetches, self.deletes = Traffic(), Traffic(), Traffic()
+        self.copies = Traffic()  # Uploads. Kafka's metrics call them copies.
+        self.fetches = Traffic()
+        self.deletes = Traffic()
         self.problems: dict[str, str] = {}
-        # This broker's stop has begun. Others may stop, too, so failures are no errors.
+        # Other brokers may be shutting down, too, so failures are then logged only as INFO.
         self.is_shutting_down = False
-        self.is_stopping = False  # Records do not wait for the interval any more.
+        # True during the last uploads of a shutdown, when records do not wait for the interval.
+        self.is_stopping = False
         self.ordered_ms = 0  # The wall time of the last `raftlog cluster archive`.
-        # The claim's `generation_min` before the last look at all tiered replicas.
+        # The claim's `generation_min` at the start of the last pass over all tiered replicas.
         self.looked_generation = 0
         self.pace = Pace(self.clock, lambda: self.is_stopping)
-        self._error_types: dict[str, type[Exception]] = {}  # For each work in `problems`.
+        self._causes: dict[str, _Cause] = {}  # For each name in `problems`.
         self._copy_throttle = Throttle(
             settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms()
         )
@@ -81,7 +103,7 @@ class Archive:
 
     @property
     def look_ms(self) -> float:
-        """The pause between two looks at the partitions."""
+        """The pause between two passes over the partitions."""
         return min(
             self.settings.remote_log_manager_task_interval_ms,
             self.settings.archive_interval_ms / 10,
@@ -89,9 +111,7 @@ class Archive:
 
     @property
     def refused_work(self) -> set[str]:
-        """The work in `problems` that fails because the archive is missing, or is not this
-        cluster's.
-        """
+        """The work in `problems` that fails because the archive is missing or another cluster's."""
         return self._work_failing_with(Refused)
 
     @property
@@ -104,43 +124,53 @@ class Archive:
         """The work in `problems` that fails because the store is full."""
         return self._work_failing_with(StoreFull)
 
-    def _work_failing_with(self, kind: type[Exception]) -> set[str]:
-        return {work for work in self.problems if issubclass(self._error_types[work], kind)}
+    def _work_failing_with(self, error_type: type[Exception]) -> set[str]:
+        return {
+            work for work in self.problems if issubclass(self._causes[work].error_type, error_type)
+        }
+
+    def kind_of(self, work: str) -> str:
+        """Return the kind of problem that was given when this work in `problems` failed."""
+        return self._causes[work].kind
 
     @property
     def is_claimed(self) -> bool:
-        """True if the store has confirmed the claim since this broker's start and the last
-        `archive.claim`, and does not refuse it now.
+        """True if the claim is confirmed, and no work is refused.
+
+        The confirmation must be later than this broker's start and than the last `archive.claim`.
         """
         return self.claim.is_current and not self.refused_work
 
     def is_ordered(self, since_ms: int) -> bool:
-        """Return True if `raftlog cluster archive` has asked for what waits since this wall time."""
+        """Return True if the operator has run `raftlog cluster archive` after this wall time."""
         return since_ms < self.ordered_ms <= self.clock.wall_ms()
 
     def retry_ms(self, failure_count: int) -> int:
-        """Return the monotonic time of the next attempt after so many failures in a row."""
+        """Return the monotonic time of the next attempt after this many failures in a row."""
         wait_ms_max = min(RETRY_MS_MAX, self.settings.archive_interval_ms // 10)
-        return self.clock.monotonic_ms() + (
-            failure_count and backoff_ms(failure_count, wait_ms_max=wait_ms_max)
-        )
+        wait_ms = backoff_ms(failure_count, wait_ms_max=wait_ms_max) if failure_count else 0
+        return self.clock.monotonic_ms() + wait_ms
 
     async def rest(self, failure_count: int) -> None:
-        """Wait for the next look, or longer after many failures in a row."""
-        await asyncio.sleep(
-            max(self.look_ms, self.retry_ms(failure_count) - self.clock.monotonic_ms()) / 1000
-        )
+        """Wait for the next pass, or back off after many failures in a row."""
+        wait_ms = self.retry_ms(failure_count) - self.clock.monotonic_ms()
+        await asyncio.sleep(max(self.look_ms, wait_ms) / 1000)
 
     def log_damaged(self, work: str, error: CorruptMessage) -> None:
+        """Report that work on one partition has failed because its local log is damaged."""
         self.failed(
             work,
             CorruptMessage(
                 f"the log on this broker is damaged, so let another replica lead: {error}"
             ),
+            kind=problem_kinds.PARTITION,
         )
 
-    def failed(self, work: str, error: Exception) -> None:
-        """Note a failure. It is logged once, however often the work is tried again."""
+    def failed(self, work: str, error: Exception, *, kind: str = problem_kinds.OUTAGE) -> None:
+        """Report a failure. It is logged once, however often the work is retried.
+
+        `kind` tells `raftlog doctor` what is affected. See `protocol/archive_report.py`.
+        """
         if work not in self.problems:
             if len(self.problems) == PROBLEMS_MAX:
                 return
@@ -151,9 +181,9 @@ class Archive:
                 error,
             )
         self.problems[work] = str(error)
-        self._error_types[work] = type(error)
-        for ended in self._error_types.keys() - self.problems.keys():
-            del self._error_types[ended]
+        self._causes[work] = _Cause(type(error), kind)
+        for ended in self._causes.keys() - self.problems.keys():
+            del self._causes[ended]
 
     def succeeded(self, work: str) -> None:
         if self.problems.pop(work, None) is not None:
@@ -162,12 +192,9 @@ class Archive:
     async def put_segment(
         self, key: str, name: ArchiveName, found: UploadRange, content: AsyncIterable[Buffer]
     ) -> None:
-        """Write the objects of a segment, and make sure that the store has them.
+        """Write the three objects of a segment, and check that the store has them.
 
-        Raises StoreError, and what `content` raises.
-
-        The claim is confirmed between each write and its check: otherwise both could have gone to a
-        drive that was not mounted.
+        Raises StoreError, and any error of `content`.
         """
         generation = self.claim.generation
         indexes, manifest = encode_objects(
@@ -182,7 +209,7 @@ class Archive:
         try:
             await self.store.put_parts(key + LOG, self._paced(content))
             await self.store.put(key + INDEXES, indexes)
-            # A restore counts each segment that has a manifest.
+            # A restore uses each segment that has a manifest, so check the other objects first.
             if (await self.claim.confirm()).generation != generation:
                 raise StoreError("the archive was claimed again during an upload")
             await self._require_size(key + LOG, found.segment.size_bytes)
@@ -198,7 +225,7 @@ class Archive:
     async def put_checked(self, key: str, content: bytes) -> None:
         """Write a small object, and make sure that the store has it. Raises StoreError."""
         await self.store.put(key, content)
-        await self.claim.confirm()  # As in `put_segment`.
+        await self.claim.confirm()  # The drive may not have been mounted during the write.
         await self._require_size(key, len(content))
 
     async def _require_size(self, key: str, size_bytes: int) -> None:
@@ -219,16 +246,18 @@ class Archive:
         """
         self.deletes.count += len(keys)
         try:
+            # The manifests go first, so that a restore never finds one without its records.
             await self.store.delete([key + MANIFEST for key in keys])
             await self.store.delete([key + suffix for key in keys for suffix in (LOG, INDEXES)])
         except StoreError:
             self.deletes.error_count += len(keys)
             raise
+        # Problems with damaged objects have the key in their name, and end with the object.
         for work in [work for work in self.problems if any(key in work for key in keys)]:
-            del self.problems[work]  # The damaged object is gone.
+            del self.problems[work]
 
     async def pace_fetch(self, size_bytes: int) -> None:
-        """Wait until the quota of reads allows so many bytes."""
+        """Wait until the read quota allows this many bytes."""
         await self._take(self._fetch_throttle, size_bytes)
 
     async def _take(self, throttle: Throttle, size_bytes: int) -> None:

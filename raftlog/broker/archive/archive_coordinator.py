@@ -1,9 +1,17 @@
-"""The keeper writes the cluster's metadata to the archive, so that a restore can begin with it.
+"""The archive coordinator writes the cluster's metadata to the archive, for a later restore.
 
-It is the leader of `__remote_log_metadata-0`.
+The coordinator is the broker that leads `__remote_log_metadata-0`. Each snapshot of the metadata
+that it writes is called a state.
 
-A state is written within seconds after a change that a restore should have. Elections and moves
-wait for most of `archive.interval.ms`.
+An urgent change, such as a new topic or config, is written within seconds. Elections and partition
+moves wait for most of `archive.interval.ms`.
+
+A write has these steps:
+
+1. Confirm the claim, and check that the store has no newer state from another broker.
+2. Write a note for each topic that the new state lacks, so that it can still be restored.
+3. Write the state, and check it.
+4. Delete all but the newest `STATES_KEPT` states.
 """
 
 from __future__ import annotations
@@ -45,10 +53,10 @@ from raftlog.storage.archive.archived_cluster import read_state, state_keys
 
 WRITING: Final = "writing the cluster's metadata to the archive"
 STATES_KEPT: Final = 5
-# Between two looks at the metadata. At most a tenth of `archive.interval.ms` is used.
+# Between two checks of the metadata. It is also limited to a tenth of `archive.interval.ms`.
 PAUSE_MS_MAX: Final = 1000
-LOOK_MS: Final = 100  # Between two looks for the keeper's state, at the stop of another broker.
-# The pause after a state is so many times as long as its encoding took, up to a fifth of the
+LOOK_MS: Final = 100  # Between two listings, while a stopping broker waits for a new state.
+# The pause after a state is this many times as long as its encoding took, up to a fifth of the
 # interval.
 REST_FACTOR: Final = 10
 
@@ -56,7 +64,7 @@ logger = logging.getLogger("raftlog.broker.tiering.keeper")  # Operators set its
 
 
 class ArchiveCoordinator:
-    """Each broker has one, which works only while `is_active`."""
+    """The duties of the archive coordinator. Each broker has one, idle unless `is_active`."""
 
     def __init__(
         self,
@@ -72,16 +80,18 @@ class ArchiveCoordinator:
             archive, removals, metadata, lambda: self._written if self.is_active else None
         )
         self._seen = metadata.image
-        # The last state that this keeper wrote since it was elected.
+        # The last state that this broker wrote since it became the coordinator.
         self._written: State | None = None
         # The stamp of the last state that this broker wrote. An election does not reset it.
         self._last_stamp: Stamp | None = None
-        self._is_answerable = False  # True if no other broker is known to write the last changes.
-        # The offset of the store's newest state, if this broker has looked at its stop.
+        # True if no other broker is known to write the last urgent changes.
+        self._is_responsible = False
+        # The metadata offset of the store's newest state. It is only read during a shutdown.
         self._found_offset: int | None = None
-        self._compared_ms = 0  # When that was last known to be the newest one in the store.
-        # The images with the last change, and with the last one that can't wait.
-        self._changed_offset = self._urgent_offset = 0
+        # The monotonic time at which `_written` was last known to be the store's newest state.
+        self._compared_ms = 0
+        self._changed_offset = 0  # The metadata offset of the last change.
+        self._urgent_offset = 0  # The metadata offset of the last urgent change.
         self._changed_ms: int | None = None  # Since when changes have been waiting.
         self._writing = asyncio.Lock()
 
@@ -101,7 +111,7 @@ class ArchiveCoordinator:
 
     @property
     def has_state(self) -> bool:
-        """True if this broker has written a state since its election and the last `archive.claim`."""
+        """True if this broker wrote a state since its election and the last `archive.claim`."""
         claim = self._archive.claim
         return (
             self._written is not None
@@ -111,8 +121,9 @@ class ArchiveCoordinator:
 
     @property
     def has_urgent_changes(self) -> bool:
-        """After `leave`: True if the archive may lack changes that a restore should have, also if
-        this broker is no longer the keeper.
+        """True if the archive may lack urgent changes. Valid only after `leave`.
+
+        It can be true even if this broker has stopped being the coordinator.
         """
         claim = self._archive.claim
         stamp = self._last_stamp
@@ -123,18 +134,16 @@ class ArchiveCoordinator:
             and stamp.offset >= self._urgent_offset
         )
         is_missed = self._found_offset is not None and self._found_offset < self._urgent_offset
-        return (self._is_answerable or is_missed) and not is_written
+        return (self._is_responsible or is_missed) and not is_written
 
     def behind_ms(self) -> int:
         """Return for how long changes of the metadata have been waiting for the archive.
 
-        A new keeper counts from its election.
+        A new coordinator counts from its election.
         """
-        return (
-            0
-            if self._changed_ms is None or not self.is_active
-            else self._archive.clock.monotonic_ms() - self._changed_ms
-        )
+        if self._changed_ms is None or not self.is_active:
+            return 0
+        return self._archive.clock.monotonic_ms() - self._changed_ms
 
     def start(self, background: BackgroundTasks) -> None:
         if not self._archive.settings.archive_read_only:
@@ -154,15 +163,15 @@ class ArchiveCoordinator:
             )
 
     def leave(self) -> None:
-        """Note that a clean stop begins.
+        """Note that a clean shutdown begins.
 
-        The next keeper may be stopping, too, so this one answers for all changes until it has
-        closed.
+        The next coordinator may be shutting down, too. So this one stays responsible for all
+        changes until it has closed.
         """
-        self._is_answerable |= archive_coordinator_of(self._seen) == self._archive.settings.node_id
+        self._is_responsible |= archive_coordinator_of(self._seen) == self._archive.settings.node_id
 
     async def finish(self) -> None:
-        """After `leave`, try to write the changes that can't wait."""
+        """Try to write the urgent changes. Call this after `leave`."""
         async with self._writing:
             if self.is_active and self.has_urgent_changes:
                 with suppress(StoreError):
@@ -185,15 +194,15 @@ class ArchiveCoordinator:
         )
 
     async def await_other(self) -> None:
-        """After `leave`, wait until the keeper has written the changes that this broker knows.
+        """After `leave`, wait until the coordinator has written the changes that this broker knows.
 
-        It may be cut off, and not know them.
+        The coordinator may be cut off from the controllers, and then does not know them.
         """
         with suppress(StoreError):
-            while not self._is_answerable and (self._found_offset or 0) < self._urgent_offset:
+            while not self._is_responsible and (self._found_offset or 0) < self._urgent_offset:
                 if self._found_offset is not None:
                     await asyncio.sleep(LOOK_MS / 1000)
-                # A store that does not answer proves nothing.
+                # Set this first, so that the changes count as missing if the store does not answer.
                 self._found_offset = self._found_offset or 0
                 stamps = map(state_stamp, await state_keys(self._archive.store))
                 self._found_offset = next(
@@ -221,9 +230,9 @@ class ArchiveCoordinator:
         if is_urgent:
             self._urgent_offset = image.offset
         if archive_coordinator_of(image) in (self._archive.settings.node_id, NO_NODE):
-            self._is_answerable |= is_urgent
+            self._is_responsible |= is_urgent
         elif not self._archive.is_shutting_down:
-            self._is_answerable = False
+            self._is_responsible = False
         if is_urgent or delta.changed_topics or delta.changed_brokers:
             self._changed_offset = image.offset
             if self._changed_ms is None and self.is_active:
@@ -239,11 +248,7 @@ class ArchiveCoordinator:
             try:
                 if not self.is_active:
                     self._written = self._changed_ms = None
-                elif (
-                    self._is_due()
-                    or archive.clock.monotonic_ms() - self._compared_ms
-                    >= archive.settings.archive_interval_ms
-                ):
+                elif self._is_due() or self._is_comparison_due():
                     async with self._writing:
                         rest_ms = await self._write()
                 failure_count = 0
@@ -255,9 +260,14 @@ class ArchiveCoordinator:
                 if failure_count > QUIET_FAILURES:
                     archive.failed(WRITING, error)
             interval_ms = archive.settings.archive_interval_ms
-            await asyncio.sleep(
-                max(min(PAUSE_MS_MAX, interval_ms / 10), min(rest_ms, interval_ms / 5)) / 1000
-            )
+            pause_ms = min(PAUSE_MS_MAX, interval_ms / 10)
+            rest_ms_max = interval_ms / 5
+            await asyncio.sleep(max(pause_ms, min(rest_ms, rest_ms_max)) / 1000)
+
+    def _is_comparison_due(self) -> bool:
+        """Return True once per interval, to notice if the store has lost the newest state."""
+        age_ms = self._archive.clock.monotonic_ms() - self._compared_ms
+        return age_ms >= self._archive.settings.archive_interval_ms
 
     def _is_due(self) -> bool:
         archive = self._archive
@@ -275,42 +285,43 @@ class ArchiveCoordinator:
         return self.behind_ms() >= archive.settings.archive_interval_ms * DUE_SHARE
 
     async def _write(self) -> int:
-        """Write a state, unless the store's newest one is good enough.
+        """Write a state, unless the store's newest one is this broker's and none is due.
 
-        Return how long to rest. Raises StoreError.
+        Return how long to rest afterwards. Raises StoreError.
         """
         archive = self._archive
         clock = self._archive.clock
         link = await archive.claim.confirm()
         keys = await state_keys(archive.store)
-        own = (
-            self._written
-            if self._written is not None and keys[:1] == [state_key(self._written.head.stamp)]
-            else None
-        )
+        own = self._written
+        if own is not None and keys[:1] != [state_key(own.head.stamp)]:
+            own = None  # The store's newest state is not the one that this broker wrote.
         if own is not None and not self._is_due():
             self._compared_ms = clock.monotonic_ms()
             return 0
+
         image = self._metadata.image
         taken_ms = clock.monotonic_ms()
         head = self.head_of(image, link)
         key = state_key(head.stamp)
         if keys and keys[0] > key:
             raise StoreError(f"another broker has written the newer state {keys[0]}")
-        await self._deleted.note_missing(
-            await self._read_missing(image, keys) if own is None else own.image, State(head, image)
-        )
+
+        # Write the notes first. Without its note, a topic that the state lacks can't be restored.
+        before = await self._read_missing(image, keys) if own is None else own.image
+        await self._deleted.note_missing(before, State(head, image))
+
         start_ms = clock.monotonic_ms()
         content = await in_slices(encode_state(head, image))
         rest_ms = (clock.monotonic_ms() - start_ms) * REST_FACTOR
         await archive.claim.confirm()
         await archive.put_checked(key, content)
-        self._written, self._last_stamp, self._compared_ms = (
-            State(head, image),
-            head.stamp,
-            clock.monotonic_ms(),
-        )
+        self._written = State(head, image)
+        self._last_stamp = head.stamp
+        self._compared_ms = clock.monotonic_ms()
+        # Changes that arrived during the write are still waiting.
         self._changed_ms = taken_ms if self._changed_offset > image.offset else None
+
         if old := [each for each in keys if each != key][STATES_KEPT - 1 :]:
             await archive.store.delete(old)
         return rest_ms
@@ -319,22 +330,23 @@ class ArchiveCoordinator:
         """Return the topics of the store's newest state that `image` lacks."""
         try:
             if keys:
-                return (
-                    await read_state(
-                        self._archive.store,
-                        notice=logger.warning,
-                        only=lambda topic_id: topic_id not in image.topic_names,
-                    )
-                ).image
+                state = await read_state(
+                    self._archive.store,
+                    notice=logger.warning,
+                    only=lambda topic_id: topic_id not in image.topic_names,
+                )
+                return state.image
         except (ObjectDamaged, NewerFormat) as error:
-            # Waiting for it would leave the archive without a usable state for ever.
+            # Continue without it. Otherwise the archive would never get a usable state again.
             logger.warning("topics that were deleted lately may not be restorable: %s", error)
         return MetadataImage()
 
 
 def _is_urgent(before: MetadataImage, image: MetadataImage, delta: MetadataDelta) -> bool:
-    """Return True if there are other topics, partitions, configs, ACLs, users, quotas, tokens,
-    features or producer ids.
+    """Return True if a change of the metadata should be written to the archive at once.
+
+    These are changes of topics, partition counts, configs, ACLs, users, quotas, delegation tokens,
+    features and producer ids, and of whether moments are recorded.
     """
     return bool(
         image.topic_names is not before.topic_names

@@ -1,5 +1,10 @@
-"""Serves the records of this broker's partitions that are in the archive: fetches, searches by
-time, and the start of new followers.
+"""Serves the records of this broker's partitions that are in the archive.
+
+The readers are fetches, searches by time, new followers, and the repair of damaged logs.
+
+A read uses only a segment whose leader epochs match the local log. The range of a segment that
+matches is called a part. An offset counts as deleted only if the log start offset has passed it. A
+missing object is an error of the store, so no consumer skips records because of it.
 """
 
 from __future__ import annotations
@@ -34,6 +39,7 @@ from raftlog.errors import (
     StoreError,
 )
 from raftlog.ids import REMOTE_METADATA_TOPIC, LeaderEpoch, Offset, ProducerId
+from raftlog.protocol import archive_report as problem_kinds
 from raftlog.protocol.batches import (
     HEADER_BYTES,
     BatchHeader,
@@ -57,22 +63,23 @@ BATCHES_PER_SLICE: Final = 100
 ABORTED_PER_SLICE: Final = 1000
 AHEAD_BLOCKS_MAX: Final = 24  # With 50 ms for each request, they allow more than 400 MiB/s.
 CURSORS_MAX: Final = 1024
-LARGEST_TIMES_MAX: Final = 65_536  # Of segments that do not tell theirs. 300 bytes each.
+# Cached for segments without a largest timestamp. 300 bytes each.
+LARGEST_TIMES_MAX: Final = 65_536
 # A consumer shares the memory for reading ahead until it has not fetched for this time.
 READER_MS: Final = 2000
 
 
 class _Cursor(NamedTuple):
-    """Where a consumer will continue in a segment, when it has last read, and how many blocks are
-    loaded ahead of it.
-    """
+    """A consumer's place in a segment."""
 
-    position: int
-    read_ms: int
-    ahead_blocks: int
+    position: int  # The byte at which its next fetch will begin.
+    read_ms: int  # The monotonic time of its last fetch.
+    ahead_blocks: int  # The number of blocks that are loaded ahead of it.
 
 
 class _Batches(NamedTuple):
+    """The complete batches at the start of some bytes."""
+
     size_bytes: int
     end_offset: Offset
     has_transactions: bool
@@ -80,7 +87,7 @@ class _Batches(NamedTuple):
 
 
 class ArchivedLogs:
-    """See `ArchiveInterface`."""
+    """Implements `ArchiveInterface`, which documents the public methods."""
 
     def __init__(
         self,
@@ -91,9 +98,9 @@ class ArchivedLogs:
         self._archive = archive
         self._files = files
         self._tiered_state_of = tiered_state_of
-        # The one that was used last comes last.
+        # By the segment's key and the next offset. The least recently used comes first.
         self._cursors: OrderedDict[tuple[str, Offset], _Cursor] = OrderedDict()
-        # By segment id and range.
+        # The largest timestamps of parts, by segment id, start offset and end offset.
         self._largest_ms: OrderedDict[tuple[bytes, Offset, Offset], int] = OrderedDict()
 
     @property
@@ -119,6 +126,8 @@ class ArchivedLogs:
         """
         if (part := self._known_part(partition, offset)) is not None:
             return part
+
+        # The catalog may be out of date, or a former leader may have deleted the segment.
         remote = (await self._archive.topic.sync()).of(archive_name(partition))
         log = partition.log
         partition.advance_start(
@@ -137,17 +146,16 @@ class ArchivedLogs:
             f"offset {offset} is not on this broker, "
             f"and {REMOTE_METADATA_TOPIC} names no segment with it"
         )
-        self._archive.failed(f"reading {partition.name} at offset {offset}", StoreError(problem))
+        work = f"reading {partition.name} at offset {offset}"
+        self._archive.failed(work, StoreError(problem), kind=problem_kinds.PARTITION)
         raise StoreError(problem)
 
     async def copied_end(self, partition: Partition) -> Offset | None:
         tiered_state = self._tiered_state_of(partition)
         await tiered_state.update(await self._archive.topic.sync())
-        return (
-            tiered_state.copied_end
-            if tiered_state.copied_end > partition.log.earliest_offset
-            else None
-        )
+        if tiered_state.copied_end > partition.log.earliest_offset:
+            return tiered_state.copied_end
+        return None
 
     async def end_after(
         self,
@@ -156,15 +164,15 @@ class ArchivedLogs:
         *,
         is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]],
     ) -> ArchivedLogEnd:
-        name, problem = (
-            archive_name(partition),
-            f"no segment in the archive reaches offset {offset} of the leader's log",
-        )
+        name = archive_name(partition)
+        problem = f"no segment in the archive reaches offset {offset} of the leader's log"
         remote = (await self._archive.topic.sync()).of(name)
-        for segment in sorted(
+        # Try marked segments last, because they may be damaged or about to be deleted.
+        candidates = sorted(
             remote.reaching(offset),
             key=lambda segment: (remote.is_marked(segment), segment.end_offset),
-        ):
+        )
+        for segment in candidates:
             if await is_in_leader(segment.epoch_at(segment.end_offset), segment.end_offset):
                 source = Source.of(name, segment)
                 try:
@@ -180,14 +188,14 @@ class ArchivedLogs:
                     problem = str(damage)
         raise StoreError(problem)
 
-    # --- Copies, for a repair ---
+    # --- Backups, for a repair ---
 
     async def backup_head(self, partition: Partition) -> Head | None:
         store = self._archive.store
         name = archive_name(partition)
         head = await read_head(store, name, await list_backup(store, name), notice=lambda _: None)
         if head is None or head.stamp.generation != self._archive.claim.generation_min:
-            return None  # Another owner's copy may have other records with the same leader epochs.
+            return None  # Another owner's backup may have other records with the same epochs.
         return head
 
     async def read_backup(
@@ -201,9 +209,8 @@ class ArchivedLogs:
         name = archive_name(partition)
         key = backup_key(name, piece.stamp)
         try:
-            _, segment = Manifest.parse(
-                await get_limited(self._archive.store, key + MANIFEST, MANIFEST_BYTES_MAX)
-            ).described()
+            manifest = await get_limited(self._archive.store, key + MANIFEST, MANIFEST_BYTES_MAX)
+            _, segment = Manifest.parse(manifest).described()
         except ValueError as error:
             raise ObjectDamaged(f"{key}{MANIFEST} can't be used: {error}") from None
         source = Source(key, name, segment)
@@ -255,18 +262,15 @@ class ArchivedLogs:
             return ArchivedRecords(b"")
         part = await self._part(partition, offset)
         self._archive.succeeded(f"reading {partition.name} at offset {offset}")
-        source, end_offset = (
-            Source.of(archive_name(partition), part.segment),
-            min(end_offset, part.end_offset),
-        )
+        source = Source.of(archive_name(partition), part.segment)
+        end_offset = min(end_offset, part.end_offset)
+
         with self._files.checking(source, LOG):
             position = await self._first_with_record(partition, source, offset)
-            head = (
-                await self._files.read(source, position, HEADER_BYTES)
-                if position < source.segment.size_bytes
-                else b""
-            )
-            # The topic was once compacted.
+            head: Buffer = b""
+            if position < source.segment.size_bytes:
+                head = await self._files.read(source, position, HEADER_BYTES)
+            # Compaction has removed the rest of this range, so the consumer must skip it.
             if not len(head) or parse_header(head).base_offset >= end_offset:
                 return ArchivedRecords(
                     encode_skip(end_offset - 1, epoch=partition.log.epochs.epoch_at(end_offset - 1))
@@ -285,6 +289,7 @@ class ArchivedLogs:
                     is_checked=is_checked,
                 )
             )
+
         aborted = (
             await self._aborted(partition, part, found.end_offset)
             if is_committed and found.has_transactions
@@ -294,6 +299,7 @@ class ArchivedLogs:
             return ArchivedRecords(b"")
         position += found.size_bytes
         self._move_on(partition, source, offset, found.end_offset, position)
+        # The next fetch needs no request if the rest of this block can fill it.
         is_next_cached = (
             position < source.segment.size_bytes
             and max(size_bytes_max, found.size_bytes) < -position % BLOCK_BYTES
@@ -304,18 +310,21 @@ class ArchivedLogs:
         return ArchivedRecords(batches, aborted, is_next_cached=is_next_cached)
 
     async def _first_with_record(self, partition: Partition, source: Source, offset: Offset) -> int:
-        """Return the position of the first batch that has a record at or after `offset`, or the
-        size of the segment.
+        """Return the position of the first batch with a record at or after `offset`.
+
+        Return the size of the segment if there is none.
         """
         position = await self._start_for(source, offset)
         while position < source.segment.size_bytes:
             header = await self._header_at(source, position)  # A large batch is not read for this.
+            # The header decides if the batch begins late enough, or has a record at each offset.
             if (
                 header.record_count
                 and header.last_offset >= offset
                 and (header.base_offset >= offset or header.record_count > header.last_offset_delta)
             ):
                 return position
+            # Skip a large batch by its header, if the block checksums vouch for that header.
             if (
                 header.last_offset < offset
                 and header.size_bytes > SEARCH_BYTES
@@ -342,18 +351,16 @@ class ArchivedLogs:
         cursor = self._cursors.get((source.key, offset))
         if cursor is not None or offset <= source.segment.start_offset:
             return 0 if cursor is None else cursor.position
-        position = (await self._files.indexes(source)).position_for(
-            offset - source.segment.start_offset
-        )
+        indexes = await self._files.indexes(source)
+        position = indexes.position_for(offset - source.segment.start_offset)
         if not 0 < position < source.segment.size_bytes:
             return 0
         try:
             # The index of a segment from Kafka may be damaged.
             if (await self._files.manifest(source)).checksums is None:
                 verify(await self._batches_at(source, position))
-            return (
-                position if (await self._header_at(source, position)).base_offset <= offset else 0
-            )
+            header = await self._header_at(source, position)
+            return position if header.base_offset <= offset else 0
         except CorruptMessage:
             return 0
 
@@ -366,10 +373,9 @@ class ArchivedLogs:
     async def _batches_at(self, source: Source, position: int) -> Buffer:
         """Return at least one whole batch, and perhaps a part of another one."""
         size_bytes = (await self._header_at(source, position)).size_bytes
+        rest_of_block = -position % BLOCK_BYTES or BLOCK_BYTES
         return await self._files.read(
-            source,
-            position,
-            max(size_bytes, min(SEARCH_BYTES, -position % BLOCK_BYTES or BLOCK_BYTES)),
+            source, position, max(size_bytes, min(SEARCH_BYTES, rest_of_block))
         )
 
     def _move_on(
@@ -380,46 +386,42 @@ class ArchivedLogs:
         next_offset: Offset,
         position: int,
     ) -> None:
-        """Remember where a consumer continues, and read ahead of it: further with each fetch, but
-        within its share of the cache.
+        """Remember where a consumer continues, and read ahead of it.
+
+        The read-ahead grows with each fetch, up to the consumer's share of the cache.
         """
-        now_ms, before = (
-            self._archive.clock.monotonic_ms(),
-            self._cursors.pop((source.key, offset), None),
-        )
+        now_ms = self._archive.clock.monotonic_ms()
+        before = self._cursors.pop((source.key, offset), None)
+        blocks_max = self._files.cache.size_bytes_max // (2 * BLOCK_BYTES)  # Half of the cache.
         reader_count = 1
         for cursor in reversed(self._cursors.values()):
-            if (
-                now_ms - cursor.read_ms > READER_MS
-                or reader_count > self._files.cache.size_bytes_max // (2 * BLOCK_BYTES)
-            ):
+            if now_ms - cursor.read_ms > READER_MS or reader_count > blocks_max:
                 break
             reader_count += 1
-        share = self._files.cache.size_bytes_max // (2 * BLOCK_BYTES * reader_count)
-        ahead_blocks = min(
-            0 if before is None else 2 * before.ahead_blocks + 2, share, AHEAD_BLOCKS_MAX
-        )
-        places = [(source, position)] if next_offset < source.segment.end_offset else []
-        left_blocks = (
-            self._files.read_ahead(source, position, ahead_blocks) if places else ahead_blocks
-        )
+        wanted_blocks = 0 if before is None else 2 * before.ahead_blocks + 2
+        ahead_blocks = min(wanted_blocks, blocks_max // reader_count, AHEAD_BLOCKS_MAX)
+
+        next_key = None  # Of the segment in which the consumer continues.
+        left_blocks = ahead_blocks
+        if next_offset < source.segment.end_offset:
+            next_key = source.key
+            left_blocks = self._files.read_ahead(source, position, ahead_blocks)
+
+        # Spend the remaining blocks on the following segments, up to the start of the local log.
         end_offset = source.segment.end_offset
-        while (
-            (left_blocks or not places)
-            and end_offset < partition.log.log_start_offset
-            and (part := self._known_part(partition, end_offset))
-        ):
-            if part.segment.start_offset != end_offset:
+        while (left_blocks or next_key is None) and end_offset < partition.log.log_start_offset:
+            part = self._known_part(partition, end_offset)
+            if part is None or part.segment.start_offset != end_offset:
                 break
-            places.append((Source.of(archive_name(partition), part.segment), 0))
-            left_blocks, end_offset = (
-                self._files.read_ahead(*places[-1], left_blocks),
-                part.segment.end_offset,
-            )
-        if places:
-            self._cursors[places[0][0].key, next_offset] = _Cursor(
-                places[0][1], now_ms, ahead_blocks
-            )
+            following = Source.of(archive_name(partition), part.segment)
+            if next_key is None:
+                next_key = following.key
+                position = 0
+            left_blocks = self._files.read_ahead(following, 0, left_blocks)
+            end_offset = part.segment.end_offset
+
+        if next_key is not None:
+            self._cursors[next_key, next_offset] = _Cursor(position, now_ms, ahead_blocks)
         if len(self._cursors) > CURSORS_MAX:
             self._cursors.popitem(last=False)
 
@@ -434,9 +436,8 @@ class ArchivedLogs:
         found = list[tuple[ProducerId, Offset]]()
         while True:
             source = Source.of(archive_name(partition), part.segment)
-            for number, aborted in enumerate(
-                (await self._files.indexes(source)).aborted_from(part.start_offset), 1
-            ):
+            indexes = await self._files.indexes(source)
+            for number, aborted in enumerate(indexes.aborted_from(part.start_offset), 1):
                 if aborted.last_offset >= part.end_offset:
                     break
                 if aborted.first_offset < end_offset:
@@ -445,10 +446,12 @@ class ArchivedLogs:
                     return found
                 if number % ABORTED_PER_SLICE == 0:
                     await asyncio.sleep(0)
+            # Later segments matter only if a transaction from before `end_offset` is still open.
             if part.end_offset == part.segment.end_offset:
                 oldest = await self._files.oldest_open(source)
                 if oldest is None or oldest >= end_offset:
                     return found
+            # After the last remote segment, the local index has the remaining markers.
             if (
                 part.end_offset >= log.log_start_offset
                 and self._known_part(partition, part.end_offset) is None
@@ -484,9 +487,7 @@ class ArchivedLogs:
             ) from None
 
     async def _next_part(self, partition: Partition, offset: Offset) -> Part | None:
-        """Return the segment with the first record from `offset` on, or None if that record is
-        local.
-        """
+        """Return the part with the first record from `offset` on, or None if that is local."""
         log = partition.log
         while (offset := max(offset, log.earliest_offset)) < log.log_start_offset:
             try:
@@ -502,25 +503,24 @@ class ArchivedLogs:
         while True:
             while (part := await self._next_part(partition, offset)) is not None:
                 claimed_ms = await self._claimed_ms(partition, part)
-                if (
-                    claimed_ms >= timestamp_ms
-                    and (found := await self._search_in(partition, part, timestamp_ms)) is not None
-                ):
-                    return found
+                if claimed_ms >= timestamp_ms:
+                    found = await self._search_in(partition, part, timestamp_ms)
+                    if found is not None:
+                        return found
                 offset = part.end_offset
-                count = count + 1
+                count += 1
                 if count % PARTS_PER_SLICE == 0:
                     await asyncio.sleep(0)
             local_start_offset = log.log_start_offset
             found = await timestamps.offset_for_timestamp(log, timestamp_ms)
-            # Otherwise a segment has left the disk meanwhile.
+            # If a segment has left the disk meanwhile, both searches may have missed it.
             if log.log_start_offset == local_start_offset:
                 return found
 
     async def _claimed_ms(self, partition: Partition, part: Part) -> int:
-        """Return the largest timestamp of a part, or a later one.
+        """Return an upper bound of the timestamps in a part.
 
-        If its segment has none, the records are read once.
+        If its segment does not state a largest timestamp, the records are read once.
         """
         if part.segment.max_timestamp_ms >= 0:
             return part.segment.max_timestamp_ms
@@ -568,18 +568,21 @@ class ArchivedLogs:
     async def _newest(self, partition: Partition) -> TimestampOffset | None:
         """Return the first record with the largest timestamp.
 
-        That of a segment may belong to a record that was deleted or compacted.
+        The largest timestamp of a segment is only an upper bound, because its record may have been
+        deleted or compacted.
         """
         local = await timestamps.offset_of_max_timestamp(partition.log)
         parts: list[Part] = []
         claimed_ms: dict[Offset, int] = {}  # By the start of each part.
-        while (
-            part := await self._next_part(partition, parts[-1].end_offset if parts else 0)
-        ) is not None:
+        offset = 0
+        while (part := await self._next_part(partition, offset)) is not None:
             parts.append(part)
+            offset = part.end_offset
             claimed_ms[part.start_offset] = await self._claimed_ms(partition, part)
             if len(parts) % PARTS_PER_SLICE == 0:
                 await asyncio.sleep(0)
+
+        # Try the highest bound first, and stop when no bound can beat a known timestamp.
         parts.sort(key=lambda part: -claimed_ms[part.start_offset])
         largest_ms = 0 if local is None else local.timestamp_ms
         if not parts or claimed_ms[parts[0].start_offset] < largest_ms:
@@ -603,12 +606,10 @@ class ArchivedLogs:
                     position += verify(batch).size_bytes
                     if header.base_offset >= part.end_offset:
                         return largest_ms
-                    largest_ms = max(
-                        largest_ms,
-                        await timestamps.largest_in_batch(
-                            partition.log, header, batch, start_offset=part.start_offset
-                        ),
+                    batch_ms = await timestamps.largest_in_batch(
+                        partition.log, header, batch, start_offset=part.start_offset
                     )
+                    largest_ms = max(largest_ms, batch_ms)
                 await asyncio.sleep(0)
         return largest_ms
 
@@ -616,26 +617,27 @@ class ArchivedLogs:
 def _whole_batches(
     content: Buffer, *, end_offset: Offset, segment_end: Offset, is_checked: bool
 ) -> Generator[None, None, _Batches]:
-    """Return how much of `content` is whole batches below `end_offset`.
+    """Return how much of `content` is complete batches below `end_offset`.
 
-    Unless it `is_checked`, check their CRCs. Works in slices.
+    Their CRCs are verified, unless `is_checked` says that block checksums have covered them. The
+    generator yields between slices of work.
     """
     position = 0
     next_offset = -1
     has_transactions = False
     count = 0
     has_empty_batches = False
-    while position + HEADER_BYTES <= len(content) and position + size_at(content, position) <= len(
-        content
-    ):
+    while position + HEADER_BYTES <= len(content):
+        if position + size_at(content, position) > len(content):
+            break
         header = parse_header(content, position) if is_checked else verify(content, position)
         if header.base_offset < next_offset or header.end_offset > segment_end:
             raise CorruptMessage(f"a batch has the offset {header.base_offset}")
         if header.end_offset > end_offset:
             break
-        position = position + header.size_bytes
+        position += header.size_bytes
         next_offset = header.end_offset
-        count = count + 1
+        count += 1
         has_transactions = has_transactions or header.is_transactional
         has_empty_batches = has_empty_batches or not header.record_count
         if count % BATCHES_PER_SLICE == 0:

@@ -1,10 +1,11 @@
-"""Looks at each partition that this broker leads, and gives their copies turns.
+"""Decides when each partition that this broker leads is backed up, and limits the concurrency.
 
-This works without `__remote_log_metadata`.
+This works even while `__remote_log_metadata` is unavailable.
 
-Schemas and transaction states are copied soon after they change, and have turns of their own. So
-have large pieces, which therefore hold up no small ones. The uploads of tiered partitions need none
-of these turns.
+Each step of a backup needs a turn, which is a place in one of four semaphores. Schemas and
+transaction states are backed up soon after they change, and have their own turns. Large pieces also
+have their own, so they do not delay small ones. The uploads of tiered partitions need none of these
+turns.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from raftlog.broker.archive.archive import PARTITIONS_PER_SLICE, QUIET_FAILURES,
 from raftlog.broker.archive.checks import Incomplete
 from raftlog.broker.archive.partition_backup import PartitionBackup, Superseded
 from raftlog.broker.archive.partition_progress import Mode, PartitionProgress
-from raftlog.broker.archive.replica_state import TieredReplicaState
+from raftlog.broker.archive.replica_state import NO_RETRY, Retry, TieredReplicaState
 from raftlog.broker.archive.schemas import SchemasFirst
 from raftlog.broker.archive.uploads import DUE_SHARE
 from raftlog.broker.replication.partitions.partition import Partition
@@ -26,19 +27,25 @@ from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.archive.envelope import NewerFormat
 from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, Offset, TopicName
+from raftlog.protocol import archive_report as problem_kinds
 
 COPYING: Final = "copying partitions to the archive"
 SMALL_TURNS: Final = 12  # Each takes about 15 requests, one after the other.
 LARGE_TURNS: Final = 3  # Each may hold a few parts of a multipart upload.
 PROMPT_TURNS: Final = 2
-PROMPT_MS: Final = 500  # Between two looks at schemas and transaction states.
+PROMPT_MS: Final = 500  # Between two checks for new schemas and transaction states.
 TRANSACTION_BACKUPS_PER_INTERVAL: Final = 100  # For the whole broker, besides the regular ones.
-# A turn that fails lasts so long, so that many partitions make few requests in an outage.
+# A failed step keeps its turn for this long, so that many partitions make few requests in an
+# outage.
 FAILED_TURN_MS: Final = 1000
 
 
 class BackupScheduler:
-    """`has_news` is set when this broker leads another partition, or when a log begins later."""
+    """Owns a `PartitionBackup` for each partition that this broker leads, even a tiered one.
+
+    `has_news` asks for an early progress report. It is set when this broker becomes the leader of a
+    partition, and when the start of a log moves.
+    """
 
     def __init__(
         self,
@@ -58,17 +65,18 @@ class BackupScheduler:
         self._backups: dict[Partition, PartitionBackup] = {}
         self._starts: dict[Partition, Offset] = {}
         self._busy: set[PartitionBackup] = set()
-        # The failures in a row, and the monotonic time of the next attempt.
-        self._retries: dict[PartitionBackup, tuple[int, int]] = {}
-        self._small, self._large = asyncio.Semaphore(SMALL_TURNS), asyncio.Semaphore(LARGE_TURNS)
-        self._schema_turns, self._transaction_turns = (
-            asyncio.Semaphore(PROMPT_TURNS),
-            asyncio.Semaphore(PROMPT_TURNS),
-        )
+        self._retries: dict[PartitionBackup, Retry] = {}
+        self._small = asyncio.Semaphore(SMALL_TURNS)
+        self._large = asyncio.Semaphore(LARGE_TURNS)
+        self._schema_turns = asyncio.Semaphore(PROMPT_TURNS)
+        self._transaction_turns = asyncio.Semaphore(PROMPT_TURNS)
         self._healthy_ms: int | None = None  # The last wall time without a problem.
 
     def of(self, partition: Partition) -> PartitionBackup | None:
-        """Return the copy of a partition, or None if this broker does not lead it."""
+        """Return the backup of a partition, or None if this broker does not lead it.
+
+        Each leader epoch gets a new object. `__remote_log_metadata` has no backup.
+        """
         backup = self._backups.get(partition)
         if backup is not None and backup.progress.is_current:
             return backup
@@ -76,7 +84,8 @@ class BackupScheduler:
             return None
         archive = self._archive
         assumed_ms = archive.clock.wall_ms()
-        # The former leader may have had the same problem, and records that were not due.
+        # The former leader may have had the same problem. Its records may then have waited since
+        # the last healthy time, plus the usual delay before an upload.
         if archive.problems and self._healthy_ms is not None:
             assumed_ms = self._healthy_ms - int(archive.settings.archive_interval_ms * DUE_SHARE)
         backup = self._backups[partition] = PartitionBackup(
@@ -90,7 +99,7 @@ class BackupScheduler:
         self.has_news = True
         return backup
 
-    # --- Looking ---
+    # --- Finding what is due ---
 
     async def run(self) -> None:
         archive = self._archive
@@ -102,18 +111,20 @@ class BackupScheduler:
         archive = self._archive
         if not archive.problems:
             self._healthy_ms = archive.clock.wall_ms()
-        for number, partition in enumerate(
-            [each for each in self._replicas.hosted() if each.leading is not None], 1
-        ):
+        leaders = [each for each in self._replicas.hosted() if each.leading is not None]
+        for number, partition in enumerate(leaders, 1):
             if (backup := self.of(partition)) is not None:
                 if self._starts.get(partition) != partition.log.earliest_offset:
-                    self._starts[partition], self.has_news = partition.log.earliest_offset, True
+                    self._starts[partition] = partition.log.earliest_offset
+                    self.has_news = True
                 backup.is_urgent |= archive.is_stopping
                 partition.log.keeps_tombstones = backup.keeps_tombstones
                 backup.progress.note_time()
                 self._begin(backup)
             if number % PARTITIONS_PER_SLICE == 0:
                 await asyncio.sleep(0)
+
+        # Forget the partitions that this broker has stopped leading.
         for partition in [each for each in self._backups if each.leading is None]:
             del self._backups[partition]
             partition.log.keeps_tombstones = False
@@ -124,8 +135,10 @@ class BackupScheduler:
             archive.succeeded(COPYING)
 
     async def run_promptly(self) -> None:
-        """Copy each change of schemas, and now and then the transaction state that has waited for
-        the longest time.
+        """Back up schemas and transaction states without waiting for the interval.
+
+        Each change of a schema topic is backed up at once. Transaction states are rate limited, and
+        the partition that has waited longest goes first.
         """
         archive = self._archive
         next_ms = 0
@@ -169,23 +182,23 @@ class BackupScheduler:
             self._begin(backup)
 
     def _begin(self, backup: PartitionBackup) -> None:
-        """Begin what is due, unless it is under way, or has failed a moment ago."""
+        """Start what is due for a backup, unless it is running or backing off."""
         if self._archive.settings.archive_read_only or backup in self._busy:
             return
-        if (
-            backup not in self._retries
-            or self._retries[backup][1] <= self._archive.clock.monotonic_ms()
-        ) and backup.is_due():
+        retry = self._retries.get(backup)
+        if retry is not None and retry.due_ms > self._archive.clock.monotonic_ms():
+            return
+        if backup.is_due():
             self._busy.add(backup)
             self.work.spawn(self._do(backup), name=_work_on(backup))
 
     async def _do(self, backup: PartitionBackup) -> None:
-        archive, partition, log = (
-            self._archive,
-            backup.progress.partition,
-            backup.progress.partition.log,
-        )
-        failure_count = self._retries.get(backup, (0, 0))[0] + 1
+        """Run steps while any is due, report the outcome, and back off after a failure."""
+        archive = self._archive
+        partition = backup.progress.partition
+        log = partition.log
+        # The attempt counts as a failure until it has succeeded.
+        failure_count = self._retries.get(backup, NO_RETRY).failure_count + 1
         try:
             while await self._take_turn(backup):
                 pass
@@ -194,12 +207,10 @@ class BackupScheduler:
             archive.succeeded(COPYING)
         except StoreError as error:
             if failure_count > QUIET_FAILURES:
-                archive.failed(
-                    _work_on(backup)
-                    if isinstance(error, Superseded | NewerFormat | Incomplete)
-                    else COPYING,
-                    error,
-                )
+                if isinstance(error, Superseded | NewerFormat | Incomplete):
+                    archive.failed(_work_on(backup), error, kind=problem_kinds.PARTITION)
+                else:
+                    archive.failed(COPYING, error)
         except CorruptMessage as error:
             archive.log_damaged(_work_on(backup), error)
         except (StorageError, KafkaStorageError) as error:
@@ -210,27 +221,27 @@ class BackupScheduler:
         finally:
             self._busy.discard(backup)
             if failure_count:
-                self._retries[backup] = (failure_count, archive.retry_ms(failure_count))
+                self._retries[backup] = Retry(failure_count, archive.retry_ms(failure_count))
 
     async def _take_turn(self, backup: PartitionBackup) -> bool:
-        """Return True if the copy needs another turn."""
-        # The others may hold their turns while they wait for the schemas.
+        """Wait for a turn, and run one step. Return True if the backup needs another one."""
+        # Schemas need their own turns, because other backups hold theirs while they wait for them.
         if backup.progress.has_schemas:
             turns = self._schema_turns
         elif backup.is_large:
             turns = self._large
+        elif backup.is_urgent and backup.progress.name.topic == TRANSACTION_STATE_TOPIC:
+            turns = self._transaction_turns
         else:
-            turns = (
-                self._transaction_turns
-                if backup.is_urgent and backup.progress.name.topic == TRANSACTION_STATE_TOPIC
-                else self._small
-            )
+            turns = self._small
+        may_be_large = turns is self._large or turns is self._schema_turns
         async with turns:
             try:
                 with self._archive.pace.uploading():
-                    return backup.progress.is_current and await backup.step(
-                        may_be_large=turns is self._large or turns is self._schema_turns
-                    )
+                    # The leader epoch may have ended during the wait for the turn.
+                    if not backup.progress.is_current:
+                        return False
+                    return await backup.step(may_be_large=may_be_large)
             except StoreError:
                 await asyncio.sleep(min(FAILED_TURN_MS, self._archive.look_ms) / 1000)
                 raise

@@ -1,6 +1,7 @@
-"""A cache of limited size.
+"""An LRU cache of limited size, for objects from the store.
 
-A load is shared by all who wait for it, and finishes even if they give up (KIP-1018).
+All callers that wait for a key share one load. The load finishes even if they are cancelled, so a
+retry finds its result (KIP-1018).
 """
 
 from __future__ import annotations
@@ -8,13 +9,13 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from raftlog.errors import StoreError
 
-# At the same time in one lane. Each holds a block, or the indexes of a segment.
+# The concurrent loads in one lane. Each holds a block, or the indexes of a segment.
 LOADS_MAX: Final = 32
-PREFETCHES_MAX: Final = 24  # The other loads are left to those that somebody waits for.
+PREFETCHES_MAX: Final = 24  # The rest of `LOADS_MAX` is reserved for loads that a caller awaits.
 ENTRY_BYTES: Final = 500  # Counted for each entry besides its content.
 
 Value = TypeVar("Value")
@@ -22,16 +23,21 @@ Load: TypeAlias = Callable[[], Awaitable[tuple[Value, int]]]
 """Returns a value and its size in bytes, or raises StoreError."""
 
 
-class Cache:
-    """Drops the entries that were not used for the longest time.
+class _Entry(NamedTuple):
+    value: Any
+    size_bytes: int  # With `ENTRY_BYTES`.
 
-    A load waits only for earlier ones of its `lane`, which is the same for a key.
+
+class Cache:
+    """Values by key. The least recently used ones are evicted first.
+
+    Each `lane` has its own limit of concurrent loads. A key must always use the same lane.
     """
 
     def __init__(self, size_bytes_max: int) -> None:
         self.size_bytes = 0
         self.size_bytes_max = size_bytes_max
-        self._entries: OrderedDict[Hashable, tuple[Any, int]] = OrderedDict()
+        self._entries: OrderedDict[Hashable, _Entry] = OrderedDict()
         self._lanes: dict[str, dict[Hashable, asyncio.Task[Any]]] = defaultdict(dict)
         self._places: dict[str, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(LOADS_MAX)
@@ -42,16 +48,19 @@ class Cache:
         value: Value
         if key in self._entries:
             self._entries.move_to_end(key)
-            value = self._entries[key][0]
+            value = self._entries[key].value
             return value
         task = self._lanes[lane].get(key) or self._begin(key, load, lane)
+        # Unlike `await task`, this does not cancel the load if the caller is cancelled.
         await asyncio.wait([task])
         if task.cancelled():
             raise StoreError("this broker is stopping")
         try:
             value = task.result()
         finally:
-            del task  # Its error has this frame: the cycle would keep the blocks of all callers.
+            # The task's error refers to this frame. That cycle would keep the blocks of all
+            # callers.
+            del task
         return value
 
     def prefetch(self, key: Hashable, load: Load[Any], *, lane: str = "") -> None:
@@ -65,22 +74,21 @@ class Cache:
 
     def peek(self, key: Hashable) -> Any:
         """Return the value of a key if it is there, else None."""
-        return self._entries[key][0] if key in self._entries else None
+        return self._entries[key].value if key in self._entries else None
 
     def forget(self, key: Hashable) -> None:
         if key in self._entries:
-            self.size_bytes -= self._entries.pop(key)[1]
+            self.size_bytes -= self._entries.pop(key).size_bytes
 
     def demote(self, key: Hashable) -> None:
-        """Drop this entry before all others: its reader is done with it."""
+        """Evict this entry before all others, because its reader has finished with it."""
         if key in self._entries:
             self._entries.move_to_end(key, last=False)
 
     def _begin(self, key: Hashable, load: Load[Any], lane: str) -> asyncio.Task[Any]:
-        task = self._lanes[lane][key] = asyncio.get_running_loop().create_task(
-            self._load(key, load, lane)
-        )
-        # Nobody may be waiting for the error.
+        task = asyncio.get_running_loop().create_task(self._load(key, load, lane))
+        self._lanes[lane][key] = task
+        # Retrieve the error. Otherwise asyncio logs it if no caller is waiting.
         task.add_done_callback(lambda _: task.cancelled() or task.exception())
         return task
 
@@ -92,7 +100,7 @@ class Cache:
             del self._lanes[lane][key]
         while self._entries and self.size_bytes + size_bytes + ENTRY_BYTES > self.size_bytes_max:
             self.forget(next(iter(self._entries)))
-        self._entries[key] = (value, size_bytes + ENTRY_BYTES)
+        self._entries[key] = _Entry(value, size_bytes + ENTRY_BYTES)
         self.size_bytes += size_bytes + ENTRY_BYTES
         return value
 

@@ -1,7 +1,7 @@
-"""Compares the catalog with the store, which may have been damaged, or replaced by an older or
-incomplete copy.
+"""Checks that the store has the segments that the catalog lists.
 
-Each coroutine raises StoreError.
+The store may have been damaged, or replaced by an older or incomplete copy. All coroutines raise
+StoreError.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftlog.broker.archive.archive import Archive
-from raftlog.broker.archive.replica_state import TieredReplicaState
+from raftlog.broker.archive.replica_state import PlannedCheck, TieredReplicaState
 from raftlog.core.archive.objects import INDEXES, LOG, MANIFEST, key_of, topic_folder
 from raftlog.core.archive.owners import PREVIEW, RUN_TAKE
 from raftlog.core.archive.segments import ArchiveName, RemotePartition, RemoteSegment, SegmentState
@@ -20,11 +20,11 @@ from raftlog.core.metadata.entities import EMPTY
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.storage.archive.archived_segments import require_objects
 
-# An hour by default. The claim is refused if the store goes back that far.
+# The delay of a check: an hour by default. If the store goes back that far, the claim is refused.
 CHECK_INTERVALS: Final = 12
 SEGMENTS_AT_ONCE: Final = 16
 KEYS_PER_SLICE: Final = 200
-READS_MAX: Final = 3  # A manifest may be damaged on its way.
+READS_MAX: Final = 3  # Attempts, because a manifest may be damaged in transit.
 
 
 class Incomplete(StoreError):
@@ -32,6 +32,7 @@ class Incomplete(StoreError):
 
 
 async def sizes_below(archive: Archive, prefix: str) -> dict[str, int]:
+    """Return the size of each object whose key begins with `prefix`."""
     sizes = {}
     async for stored in archive.store.list(prefix):
         sizes[stored.key] = stored.size_bytes
@@ -46,9 +47,9 @@ async def lacking(
     segments: Sequence[RemoteSegment],
     sizes: Mapping[str, int] = EMPTY,
 ) -> list[RemoteSegment]:
-    """Return the segments that a restore would find damaged.
+    """Return the segments that a restore would find missing or damaged.
 
-    `sizes` from a listing save requests.
+    Pass the `sizes` of a listing to save requests.
     """
     found = []
     for start in range(0, len(segments), SEGMENTS_AT_ONCE):
@@ -70,6 +71,7 @@ async def _is_whole(archive: Archive, key: str, log_bytes: int, sizes: Mapping[s
         with suppress(ObjectMissing, ObjectDamaged):
             await require_objects(archive.store, key, log_bytes=log_bytes, listed_sizes=sizes)
             return True
+        # On a drive that is not mounted, all objects seem to be missing.
         await archive.claim.require_archive()
     return False
 
@@ -77,9 +79,7 @@ async def _is_whole(archive: Archive, key: str, log_bytes: int, sizes: Mapping[s
 async def has_records(
     archive: Archive, name: ArchiveName, segment: RemoteSegment, sizes: Mapping[str, int]
 ) -> bool:
-    """Return True if the `.log` of a segment is whole and not empty, whatever has become of its
-    other objects.
-    """
+    """Return True if a segment's `.log` is complete and not empty, ignoring its other objects."""
     key = key_of(name, segment) + LOG
     with suppress(ObjectMissing):
         return segment.size_bytes > 0 and (
@@ -93,13 +93,13 @@ async def has_records(
 async def require_all(
     archive: Archive, name: ArchiveName, segments: Sequence[RemoteSegment]
 ) -> None:
-    """Raise Incomplete if the store lacks one of these segments, unless it was deleted meanwhile."""
+    """Raise Incomplete if the store lacks one of these segments that the catalog still lists."""
     for segment in segments:
-        if (
-            await lacking(archive, name, [segment])
-            and (await archive.topic.sync()).of(name).state_of(segment.id)
-            is SegmentState.COPY_FINISHED
-        ):
+        if not await lacking(archive, name, [segment]):
+            continue
+        # The leader may have deleted the segment during the check.
+        remote = (await archive.topic.sync()).of(name)
+        if remote.state_of(segment.id) is SegmentState.COPY_FINISHED:
             advice = (
                 f"Put them back, or {RUN_TAKE} to upload the records again that are still on the "
                 f"disks. {PREVIEW}"
@@ -113,8 +113,9 @@ async def require_all(
 def is_check_due(
     archive: Archive, tiered_state: TieredReplicaState, remote: RemotePartition
 ) -> bool:
-    """Return True if a leader should list its segments: some time after its election, and after
-    each upload.
+    """Return True if the leader should check its segments now.
+
+    This also plans the check, for `CHECK_INTERVALS` after an election or a change of the segments.
     """
     if (
         tiered_state.partition.leading is None
@@ -122,22 +123,19 @@ def is_check_due(
         or archive.settings.archive_read_only
     ):
         return False
-    now_ms, basis = (
-        archive.clock.monotonic_ms(),
-        (tiered_state.partition.leader_epoch, len(remote.finished) + remote.removal_count),
-    )
+    now_ms = archive.clock.monotonic_ms()
+    basis = (tiered_state.partition.leader_epoch, len(remote.finished) + remote.removal_count)
     if tiered_state.next_check is None and tiered_state.checked != basis:
-        tiered_state.next_check = (
-            basis,
-            now_ms + CHECK_INTERVALS * archive.settings.archive_interval_ms,
-        )
-    return tiered_state.next_check is not None and tiered_state.next_check[1] <= now_ms
+        due_ms = now_ms + CHECK_INTERVALS * archive.settings.archive_interval_ms
+        tiered_state.next_check = PlannedCheck(basis, due_ms)
+    return tiered_state.next_check is not None and tiered_state.next_check.due_ms <= now_ms
 
 
 async def check(archive: Archive, tiered_state: TieredReplicaState) -> None:
     """Look for all segments of a partition with one listing. Raises Incomplete."""
     await archive.claim.confirm()
     name = tiered_state.name
+    # Take the segments before the listing, which may lack those that are uploaded later.
     segments = list(archive.topic.catalog.of(name).finished)
     suspects = []
     sizes = await sizes_below(
@@ -156,5 +154,5 @@ async def check(archive: Archive, tiered_state: TieredReplicaState) -> None:
             await asyncio.sleep(0)
     await require_all(archive, name, suspects)
     if tiered_state.next_check is not None:
-        tiered_state.checked = tiered_state.next_check[0]
+        tiered_state.checked = tiered_state.next_check.basis
         tiered_state.next_check = None

@@ -1,9 +1,11 @@
 """Decides whether this cluster may write to the archive.
 
-`core/archive/owners.py` describes the chain of links that it reads.
+The store has a chain of numbered links, and a cluster owns the archive if its metadata log has the
+token of the newest link. `core/archive/owners.py` describes both.
 
-A broker acts only under a link whose token was committed after its own registration. A copy of the
-directories has none of those.
+A broker writes only under a link whose token was committed after its own registration. Such a link
+is called *witnessed*. A clone of the cluster's directories has the older tokens, but its brokers
+register again, so it can't write before it has won a renewal.
 """
 
 from __future__ import annotations
@@ -24,12 +26,12 @@ from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, NodeId
 from raftlog.storage.archive.archived_cluster import read_owner
 
 CONFIRMING: Final = "confirming the claim of the archive"
-# So long may this broker's metadata be behind the store, or the keeper be late.
+# How far this broker's metadata may lag behind the store, and how late a renewal may be.
 LAG_MS_MAX: Final = 5000
-# After a start of the whole cluster, a running original gets so many of its periods to renew its
-# claim.
+# A cluster that starts may be a clone. It waits this many renewal periods, so that a running
+# original can renew its claim first.
 WAIT_PERIODS: Final = 1.25
-PAUSE_MS_MIN: Final = 20  # Between two looks at the store, while a broker waits.
+PAUSE_MS_MIN: Final = 20  # Between two reads of the newest link, while a broker waits.
 PAUSE_MS_MAX: Final = 2000
 
 
@@ -45,15 +47,16 @@ class ArchiveMissing(Refused):
 
 
 def archive_coordinator_of(image: MetadataImage) -> NodeId:
-    """Return the broker that should look after the archive, or NO_NODE."""
+    """Return the id of the archive coordinator, or NO_NODE."""
     partition = image.partition((REMOTE_METADATA_TOPIC, 0))
     return NO_NODE if partition is None else partition.leader
 
 
 class Claim:
-    """`generation` is that of the last confirmed link, and 0 before.
+    """This broker's view of who owns the archive.
 
-    If it changes, the archive may be a new and empty one.
+    `generation` is that of the last confirmed link, or 0 before the first confirmation. If it
+    changes, the archive may be a new and empty one.
     """
 
     def __init__(
@@ -75,16 +78,17 @@ class Claim:
         self._metadata = metadata
         self._is_cut_off = is_cut_off
         self._unexpected = unexpected
-        self._generation_min: tuple[int | None, int] = (None, 1)  # With the offset of its image.
+        self._generation_min = 1
+        self._generation_min_offset: int | None = None  # Of the image that it was computed from.
         # The confirmation that has not begun yet.
         self._next: asyncio.Future[Link | StoreError] | None = None
         self._confirming = OccasionalWork(self._serve_confirmations, CONFIRMING)
 
     @property
     def is_coordinator(self) -> bool:
-        """True if this broker looks after the archive for its cluster.
+        """True if this broker is the archive coordinator.
 
-        For a moment two brokers may think so.
+        Two brokers may think so for a short time.
         """
         return (
             archive_coordinator_of(self._metadata.image) == self._settings.node_id
@@ -93,17 +97,17 @@ class Claim:
 
     @property
     def generation_min(self) -> int:
-        """The archive has at least this generation, or is not this cluster's.
+        """The lowest generation that the archive can have while it is this cluster's.
 
-        A higher token proves nothing: its link may have failed.
+        A token with a higher generation proves nothing, because the write of its link may have
+        failed.
         """
         image = self._metadata.image
-        if self._generation_min[0] != image.offset:  # It is asked for each partition.
-            self._generation_min = (
-                image.offset,
-                min((token.generation for token in tokens_of(image)), default=1),
-            )
-        return self._generation_min[1]
+        # The result is cached, because it is needed for each partition.
+        if self._generation_min_offset != image.offset:
+            self._generation_min = min((token.generation for token in tokens_of(image)), default=1)
+            self._generation_min_offset = image.offset
+        return self._generation_min
 
     @property
     def is_current(self) -> bool:
@@ -122,26 +126,26 @@ class Claim:
             raise self.refused(NOT_FOUND, is_missing=True) from None
 
     async def confirm(self) -> Link:
-        """Return the newest link if the store, asked after this call began, shows that the archive
-        is this cluster's.
+        """Confirm with the store that this cluster owns the archive, and return the newest link.
 
-        Raises StoreError.
-
-        After this broker's start, this waits for the next renewal.
+        The store is always asked after this call began. Concurrent callers share one request. After
+        this broker's start, the call waits for the next renewal. Raises StoreError.
         """
         if self._settings.archive_read_only:
             raise self.refused("is not written to, because archive.read.only is set")
         if self._next is None:
             self._next = asyncio.get_running_loop().create_future()
             self._confirming.wake()
+        # The shield keeps a cancelled caller from cancelling the result for the others.
         result = await asyncio.shield(self._next)
         if isinstance(result, StoreError):
             raise type(result)(str(result))
         return result
 
     async def _serve_confirmations(self) -> None:
-        """Ask the store once for all who have called before."""
+        """Ask the store once for all callers of `confirm` that are waiting."""
         while (asked := self._next) is not None:
+            # Later callers get a new future, because this request may begin before their call.
             self._next = None
             result: Link | StoreError = StoreError(
                 "the claim of the archive could not be confirmed"
@@ -157,7 +161,7 @@ class Claim:
                 asked.set_result(result)
 
     async def require_own(self) -> None:
-        """Raise StoreError if a cluster that has had the archive finds it missing, or another's.
+        """Raise StoreError if this cluster had the archive, and it is now missing or another's.
 
         Unlike `confirm`, this does not wait for the first claim or for a renewal.
         """
@@ -165,9 +169,7 @@ class Claim:
             await self.own_link(must_be_witnessed=False)
 
     def is_witnessed(self, link: Link) -> bool:
-        """Return True if this cluster has renewed its claim with this link since this broker has
-        registered.
-        """
+        """Return True if this link is a renewal by this cluster, after this broker registered."""
         image = self._metadata.image
         broker = image.brokers.get(self._settings.node_id)
         return (
@@ -177,13 +179,15 @@ class Claim:
         )
 
     async def own_link(self, *, must_be_witnessed: bool) -> Link:
-        """Return the newest link if it is this cluster's.
+        """Return the newest link if it is this cluster's. Raises StoreError.
 
-        Wait a little if the answer may be out of date. Raises StoreError.
+        While this broker's metadata may only be lagging, the store is read again for a limited
+        time.
         """
         start_ms = self._clock.monotonic_ms()
         pause_ms = PAUSE_MS_MIN
         while True:
+            # Note this before the read. The first claim may succeed while the store answers.
             was_claimed = has_claimed(tokens_of(self._metadata.image))
             waited_ms = self._clock.monotonic_ms() - start_ms
             owner = await read_owner(self._store)
@@ -198,14 +202,14 @@ class Claim:
                     )
             elif reason is not None:
                 is_missing = owner is None and has_claimed(tokens_of(self._metadata.image))
-                if was_claimed if owner is None else owner.cluster_id != self.cluster_id:
+                # Newer metadata can't change these two refusals, so there is no reason to wait.
+                is_final = was_claimed if owner is None else owner.cluster_id != self.cluster_id
+                if is_final:
                     raise self.refused(reason, is_missing=is_missing)
                 if waited_ms >= LAG_MS_MAX:
-                    raise (
-                        StoreError("this broker is cut off from the controllers")
-                        if self._is_cut_off()
-                        else self.refused(reason, is_missing=is_missing)
-                    )
+                    if self._is_cut_off():
+                        raise StoreError("this broker is cut off from the controllers")
+                    raise self.refused(reason, is_missing=is_missing)
             await asyncio.sleep(pause_ms / 1000)
             pause_ms = min(pause_ms * 3 // 2, PAUSE_MS_MAX)
 

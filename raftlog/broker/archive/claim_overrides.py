@@ -1,9 +1,11 @@
-"""Decides whether the operator's request in `archive.claim` counts.
+"""Decides whether a claim override, the operator's `archive.claim`, takes effect.
 
-It may give up records, so it must never wait for another situation.
+An override may give up records. So it must apply only to the situation that the operator saw, and
+never stay set until another situation arises.
 
-The keeper removes each request before it asks the store. The request counts only if the same keeper
-finds the same in the store at its last look before the request, and at its first look after it.
+The archive coordinator removes each override from the configs before it reads the store. The
+override takes effect only if the same coordinator found the same situation in its last read before
+the override, and in its first read after it.
 """
 
 from __future__ import annotations
@@ -22,24 +24,25 @@ logger = logging.getLogger("raftlog.broker.tiering.requests")
 
 
 def request_of(image: MetadataImage) -> str:
-    """Return the operator's request.
+    """Return the value of `archive.claim` in the configs of all brokers, or "".
 
-    One in a broker's file does not count, because it would stay.
+    A value in a broker's file is ignored, because the coordinator could not remove it.
     """
     request: str = image.configs.get(ALL_BROKERS, EMPTY).get(CLAIM_SETTING, "")
     return request.strip()
 
 
 class ClaimOverrides:
-    """`ignored` says why the last request had no effect, until the keeper finds something else in
-    the store.
+    """Remembers what the archive coordinator has last found in the store.
+
+    `ignored` says why the last override had no effect. It is cleared when the situation changes.
     """
 
     def __init__(self, metadata: MetadataFollower, cluster_id: str) -> None:
         self.ignored = ""
         self._metadata = metadata
         self._cluster_id = cluster_id
-        # What the last look has found, unless a request came before that.
+        # The situation at the last read, or None if an override was already set at that time.
         self._seen: tuple[object, ...] | None = None
 
     def forget(self) -> None:

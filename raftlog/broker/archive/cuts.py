@@ -1,12 +1,13 @@
 """A broker's part in a moment: it cuts the partitions that it leads, and uploads their records.
 
-`recorder.py` has the order of the steps.
+`recorder.py` describes the order of the steps.
 
-To cut a partition is to note its start and its end. The log itself does not change.
+To cut a partition means to note its start offset and its end offset. The log does not change.
 
-The archive must get the records between the two as they were. So until their upload, the partition
-is not compacted beyond the cut, and DeleteRecords waits a little. If records are deleted anyway, or
-the leader changes, an Obstacle ends the recording, and the archive keeps its last moment.
+The archive must get the records between those offsets as they were at the cut. So until they are
+uploaded, the partition is not compacted beyond the cut, and DeleteRecords waits for a short time.
+If records are deleted anyway, or the leader changes, an `Obstacle` ends the recording. The archive
+then keeps its last moment.
 """
 
 from __future__ import annotations
@@ -43,12 +44,13 @@ from raftlog.ids import (
 
 OF_GROUPS: Final = (GROUP_METADATA_TOPIC, SHARE_STATE_TOPIC)
 MARKERS_MS_MAX: Final = 1000  # The wait for the markers of transactions that have committed.
-MARKERS_LOOK_MS: Final = 2
-UPLOAD_LOOK_MS_MIN: Final = 10  # Between two looks at the uploads. It grows to the usual pause.
+MARKERS_LOOK_MS: Final = 2  # Between two checks for those markers.
+# The first pause between two checks of the uploads. It grows to `Archive.look_ms`.
+UPLOAD_LOOK_MS_MIN: Final = 10
 DELETION_WAIT_MS_MAX: Final = 5000
-# Then the moment is given up, so that an outage of the store does not stop compaction.
+# After this time the moment is abandoned, so that an outage of the store does not stop compaction.
 COMPACTION_WAIT_INTERVALS: Final = 3
-SILENCE_MS_MAX: Final = 30_000  # Without a question for so long, the keeper has failed.
+SILENCE_MS_MAX: Final = 30_000  # A coordinator that asks nothing for this long has failed.
 
 
 class Obstacle(Exception):
@@ -64,10 +66,10 @@ class _End(NamedTuple):
 
 
 class _GroupTopics(NamedTuple):
-    """The topics that the groups' offsets meant when their logs were cut."""
+    """The topics that the groups' committed offsets referred to when their logs were cut."""
 
     image: MetadataImage
-    deleted: set[TopicName]  # Their offsets were not removed yet.
+    deleted: set[TopicName]  # Deleted topics whose offsets were not removed yet.
 
 
 @dataclass(slots=True, kw_only=True)
@@ -89,17 +91,20 @@ class _Recording:
     """This broker's part of one moment. Each cut moves from `pending` to `done`."""
 
     id: MomentId
-    begun_ms: int  # This and the next are monotonic times.
-    asked_ms: int
-    committed_count: int = 0  # Of transactions, when the pause took effect.
+    begun_ms: int  # By the monotonic clock.
+    asked_ms: int  # The monotonic time of the coordinator's last question.
+    committed_count: int = 0  # The count of committed transactions when the pause took effect.
     pending: dict[TopicPartition, _PendingCut] = field(default_factory=dict)
     done: dict[PartitionBackup, Cut] = field(default_factory=dict)
-    group_topics: _GroupTopics | None = None  # Until they are compared with the moment's.
-    obstacle: str = ""
+    group_topics: _GroupTopics | None = None  # Kept until they are compared with the moment's.
+    obstacle: str = ""  # Why the recording was abandoned, if it was.
 
 
 class Cuts:
-    """`upload` begins the upload of a tiered partition, if one is due."""
+    """Answers the archive coordinator's questions about a moment.
+
+    `upload` starts the upload of a tiered partition, if one is due.
+    """
 
     def __init__(
         self,
@@ -121,7 +126,7 @@ class Cuts:
         self._is_reading_oldest = False
 
     async def answer(self, question: Question) -> Answer:
-        """Take one step."""
+        """Carry out one step. An obstacle is returned in the answer, and not raised."""
         try:
             if question.step is Step.LOOK:
                 return await self._look(question)
@@ -133,11 +138,11 @@ class Cuts:
             if recording.obstacle:
                 raise Obstacle(recording.obstacle)
             recording.asked_ms = self._archive.clock.monotonic_ms()
-            return await self._take(question, recording)
+            return await self._run_step(question, recording)
         except Obstacle as obstacle:
             return Answer(obstacle=str(obstacle))
 
-    async def _take(self, question: Question, recording: _Recording) -> Answer:
+    async def _run_step(self, question: Question, recording: _Recording) -> Answer:
         step = question.step
         if step is Step.PAUSE:
             await self._await_markers(recording)
@@ -154,13 +159,13 @@ class Cuts:
             await self._note_ends(recording, lambda _: True)  # Only the schemas are left.
             self._resume(recording)
         elif step is Step.CANCEL:
-            self._give_up(recording, "the keeper has given it up")
+            self._give_up(recording, "the archive coordinator has given it up")
         else:
             return await self._collect(recording, question.metadata_offset)
         return Answer(metadata_offset=self._replicas.image.offset)
 
     async def _collect(self, recording: _Recording, metadata_offset: Offset) -> Answer:
-        """Return the cuts, or what they are still waiting for. The keeper then asks again."""
+        """Return the cuts, or what they are waiting for. The coordinator then asks again."""
         if recording.group_topics is not None:
             image = self._replicas.image
             if image.offset < metadata_offset:
@@ -184,13 +189,12 @@ class Cuts:
     # --- Between two moments ---
 
     async def _look(self, question: Question) -> Answer:
-        """Learn which moments the archive has, and say for how long changes have waited for the
-        next.
-        """
+        """Learn which moments the archive has, and answer how long changes have waited for one."""
         history = self._archive.history
         recording = self._recording
         history.newest = question.moment
         if recording is not None and recording.id == question.moment:
+            # The archive has this moment, so its cuts count as recorded.
             self._recording = None
             for backup, cut in recording.done.items():
                 recorded = Recorded(cut.start_offset, cut.end_offset, cut.head)
@@ -207,7 +211,7 @@ class Cuts:
 
     async def _read_oldest(self, oldest: MomentId) -> None:
         try:
-            # The next look tries again, and other work reports a failed store.
+            # The next round tries again, and other work reports a failed store.
             with suppress(StoreError):
                 await self._archive.history.begin_at(oldest)
         finally:
@@ -224,7 +228,7 @@ class Cuts:
         self.work.spawn(self._watch(self._recording))
 
     async def _await_markers(self, recording: _Recording) -> None:
-        """Wait until the transactions that began to commit before the pause have all their markers."""
+        """Wait until the transactions that began to commit before the pause have all markers."""
         clock = self._archive.clock
         while (partition := self._transactions.committing_partition()) is not None:
             if clock.monotonic_ms() - recording.begun_ms > MARKERS_MS_MAX:
@@ -253,9 +257,7 @@ class Cuts:
     async def _note_ends(
         self, recording: _Recording, is_next: Callable[[PartitionBackup], bool]
     ) -> None:
-        """Note the end of each partition that `is_next` accepts, unless an earlier step has done
-        so.
-        """
+        """Note the end of each partition that `is_next` accepts, unless it is already noted."""
         for number, cut in enumerate(list(recording.pending.values()), 1):
             _require_alive(recording)
             if cut.end is None and is_next(cut.backup):
@@ -265,9 +267,9 @@ class Cuts:
                 await asyncio.sleep(0)
 
     def _resume(self, recording: _Recording) -> None:
-        """End the pause, and begin the uploads. Raises Obstacle if the pause has not held.
+        """End the pause of commits, and start the uploads. Raises Obstacle if the pause failed.
 
-        A pause ends by itself after a while. A commit could then be in only some of the cuts.
+        A pause expires after a while. A commit could then be in only some of the cuts.
         """
         transactions = self._transactions
         was_quiet = (
@@ -286,6 +288,7 @@ class Cuts:
         )
 
     def _give_up(self, recording: _Recording, reason: str) -> None:
+        """Abandon a recording: let transactions commit, and release all pending cuts."""
         if recording is self._recording:
             self._transactions.commit_pause.end()
         recording.obstacle = recording.obstacle or reason
@@ -294,13 +297,13 @@ class Cuts:
         recording.pending.clear()
 
     async def _watch(self, recording: _Recording) -> None:
-        """Give a moment up if its keeper has failed."""
+        """Abandon a recording if the coordinator has failed."""
         archive = self._archive
         while recording is self._recording and not recording.obstacle:
             await asyncio.sleep(archive.look_ms / 1000)
             silence_ms = archive.clock.monotonic_ms() - recording.asked_ms
             if recording.pending and silence_ms > SILENCE_MS_MAX + archive.look_ms:
-                self._give_up(recording, "the keeper was silent for too long")
+                self._give_up(recording, "the archive coordinator was silent for too long")
 
     # --- Uploading ---
 
@@ -357,13 +360,13 @@ class Cuts:
             self._upload(tiered_state)
 
     def _is_archived(self, cut: _PendingCut, end_offset: Offset) -> bool:
-        """Return True if the archive has the records of a cut.
+        """Return True if the archive has all records of a cut.
 
-        An archive that reaches the end may still lack the first ones, if they were deleted before
-        their upload. That raises Obstacle.
+        Raises Obstacle if the archive reaches the end but lacks the first records, because they
+        were deleted before their upload.
         """
         progress = cut.backup.progress
-        log = cut.backup.progress.partition.log
+        log = progress.partition.log
         first_offset = max(cut.start_offset, cut.tiered_end)
         if cut.mode is Mode.EXCLUDED or end_offset <= cut.start_offset:
             return True
@@ -400,9 +403,9 @@ class Cuts:
     async def before_deletion(
         self, partitions: Collection[TopicPartition], *, timeout_ms: int
     ) -> None:
-        """Let DeleteRecords wait a little for the uploads of a moment.
+        """Delay DeleteRecords for a short time while a moment uploads these partitions.
 
-        Otherwise a program that purges often would prevent all moments.
+        Otherwise a client that deletes records often would prevent all moments.
         """
         clock = self._archive.clock
         end_ms = clock.monotonic_ms() + min(DELETION_WAIT_MS_MAX, timeout_ms // 2)
@@ -426,9 +429,9 @@ def _require_alive(recording: _Recording) -> None:
 
 
 async def _refuse_recreated(former: _GroupTopics, image: MetadataImage) -> None:
-    """Raise Obstacle if a group's offset may be of a former topic with the same name.
+    """Raise Obstacle if a group's offset may belong to a deleted topic with the same name.
 
-    The group would skip input.
+    After a restore, that group would skip records of the new topic.
     """
     deleted = set(former.deleted)
     if former.image.topic_names is not image.topic_names:
@@ -447,7 +450,7 @@ async def _refuse_recreated(former: _GroupTopics, image: MetadataImage) -> None:
 def _end_of(cut: _PendingCut) -> _End:
     """Return where the committed records of a partition end now. Raises Obstacle.
 
-    The high watermark of a new or cut-off leader may be too low: it could lack acknowledged output.
+    A new or cut-off leader refuses, because its high watermark may be below acknowledged records.
     """
     progress = cut.backup.progress
     partition = cut.backup.progress.partition
@@ -460,6 +463,8 @@ def _end_of(cut: _PendingCut) -> _End:
         raise Obstacle(
             f"the leader of {progress.name} does not know yet which records are committed"
         )
+
+    # Add the epochs that the log has dropped since the start of the cut was noted.
     log = partition.log
     deleted = [
         (epoch, offset) for epoch, offset in cut.start_epochs if offset < log.earliest_offset

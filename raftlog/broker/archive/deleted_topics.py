@@ -1,9 +1,17 @@
-"""The keeper keeps a deleted topic in the archive for `archive.deleted.topics.retention.ms`, and
-then deletes its objects.
+"""The archive coordinator keeps deleted topics for a time, and then deletes their objects.
 
-A topic gets a note before a state without it is written. Its objects are deleted only if the
-metadata log had the record of its deletion. A topic that is merely missing, after a partial restore
-or the recovery of a quorum, stays for ever.
+A *note* is an object that describes a topic which the states do not have any more. It is written
+before the first state without the topic, so a restore can always find the topic.
+
+The objects of a topic are deleted only if all of these hold:
+
+- The metadata log had the record of its deletion. A topic that is only missing, as after a partial
+  restore or the recovery of a quorum, stays for ever.
+- `archive.deleted.topics.retention.ms` has passed.
+- No moment is from before the deletion.
+
+The note is first emptied, so that no restore brings back a part of the topic. It is deleted last,
+so that an interrupted deletion continues.
 """
 
 from __future__ import annotations
@@ -12,7 +20,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -36,21 +44,25 @@ from raftlog.storage.archive.archived_backups import read_reports
 from raftlog.storage.archive.archived_cluster import note_keys, read_note
 
 PURGING: Final = "deleting the objects of deleted topics from the archive"
-# Further deleted topics that were in no state keep their objects, but can't be restored.
+# Topics that wait for their note. Further ones that were in no state can't be restored.
 REMEMBERED_MAX: Final = 10_000
 NOTES_AT_ONCE: Final = 8
 KEYS_PER_STEP: Final = 1000
 ITEMS_PER_SLICE: Final = 500
-ROUNDS_PER_QUIET_LOOK: Final = 5  # While there is no note and no new state.
-ROUNDS_PER_LISTING: Final = 60  # All copies are listed only so seldom: once an hour by default.
+ROUNDS_PER_QUIET_LOOK: Final = 5  # Without a note or a new state, most rounds are skipped.
+ROUNDS_PER_LISTING: Final = 60  # Between two listings of all backups: an hour by default.
+
+_Topics: TypeAlias = dict[TopicId, tuple[Topic, Mapping[str, str]]]
+"""Topics, each with its configs."""
 
 # Operators set its level by this name.
 logger = logging.getLogger("raftlog.broker.tiering.deleted_topics")
 
 
 class DeletedTopics:
-    """`written` returns the last state that this broker has written, or None if it is not the
-    keeper.
+    """Writes the notes on deleted topics, and deletes the topics that have expired.
+
+    `written` returns the last state that this broker wrote, or None if it is not the coordinator.
     """
 
     def __init__(
@@ -60,17 +72,17 @@ class DeletedTopics:
         metadata: MetadataFollower,
         written: Callable[[], State | None],
     ) -> None:
-        # The highest metadata offset in this broker's notes. Only a moment from there on lets a
-        # topic go.
+        # The highest metadata offset in this broker's notes. Their topics can be deleted only when
+        # the moments begin at or after their offsets.
         self.noted_offset = 0
         self._archive = archive
         self._removals = removals
         self._metadata = metadata
         self._written = written
         # Topics that were deleted, and have no note yet.
-        self._last_seen: dict[TopicId, tuple[Topic, Mapping[str, str]]] = {}
+        self._last_seen: _Topics = {}
         self._notes: dict[str, DeletedTopic] = {}  # Those that were read, by their keys.
-        # The state of the last look, if that found no deleted topic.
+        # The state of the last round, if that round found no deleted topic.
         self._quiet_state: State | None = None
 
     # --- Notes ---
@@ -89,53 +101,51 @@ class DeletedTopics:
 
     async def note_missing(self, before: MetadataImage, state: State) -> None:
         """Write a note for each topic that the next state lacks. Raises StoreError."""
-        image = state.image
-        missing = {}
-        for count, topic in enumerate(
-            () if before.topic_names is image.topic_names else before.topics.values(), 1
-        ):
+        if missing := await self._missing_topics(before, state.image):
+            await self._write_notes(missing, state)
+
+    async def _missing_topics(self, before: MetadataImage, image: MetadataImage) -> _Topics:
+        """Return the topics that `image` lacks: those of `before`, and the remembered ones."""
+        missing: _Topics = {}
+        candidates = () if before.topic_names is image.topic_names else before.topics.values()
+        for count, topic in enumerate(candidates, 1):
             if topic.topic_id not in image.topic_names:
                 missing[topic.topic_id] = (topic, before.topic_configs(topic.name))
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         for count, (topic_id, seen) in enumerate(list(self._last_seen.items()), 1):
-            # Otherwise it was deleted after this image.
+            # Skip a topic that was deleted after this image. A later state will write its note.
             if topic_id in image.deletions or topic_id in missing:
                 missing[topic_id] = seen
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-        if not missing:
-            return
-        waiting, reports, keys = (
-            iter(missing.values()),
-            await self._reports_on(missing),
-            await note_keys(self._archive.store),
-        )
+        return missing
+
+    async def _write_notes(self, missing: _Topics, state: State) -> None:
+        image = state.image
+        reports = await self._reports_on(missing)
+        keys = await note_keys(self._archive.store)
+        waiting = iter(missing.values())  # All writers take their topics from this one iterator.
 
         async def write() -> None:
             for topic, configs in waiting:
                 if topic.name != REMOTE_METADATA_TOPIC:  # A restore makes a new one.
                     noted = await self._reports_in(keys.get(topic.topic_id, []))
-                    progress = (
-                        *noted,
-                        *(each for each in reports.get(topic.topic_id, ()) if each not in noted),
-                    )
-                    head = replace(
-                        state.head, is_deleted=topic.topic_id in image.deletions, progress=progress
-                    )
+                    newer = [each for each in reports.get(topic.topic_id, ()) if each not in noted]
+                    is_deleted = topic.topic_id in image.deletions
+                    head = replace(state.head, is_deleted=is_deleted, progress=(*noted, *newer))
                     await self._put(DeletedTopic(head, topic, configs))
                 self._last_seen.pop(topic.topic_id, None)
 
-        for result in await asyncio.gather(
-            *(write() for _ in range(min(NOTES_AT_ONCE, len(missing)))), return_exceptions=True
-        ):
+        writers = [write() for _ in range(min(NOTES_AT_ONCE, len(missing)))]
+        for result in await asyncio.gather(*writers, return_exceptions=True):
             if result is not None:
                 raise result
 
     async def _reports_on(self, topic_ids: Container[TopicId]) -> dict[TopicId, list[Progress]]:
-        """Return what the brokers have said about some topics.
+        """Return the brokers' progress reports, reduced to each of these topics.
 
-        Only that tells a restore which of their records were deleted.
+        Only these reports tell a restore which records of the topics were deleted.
         """
         found: dict[TopicId, list[Progress]] = {}
         # Waiting for an upgrade would leave the archive without a new state.
@@ -151,9 +161,10 @@ class DeletedTopics:
         return found
 
     async def _reports_in(self, keys: list[str]) -> tuple[Progress, ...]:
-        """Return the reports in a topic's newest whole note.
+        """Return the progress reports in a topic's newest readable note.
 
-        The brokers may have deleted them since an attempt whose state was not written.
+        An earlier attempt may have written the note but not its state. The brokers may have deleted
+        those reports since.
         """
         for key in keys:
             with suppress(ObjectMissing, ObjectDamaged, NewerFormat):
@@ -193,42 +204,30 @@ class DeletedTopics:
                     archive.failed(PURGING, error)
 
     async def _look_at_all(self, state: State, *, lists_backups: bool) -> None:
-        """The notes of all topics that `state` lacks were written before it, so the listing has
-        them.
+        """Write the notes that are missing, and delete the topics that have expired.
+
+        The notes of all topics that `state` lacks were written before it, so the listing has them.
         """
         archive = self._archive
         keys = await note_keys(archive.store)
         tiered = await self._tiered_partitions(state)
-        unnoted = {
-            topic_id: names[0].topic
-            for topic_id, names in tiered.items()
-            if topic_id in state.image.deletions
-        }
-        if lists_backups and any(True for _ in state.image.deletions):
-            async for stored in archive.store.list(BACKUPS):
-                if (found := topic_of(stored.key.removeprefix(BACKUPS))) is not None and found[
-                    1
-                ] in state.image.deletions:
-                    unnoted[found[1]] = found[0]
-        for topic_id, name in unnoted.items():
-            # It came and went while no keeper was looking, or an upload was late.
+        stored = await self._stored_deleted_topics(state, tiered, lists_backups=lists_backups)
+        for topic_id, name in stored.items():
+            # The topic was created and deleted while there was no coordinator, or an upload was
+            # late.
             if topic_id not in keys:
-                await self._put(
-                    DeletedTopic(
-                        replace(state.head, is_deleted=True, written_ms=archive.clock.wall_ms()),
-                        Topic(name, topic_id, {}),
-                        EMPTY,
-                    )
-                )
-        self._quiet_state = None if keys or unnoted else state
+                head = replace(state.head, is_deleted=True, written_ms=archive.clock.wall_ms())
+                await self._put(DeletedTopic(head, Topic(name, topic_id, {}), EMPTY))
+        self._quiet_state = None if keys or stored else state
+
         known = self._notes
         self._notes = {}
         problem = None
         for count, (topic_id, own_keys) in enumerate(keys.items(), 1):
             try:
-                note = self._notes[own_keys[0]] = known.get(own_keys[0]) or await read_note(
-                    archive.store, own_keys[0]
-                )
+                newest_key = own_keys[0]
+                note = known.get(newest_key) or await read_note(archive.store, newest_key)
+                self._notes[newest_key] = note
                 await self._look_at(note, own_keys, state, tiered.get(topic_id, ()))
             except Refused:
                 raise
@@ -238,22 +237,37 @@ class DeletedTopics:
                     "the topic's folders"
                 )
             except StoreError as error:  # The other topics do not wait for this one.
-                # The error itself would be in a cycle with this frame, and keep the state.
+                # Keep only the text. The error would form a reference cycle with this frame, and so
+                # keep the state in memory.
                 problem = str(error)
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         if problem is not None:
             raise StoreError(problem)
 
+    async def _stored_deleted_topics(
+        self, state: State, tiered: Mapping[TopicId, list[ArchiveName]], *, lists_backups: bool
+    ) -> dict[TopicId, TopicName]:
+        """Return the deleted topics that have remote segments, or backups if those are listed."""
+        deletions = state.image.deletions
+        found = {
+            topic_id: names[0].topic for topic_id, names in tiered.items() if topic_id in deletions
+        }
+        if lists_backups and any(True for _ in deletions):
+            async for stored in self._archive.store.list(BACKUPS):
+                if (topic := topic_of(stored.key.removeprefix(BACKUPS))) is not None:
+                    name, topic_id = topic
+                    if topic_id in deletions:
+                        found[topic_id] = name
+        return found
+
     async def _tiered_partitions(self, state: State) -> dict[TopicId, list[ArchiveName]]:
         """Return the partitions with remote segments of the topics that a state lacks."""
         found: dict[TopicId, list[ArchiveName]] = {}
-        for count, remote in enumerate(
-            list((await self._archive.topic.sync()).partitions.values()), 1
-        ):
-            if (
-                remote.finished or remote.unfinished
-            ) and remote.name.topic_id not in state.image.topic_names:
+        catalog = await self._archive.topic.sync()
+        for count, remote in enumerate(list(catalog.partitions.values()), 1):
+            has_segments = remote.finished or remote.unfinished
+            if has_segments and remote.name.topic_id not in state.image.topic_names:
                 found.setdefault(remote.name.topic_id, []).append(remote.name)
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
@@ -280,11 +294,13 @@ class DeletedTopics:
     async def _purge(
         self, note: DeletedTopic, keys: list[str], tiered: Iterable[ArchiveName]
     ) -> None:
+        """Delete all objects of a topic. `keys` are those of its notes, the newest first."""
         archive = self._archive
         topic = note.topic
         await self._delete(keys[1:])
-        # No restore brings back a part of it.
+        # Empty the newest note, so that no restore brings back a part of the topic.
         await self._put(DeletedTopic(note.head, Topic(topic.name, topic.topic_id, {}), EMPTY))
+
         for name in tiered:
             while segments := some_segments(archive.topic.catalog.of(name)):
                 await self._removals.remove(name, segments)
@@ -298,6 +314,8 @@ class DeletedTopics:
                     await self._delete(found)
                     found = []
             await self._delete(found)
+
+        # Delete the note last, so that an interrupted deletion continues.
         await self._delete(keys[:1])
         logger.info(
             "the deleted topic %s has left the archive, and can't be restored any more", topic.name

@@ -1,19 +1,21 @@
-"""Makes room in the archive on the operator's order: gives up old moments, deleted topics and
-deleted records.
+"""Makes room in the archive when the operator runs `raftlog cluster archive --free`.
 
-An order gives up the oldest moments. Then it asks `History` what the others may need, as the
-regular work does, and deletes the rest. That also covers a moment that is still being recorded.
+It deletes old moments, deleted topics and deleted records, but only those that its preview has
+shown (see `previews.py`). Each leader frees its own partitions, and the archive coordinator frees
+the deleted topics.
 
-The regular work can't delete in its place. It first renews the claim and writes a report for a
-later restore, and a full store takes no write. So this deletes first, and the report follows.
+The oldest moments are deleted first. Then everything is deleted that the remaining moments do not
+need. `History` decides that, as it does for regular deletions, and so also protects a moment that
+is still being recorded.
 
-There is one exception. If the store has no room for a new moment, the order FREE also deletes the
-topics and records that the cluster has deleted after the newest one. FREE_MOMENTS gives that moment
-up once another is recorded.
+Regular deletions can't free a full store. They first renew the claim and write a progress report,
+and a full store accepts no write. So this module deletes first, and the report follows.
 
-An order gives up only what its preview has shown: see `previews.py`.
-Each leader frees its partitions, and the keeper the deleted topics.
-Each coroutine raises RaftlogError.
+There is one exception to `History`, for a store that has no room for a new moment. The order FREE
+also deletes the topics and records that the cluster has deleted after the newest moment.
+FREE_MOMENTS deletes that moment once another one is recorded.
+
+All coroutines raise RaftlogError.
 """
 
 from __future__ import annotations
@@ -62,7 +64,10 @@ PREVIEW_BYTES_MAX: Final = 30_000  # With its last lines, a preview must fit int
 
 @dataclass(kw_only=True)
 class _Item:
-    """One thing to give up. A store deletes the `keys` in any order, and the rest follows."""
+    """One thing to delete, and its line in the preview.
+
+    The `keys` are deleted first, in any order. Then follow the `later_keys`, and the `segments`.
+    """
 
     text: str
     keys: list[str] = field(default_factory=list)
@@ -92,7 +97,7 @@ class Freeing:
         self._metadata = metadata
 
     async def preview(self) -> tuple[list[str], Shown]:
-        """Return a line for each thing that `free` would give up, and what the lines stand for."""
+        """Return a line for each thing that `free` would delete, and what the lines stand for."""
         found, history = await self._items(None)
         items = _fitting(found)
         shown = Shown(newest_moment=history.oldest, metadata_stamp=await self._metadata_stamp())
@@ -115,12 +120,13 @@ class Freeing:
         return lines, shown
 
     async def free(self, shown: Shown | None, *, spares_moment: bool = False) -> list[str]:
-        """Give up what a preview has shown, or else all that one would show now. Return the lines.
+        """Delete what a preview has shown, or all that one would show now. Return the lines.
 
-        With `spares_moment`, all that the newest moment needs stays. The first broker that gets
-        the order gives up the old moments, because it deletes records of theirs.
+        With `spares_moment`, everything that the newest moment needs stays. The first broker that
+        gets the order deletes the old moments, because it also deletes records that they need.
         """
         items, _ = await self._items(shown, spares_moment=spares_moment)
+        # Save the start offsets first. After a crash, no log may begin at deleted records.
         await self._replicas.checkpoint_log_starts()
         for item in items:
             await self._give_up(item)
@@ -141,9 +147,10 @@ class Freeing:
         *,
         spares_moment: bool = False,
     ) -> tuple[list[_Item], History]:
-        """Return what to give up, and what the moments that stay need.
+        """Return what to delete, and what the remaining moments need.
 
-        The moments come first, so that none is left whose records are gone, except the newest.
+        The moments come first. So no moment is left whose records are gone, except perhaps the
+        newest.
         """
         archive = self._archive
         await self._require_own()
@@ -152,6 +159,7 @@ class Freeing:
         if archive.claim.is_coordinator:
             topics = await self._deleted_topics(history if spares_moment else None)
             items += [item for item in topics if shown is None or item.topic_id in shown.deletions]
+
         listings = await list_backups(archive.store)
         for partition in list(self._replicas.hosted()):
             if (backup := self._backups.of(partition)) is not None:
@@ -163,17 +171,18 @@ class Freeing:
                     start_offset = min(start_offset, shown.end_offsets.get(progress.name, 0))
                 items += self._deleted_segments(progress, start_offset)
                 listing = listings.get(progress.name, {})
-                # Without its head, nothing tells which pieces of a copy are needed. All stay.
+                # Without its head, it is unknown which pieces of a backup are needed. All stay.
                 with suppress(ObjectDamaged, ObjectMissing):
                     items += await self._old_pieces(progress, listing, history, start_offset, shown)
             await asyncio.sleep(0)
         return items, history
 
     async def _old_moments(self, shown: Shown | None) -> tuple[list[_Item], History]:
-        """Return the moments to give up, and what the others need.
+        """Return the moments to delete, and what the others need.
 
-        The moments stay from the first one on that needs nothing of the preview, so that a later
-        mistake can still be undone. If there is none, only the newest one that can be read stays.
+        The first moment that needs nothing of the preview stays, and so do all later ones. So a
+        mistake after the preview can still be undone. If there is no such moment, only the newest
+        readable one stays.
         """
         moments = await list_moments(self._archive.store)
         history = History(self._archive.store, self._metadata)
@@ -197,7 +206,8 @@ class Freeing:
     async def _deleted_topics(self, spared: History | None) -> list[_Item]:
         """Find the deleted topics, except those that `spared` needs.
 
-        A note goes last. A restore would take the objects that are left without it for a new topic.
+        The notes of a topic are deleted last. Without them, a restore would take the remaining
+        objects for a new topic.
         """
         store = self._archive.store
         image = self._metadata.image
@@ -207,6 +217,7 @@ class Freeing:
         for topic_id, own_keys in notes.items():
             if (deletion := await self._noted_deletion(own_keys[0])) is not None:
                 deletions[topic_id] = deletion
+
         keys: dict[tuple[TopicName, TopicId], list[str]] = defaultdict(list)
         sizes: dict[TopicId, int] = defaultdict(int)
         count = 0
@@ -232,7 +243,10 @@ class Freeing:
         ]
 
     async def _noted_deletion(self, note_key: str) -> state.Stamp | None:
-        """Return None for a topic that is only missing, as after a partial restore. It stays."""
+        """Return the stamp of a topic's deletion, or None if its note does not prove one.
+
+        A topic that is only missing, as after a partial restore, must stay.
+        """
         try:
             head = (await read_note(self._archive.store, note_key)).head
         except (ObjectDamaged, ObjectMissing):
@@ -268,16 +282,13 @@ class Freeing:
         start_offset: Offset,
         shown: Shown | None,
     ) -> list[_Item]:
-        """Find the objects of a copy that only old moments need, and the pieces with only deleted
-        records.
-        """
+        """Find the objects of a backup that only old moments need, or with only deleted records."""
         stamps = head_stamps(listing)
         if not stamps:
             return []
         # A broker that has started on a full store has not read its head yet.
-        kept = newest = progress.head or await get_head(
-            self._archive.store, progress.name, stamps[0]
-        )
+        newest = progress.head or await get_head(self._archive.store, progress.name, stamps[0])
+        kept = newest
         needless: set[Stamp] = set()
         pieces = list(newest.pieces)
         if (first_head := history.first_needed_head(progress.name, newest.stamp)) is not None:
@@ -298,7 +309,9 @@ class Freeing:
         objects = [(stamp, suffix) for stamp, suffix in sorted(listing) if stamp in needless]
         if not objects:
             return []
+
         size = size_text(sum(listing[each] for each in objects))
+        # Delete the heads before their pieces, as a regular sweep does.
         heads = [
             backup_key(progress.name, stamp) + suffix for stamp, suffix in objects if suffix == HEAD
         ]
@@ -329,7 +342,10 @@ class Freeing:
     # --- Deleting ---
 
     async def _require_own(self) -> None:
-        """A full store takes no renewal of the claim, so this does not wait for one."""
+        """Raise StoreError unless this cluster owns the archive.
+
+        Unlike `Claim.confirm`, this does not wait for a renewal, which a full store would refuse.
+        """
         if self._archive.settings.archive_read_only:
             raise StoreError("archive.read.only is set")
         await self._archive.claim.own_link(must_be_witnessed=False)
@@ -358,7 +374,8 @@ class Freeing:
             )
             await archive.topic.append(name, [started(name, segment) for segment in some])
             await archive.delete_segments([key_of(name, segment) for segment in some])
-            await self._require_own()  # A drive that is not mounted has no objects either.
+            # Check again, because a deletion also succeeds on a drive that is not mounted.
+            await self._require_own()
             await self._removals.forget(name, some)
 
 

@@ -1,8 +1,10 @@
-"""What the moments in the archive still need. Each deletion from the archive asks here first.
+"""Knows what the moments in the archive still need. Deletions from the archive ask here first.
 
-Start offsets and the stamps of heads only grow. So if all from the oldest moment on is kept, each
-later moment has what it needs. In doubt a broker keeps too much: if it has not yet learned that the
-oldest moment was given up, if it knows no moment, or if a partition is newer than that moment.
+Start offsets and the stamps of heads only grow. So if everything from the oldest moment on is kept,
+each later moment has what it needs.
+
+When in doubt, a broker keeps too much. This happens if it has not yet learned that the oldest
+moment was deleted, if it knows no moment, or if a partition is newer than that moment.
 
 `--free` follows the same rule, with one exception for a full store: see `freeing.py`.
 """
@@ -20,14 +22,16 @@ from raftlog.storage.archive.archived_moments import read_moment
 
 
 class History:
-    """`oldest` is the oldest moment that is kept, and `newest` the last one of which the keeper has
-    told this broker.
+    """This broker's knowledge of the moments.
+
+    `oldest` is the oldest moment that is kept. `newest` is the last one that the archive
+    coordinator has announced to this broker.
     """
 
     def __init__(self, store: ObjectStore, metadata: MetadataFollower) -> None:
         self.oldest: MomentId | None = None
         self.newest: MomentId | None = None
-        self.holder = ""  # On the keeper: what holds the next moment back.
+        self.holder = ""  # On the archive coordinator: what delays the next moment.
         self._store = store
         self._metadata = metadata
         self._is_on = False
@@ -42,8 +46,10 @@ class History:
         Then there are no moments, and nothing is kept for them.
         """
         image = self._metadata.image
-        if self._checked_offset != image.offset:  # It is asked for each partition.
-            self._checked_offset, self._is_on = image.offset, has_moments(image)
+        # The result is cached, because it is needed for each partition.
+        if self._checked_offset != image.offset:
+            self._is_on = has_moments(image)
+            self._checked_offset = image.offset
         return self._is_on
 
     async def begin_at(self, oldest: MomentId) -> None:
@@ -69,26 +75,24 @@ class History:
         return 0 if cut is None else min(start_offset, cut.start_offset)
 
     def needs_segments(self, untiered_from: MomentId | None) -> bool:
-        """Return True if a moment may need the segments of a partition.
+        """Return True if a moment may need the remote segments of a partition.
 
-        It is not tiered in any moment from `untiered_from` on.
+        `untiered_from` is the first moment from which the partition is not tiered, if that is
+        known.
         """
         if not self.is_on:
             return False
         return untiered_from is None or self.oldest is None or self.oldest < untiered_from
 
     def first_needed_head(self, name: ArchiveName, newest: Stamp) -> Stamp | None:
-        """Return the head from which on all heads of a copy are needed.
-
-        None: all that there are.
-        """
+        """Return the stamp of the oldest head of a backup that is needed, or None if all are."""
         if not self.is_on:
             return newest
         cut = self._cut(name)
         return None if cut is None or cut.head is None else min(cut.head, newest)
 
     def needs_backup(self, name: ArchiveName, newest: Stamp | None) -> bool:
-        """Return True if a moment may need the copy of a partition that is no longer copied.
+        """Return True if a moment may need the backup of a partition that gets no new heads.
 
         If `newest` was written after the oldest moment, a later moment may rely on it.
         """

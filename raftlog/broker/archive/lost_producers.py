@@ -1,7 +1,8 @@
-"""Reads the producers of a log's archived records again, if the log has lost their snapshot.
+"""Rebuilds the producer state of a log's archived records, if the log has lost its snapshot.
 
-Each remote segment has a snapshot as of its end. Replicas roll at different offsets, so the local
-records may begin inside a remote segment. The batches in between are replayed from the archive.
+Each remote segment has a producer snapshot as of its end. Replicas roll at different offsets, so
+the local log may begin inside a remote segment. The batches between the last snapshot and the local
+start are replayed from the archive.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ from raftlog.storage.damage.salvage import BATCH_BYTES_MAX
 from raftlog.storage.segments.markers import end_marker
 
 REPLAYED_BYTES: Final = 64 * 1024  # The smallest batches of this size take 2 ms.
-PATIENCE_MS: Final = 300_000  # No client repeats a batch for longer by default.
+# How long an unusable object is retried. By default, no client retries a batch for longer.
+PATIENCE_MS: Final = 300_000
 UNUSABLE: Final = (ObjectDamaged, ObjectMissing, ObjectUnreadable)
 
 # Operators set its level by this name.
@@ -52,7 +54,11 @@ class LostProducers:
 
     @staticmethod
     def is_due(tiered_state: TieredReplicaState) -> bool:
-        """Damaged segments are repaired first, because the producers of their batches count, too."""
+        """Return True if the producers should be read now.
+
+        Damaged local segments are repaired first, because the producers of their batches count,
+        too.
+        """
         log = tiered_state.partition.log
         return log.lacks_archived_producers and (not log.damage.ranges or log.damage.has_no_copy)
 
@@ -76,6 +82,7 @@ class LostProducers:
         with suppress(OffsetOutOfRange, RecordsDamaged):
             producers = await self._producers_at(tiered_state, end_offset)
             snapshot = await in_slices(producers.to_snapshot())
+            # The snapshot is void if the log has changed during the reads.
             if snapshot is None or partition.log is not log or changes != log.segments.changes:
                 return
             if await log.restore_archived_producers(end_offset, snapshot):
@@ -98,8 +105,8 @@ class LostProducers:
                 await self._replay(tiered_state, part, producers)
             except UNUSABLE as error:
                 await self._give_up_or_raise(tiered_state, error)
-                # The part may have the marker of a transaction, which would then stay open for
-                # ever.
+                # Forget all producers. The part may have the marker of a transaction, which would
+                # otherwise stay open for ever.
                 producers = ProducerStates()
                 is_complete = False
         if not is_complete:
@@ -128,9 +135,8 @@ class LostProducers:
             if found.segment.end_offset == end_offset:
                 source = Source.of(tiered_state.name, found.segment)
                 try:
-                    return await self._files.producers(
-                        source, await self._files.indexes(source)
-                    ), parts
+                    indexes = await self._files.indexes(source)
+                    return await self._files.producers(source, indexes), parts
                 except UNUSABLE:
                     await self._archive.claim.require_archive()  # A drive may not be mounted.
             start_offset = max(found.segment.start_offset, log.earliest_offset)
@@ -166,9 +172,9 @@ class LostProducers:
             await asyncio.sleep(0)
 
     async def _give_up_or_raise(self, tiered_state: TieredReplicaState, error: StoreError) -> None:
-        """Raise the error unless it has lasted.
+        """Raise the error, unless it has lasted for `PATIENCE_MS`.
 
-        A lost object must not keep producers out for ever.
+        A lost object must not block the producers of this partition for ever.
         """
         await self._archive.claim.require_archive()
         now_ms = self._archive.clock.monotonic_ms()

@@ -1,8 +1,11 @@
-"""Puts the parts of tiered storage together, and looks at each replica regularly: to upload, to
-delete locally, and to delete remotely.
+"""Creates the parts of the archive, and starts the work that is due for each tiered replica.
 
-Nothing is decided before the catalog is up to date. Each kind of work runs in a task of its own for
-each partition, so that a store that hangs holds up nothing else.
+Each pass first brings the catalog up to date, because all decisions depend on it. Then it visits
+each tiered replica, and starts the uploads, deletions, merges and checks that are due. Each kind of
+work runs in a separate task for each partition, so a request that hangs does not block the pass.
+
+A local segment is deleted only after the catalog lists remote segments with all its records, and
+the store has shown that it has their objects. See `ArchiveManager._trim`.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from raftlog.broker.archive.partition_progress import Mode
 from raftlog.broker.archive.progress import REPORTING, ProgressWriter
 from raftlog.broker.archive.recorder import RECORDING, Recorder
 from raftlog.broker.archive.removals import Removals
-from raftlog.broker.archive.replica_state import TieredReplicaState, archive_name
+from raftlog.broker.archive.replica_state import NO_RETRY, Retry, TieredReplicaState, archive_name
 from raftlog.broker.archive.schemas import SchemasFirst
 from raftlog.broker.archive.segment_objects import SegmentObjects
 from raftlog.broker.archive.shutdown_report import ShutdownReport
@@ -54,13 +57,18 @@ from raftlog.core.archive.status import Status
 from raftlog.environment import Environment
 from raftlog.errors import CorruptMessage, KafkaStorageError, RaftlogError, StorageError, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC, Offset
+from raftlog.protocol import archive_report as problem_kinds
 from raftlog.slices import Turns
 from raftlog.storage.manager import LogManager
 from raftlog.storage.stores.opening import open_store
 
-FINISH_MS: Final = 2000  # At a clean stop.
-LAST_UPLOADS_MS: Final = 1500  # The rest is for the last report of the progress.
-TRIMS_PER_TURN: Final = 4  # All partitions get the answers of the store and the catalog at once.
+FINISH_MS: Final = 2000  # The time limit of all last writes at a clean shutdown.
+LAST_UPLOADS_MS: Final = 1500  # The rest of `FINISH_MS` is for the last progress report.
+# Local segments that are deleted in one turn of the event loop. Without a limit, all partitions
+# would delete at once, because they share the answers of the store and the catalog.
+TRIMS_PER_TURN: Final = 4
+
+# The names of the kinds of work, as logs and `raftlog doctor` show them.
 SYNCING: Final = f"reading {REMOTE_METADATA_TOPIC}"
 UPLOADING: Final = "uploading to the archive"
 TRIMMING: Final = "deleting local segments that are in the archive"
@@ -68,10 +76,11 @@ REMOVING: Final = "deleting from the archive"
 MERGING: Final = "merging small segments in the archive"
 RESTORING: Final = "reading lost producers from the archive"
 CHECKING: Final = "checking the segments in the archive"
+REPLICA_WORK: Final = (UPLOADING, TRIMMING, REMOVING, MERGING, CHECKING, RESTORING)
 
 
 class ArchiveManager:
-    """Tiered storage on one broker."""
+    """The archive on one broker. It owns all other parts of this package."""
 
     def __init__(
         self,
@@ -87,7 +96,7 @@ class ArchiveManager:
         groups: GroupCoordinators,
         transactions: TransactionCoordinators,
     ) -> None:
-        """Raises ConfigError if the store can't be opened with these settings."""
+        """Create the parts. Raises ConfigError if the settings do not describe a usable store."""
         store = (
             open_store(settings)
             if environment.store is None
@@ -115,6 +124,8 @@ class ArchiveManager:
         self.archive = Archive(
             environment, settings, store, claim, topic, History(store, metadata), unexpected
         )
+
+        # Uploads and deletions.
         self.files = SegmentObjects(self.archive)
         self._tiered_states: dict[Partition, TieredReplicaState] = {}
         schemas = SchemasFirst(self.archive, metadata)
@@ -125,18 +136,24 @@ class ArchiveManager:
         self.progress = ProgressWriter(self.archive, replicas, self.backups)
         self.removals = Removals(self.archive, replicas, self.backups, controller)
         self.merges = Merges(self.archive, self.files, self.removals)
+
+        # The cluster's metadata, and moments.
         self.coordinator = ArchiveCoordinator(self.archive, self.removals, metadata, controller)
         self.cuts = Cuts(
             self.archive, replicas, self.backups, groups, transactions, self._upload_if_due
         )
         self.recorder = Recorder(self.archive, self.coordinator, self.cuts, metadata, self.channels)
+
         self._replicas = replicas
         self._metadata = metadata
         self._shutdown_report: ShutdownReport | None = None
         self._trims = Turns(TRIMS_PER_TURN)
         self._busy: set[tuple[str, TieredReplicaState]] = set()
         self._retention_ms = environment.clock.expiry_ms()  # When the retention was last applied.
-        self._background, self._work = BackgroundTasks(), BackgroundTasks()
+        self._background = BackgroundTasks()
+        self._work = BackgroundTasks()  # The tasks that work on one tiered replica each.
+
+        # The operator's commands, and reads.
         freeing = Freeing(self.archive, replicas, self.backups, self.removals, metadata)
         self.requests = OperatorRequests(
             self.archive, self.recorder, freeing, metadata, self._background
@@ -165,17 +182,16 @@ class ArchiveManager:
         self.coordinator.start(self._background)
 
     def status(self) -> Generator[None, None, Status]:
-        """Return how far the partitions that this broker leads are in the archive.
+        """Return the archive's status for the partitions that this broker leads.
 
-        Works in slices, and asks nobody.
+        The generator yields between slices of work, and sends no requests.
         """
         archive = self.archive
         partitions = []
         unrecorded_ms = self.recorder.behind_ms()
         for number, partition in enumerate(list(self._replicas.hosted()), 1):
-            if (
-                backup := self.backups.of(partition)
-            ) is not None and backup.progress.mode is not Mode.EXCLUDED:
+            backup = self.backups.of(partition)
+            if backup is not None and backup.progress.mode is not Mode.EXCLUDED:
                 partitions.append((yield from status_of(backup, archive.topic.catalog)))
                 unrecorded_ms = max(unrecorded_ms, backup.progress.unrecorded_ms())
             if number % PARTITIONS_PER_SLICE == 0:
@@ -192,35 +208,39 @@ class ArchiveManager:
         )
 
     async def finish(self) -> None:
-        """Before a clean stop, upload what is waiting. This takes two seconds at most."""
+        """Upload what is waiting, before a clean shutdown. This takes at most `FINISH_MS`."""
         self.archive.is_shutting_down = True
         self._shutdown_report = ShutdownReport(
             self.archive, self._replicas, self.backups, self.coordinator
         )
-        if not self.archive.claim.generation:  # It has never been allowed to write.
+        if not self.archive.claim.generation:  # This broker has never been allowed to write.
             return
-        # Beside the uploads, because a state takes several requests.
+        # Write the metadata in parallel with the uploads, because it takes several requests.
         self._background.spawn(self.coordinator.finish())
         with suppress(TimeoutError):
             async with asyncio.timeout(FINISH_MS / 1000):
                 await self._upload_last()
+                # Call the coordinator again, because the metadata may have changed meanwhile.
                 await asyncio.gather(
                     self.progress.finish(),
                     self.coordinator.finish(),
                     self.coordinator.await_other(),
-                )  # The metadata may have changed.
+                )
 
     async def _upload_last(self) -> None:
+        """Upload all waiting records, and then try to record a moment with them."""
         self.archive.is_stopping = True
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_UPLOADS_MS / 1000):
-                for _ in range(2):  # An upload that is under way may end before the last records.
+                # Two passes, because an upload that is already running may lack the last records.
+                for _ in range(2):
                     await self.backups.look_at_all()
                     with suppress(StoreError):
                         await self._look_at_all()
                     await self.backups.work.wait()
                     await self._work.wait()
-                for _ in range(2):  # Other brokers may be handing their partitions over.
+                # Two attempts, because other brokers may be handing their partitions over.
+                for _ in range(2):
                     with suppress(Obstacle):
                         await self.recorder.record_now()
                         break
@@ -257,12 +277,13 @@ class ArchiveManager:
             except StoreError as error:
                 failure_count += 1
                 if failure_count > QUIET_FAILURES:
-                    archive.failed(SYNCING, error)
+                    archive.failed(SYNCING, error, kind=problem_kinds.TOPIC)
             await archive.clock.sleep_ms(archive.look_ms)
 
     async def _look_at_all(self) -> None:
-        """Raises StoreError."""
-        # The segments that `archive.claim` gives up leave the catalog before this grows.
+        """Sync the catalog, and start the work that is due for each replica. Raises StoreError."""
+        # Read this before the sync. The segments that `archive.claim` gives up leave the catalog
+        # before the generation grows, so the synced catalog is valid for this generation.
         generation = self.archive.claim.generation_min
         catalog = await self.archive.topic.sync()
         now_ms = self.archive.clock.expiry_ms()
@@ -271,15 +292,15 @@ class ArchiveManager:
         )
         if applies_retention:
             self._retention_ms = now_ms
+
         seen = set()
         for number, partition in enumerate(list(self._replicas.hosted()), 1):
             if number % PARTITIONS_PER_SLICE == 0:
                 await asyncio.sleep(0)
             remote = catalog.partitions.get(archive_name(partition))
-            if self._is_hosted(partition) and (
-                partition.log.config.remote_storage_enable
-                or (remote and (remote.finished or remote.unfinished))
-            ):
+            has_remote_segments = remote and (remote.finished or remote.unfinished)
+            needs_work = partition.log.config.remote_storage_enable or has_remote_segments
+            if self._is_hosted(partition) and needs_work:
                 seen.add(partition)
                 try:
                     await self._look_at(
@@ -289,6 +310,7 @@ class ArchiveManager:
                     )
                 except (StorageError, KafkaStorageError) as error:
                     self._disk_failed(partition, error)
+
         for partition in self._tiered_states.keys() - seen:
             del self._tiered_states[partition]
         self.archive.looked_generation = generation
@@ -297,6 +319,7 @@ class ArchiveManager:
     async def _look_at(
         self, tiered_state: TieredReplicaState, catalog: Catalog, *, applies_retention: bool
     ) -> None:
+        """Update the state of one replica, apply the retention, and start the work that is due."""
         partition = tiered_state.partition
         clock = self.archive.clock
         await tiered_state.update(catalog)
@@ -311,6 +334,7 @@ class ArchiveManager:
             and not self._replicas.is_cut_off
         ):
             tiered_state.note_in_sync(now_ms=clock.wall_ms())
+
         if partition.leading is not None and partition.log.config.remote_storage_enable:
             await self.removals.move_start(
                 tiered_state, catalog.of(tiered_state.name), applies_retention=applies_retention
@@ -320,9 +344,14 @@ class ArchiveManager:
             and self._is_hosted(partition)
             and tiered_state.roll_if_expired(now_ms=clock.trusted_wall_ms())
         ):
-            await asyncio.sleep(0)  # It has created files.
-        if not self._is_hosted(partition):
-            return
+            await asyncio.sleep(0)  # The roll has created files, so let other tasks run.
+
+        # The replica may have been removed during any of the waits above.
+        if self._is_hosted(partition):
+            self._begin_due_work(tiered_state, catalog)
+
+    def _begin_due_work(self, tiered_state: TieredReplicaState, catalog: Catalog) -> None:
+        clock = self.archive.clock
         for kind, is_due, work in (
             (RESTORING, self._lost_producers.is_due(tiered_state), self._lost_producers.restore),
             (UPLOADING, self.uploads.due_end(tiered_state) is not None, self.uploads.upload_all),
@@ -358,36 +387,34 @@ class ArchiveManager:
             self._begin(UPLOADING, tiered_state, self.uploads.upload_all)
 
     def _forget_problems(self) -> None:
-        """Forget the failures of work that is no longer tried again, as after a change of the
-        leader.
-        """
+        """Forget the failures of work that is not retried any more, as after a leader change."""
         problems = self.archive.problems
-        if own := {
-            work
-            for work in problems
-            if work.startswith((UPLOADING, TRIMMING, REMOVING, MERGING, CHECKING, RESTORING))
-        }:
-            for work in own - {
-                work
-                for tiered_state in self._tiered_states.values()
-                for kind in tiered_state.retries
-                for work in (kind, f"{kind} ({tiered_state.name})")
-            }:
-                del problems[work]
+        failed = {work for work in problems if work.startswith(REPLICA_WORK)}
+        if not failed:
+            return
+        retried: set[str] = set()
+        for tiered_state in self._tiered_states.values():
+            for kind in tiered_state.retries:
+                retried.update((kind, _work_on(kind, tiered_state)))
+        for work in failed - retried:
+            del problems[work]
 
     async def _trim(self, tiered_state: TieredReplicaState) -> None:
-        """Delete local segments, but not while the archive is out of reach: it may be lost."""
+        """Delete the local segments that are beyond the local retention, and in the archive.
+
+        Nothing is deleted while the archive is unreachable, because it may be lost.
+        """
         archive = self.archive
         log = tiered_state.partition.log
-        await (
-            archive.claim.require_archive()
-            if archive.settings.archive_read_only
-            else archive.claim.confirm()
-        )
-        # If it changes after the sync, tiering may have been off, and segments may have been
-        # marked.
+        if archive.settings.archive_read_only:
+            await archive.claim.require_archive()
+        else:
+            await archive.claim.confirm()
+        # Note the config before the sync. If it changes later, tiered storage may have been off
+        # meanwhile, and segments may have been marked for deletion.
         config = log.config
-        # If this is a new archive, the catalog must not have the segments of the lost one.
+        # Sync after the confirmation. If this is a new archive, the catalog must not list the
+        # segments of the lost one.
         await archive.topic.sync()
 
         def may_trim() -> bool:
@@ -403,13 +430,15 @@ class ArchiveManager:
         def is_archived() -> bool:
             return may_trim() and tiered_state.holders_of_oldest(archive.topic.catalog) == checked
 
-        if tiered_state.is_blocked(
-            archive.topic.catalog, archive.clock
-        ) and not await self._leader_has(tiered_state, tiered_state.copied_end):
+        is_blocked = tiered_state.is_blocked(archive.topic.catalog, archive.clock)
+        if is_blocked and not await self._leader_has(tiered_state, tiered_state.copied_end):
             raise Incomplete(
                 f"the archive lacks offset {tiered_state.copied_end} of {tiered_state.name}. "
                 f"Let broker {archive.settings.node_id} lead, which has it"
             )
+
+        # For each local segment, first check in the store the remote segments that have its
+        # records. Then delete it, if the catalog still names exactly the checked ones.
         checked = None
         while True:
             await self._trims.wait()
@@ -424,17 +453,16 @@ class ArchiveManager:
     async def _leader_has(self, tiered_state: TieredReplicaState, offset: Offset) -> bool:
         """Return True if the leader says that it has this offset on its disk.
 
-        Then it fills the gap itself.
+        Such a leader fills the gap in the archive itself.
         """
-        topic, index = (
-            self._metadata.image.topics.get(tiered_state.name.topic),
-            tiered_state.name.partition,
-        )
+        topic = self._metadata.image.topics.get(tiered_state.name.topic)
+        index = tiered_state.name.partition
         with suppress(RaftlogError):
             if topic is not None and topic.topic_id == tiered_state.name.topic_id:
-                return (
-                    await self.archive.topic.offsets(topic, [index], EARLIEST_LOCAL_TIMESTAMP_MS)
-                )[index] <= offset
+                starts = await self.archive.topic.offsets(
+                    topic, [index], EARLIEST_LOCAL_TIMESTAMP_MS
+                )
+                return starts[index] <= offset
         return False
 
     def _is_hosted(self, partition: Partition) -> bool:
@@ -453,14 +481,12 @@ class ArchiveManager:
         tiered_state: TieredReplicaState,
         work: Callable[[TieredReplicaState], Awaitable[None]],
     ) -> None:
-        """Begin a kind of work for a partition, unless it is under way, or has failed a moment ago."""
-        if (kind, tiered_state) not in self._busy and tiered_state.retries.get(kind, (0, 0))[
-            1
-        ] <= self.archive.clock.monotonic_ms():
+        """Start one kind of work for a replica, unless it is running or backing off."""
+        if (kind, tiered_state) in self._busy:
+            return
+        if tiered_state.retries.get(kind, NO_RETRY).due_ms <= self.archive.clock.monotonic_ms():
             self._busy.add((kind, tiered_state))
-            self._work.spawn(
-                self._do(kind, tiered_state, work), name=f"{kind} ({tiered_state.name})"
-            )
+            self._work.spawn(self._do(kind, tiered_state, work), name=_work_on(kind, tiered_state))
 
     async def _do(
         self,
@@ -468,22 +494,21 @@ class ArchiveManager:
         tiered_state: TieredReplicaState,
         work: Callable[[TieredReplicaState], Awaitable[None]],
     ) -> None:
+        """Run the work, report its outcome, and set the time of the next attempt."""
         archive = self.archive
         log = tiered_state.partition.log
-        failure_count = tiered_state.retries.get(kind, (0, 0))[0] + 1
+        # The attempt counts as a failure until it has succeeded.
+        failure_count = tiered_state.retries.get(kind, NO_RETRY).failure_count + 1
         try:
             await work(tiered_state)
             failure_count = 0
             archive.succeeded(kind)
-            archive.succeeded(f"{kind} ({tiered_state.name})")
+            archive.succeeded(_work_on(kind, tiered_state))
         except StoreError as error:
             if failure_count > QUIET_FAILURES:
-                archive.failed(
-                    f"{kind} ({tiered_state.name})" if isinstance(error, Incomplete) else kind,
-                    error,
-                )
+                self._report_failure(kind, tiered_state, error)
         except CorruptMessage as error:
-            archive.log_damaged(f"{kind} ({tiered_state.name})", error)
+            archive.log_damaged(_work_on(kind, tiered_state), error)
         except (StorageError, KafkaStorageError) as error:
             if tiered_state.partition.log is log:
                 self._disk_failed(tiered_state.partition, error)
@@ -491,4 +516,19 @@ class ArchiveManager:
             archive.unexpected.note(kind, error)
         finally:
             self._busy.discard((kind, tiered_state))
-            tiered_state.retries[kind] = (failure_count, archive.retry_ms(failure_count))
+            tiered_state.retries[kind] = Retry(failure_count, archive.retry_ms(failure_count))
+
+    def _report_failure(
+        self, kind: str, tiered_state: TieredReplicaState, error: StoreError
+    ) -> None:
+        """Report missing objects for each partition, and other errors once for all partitions."""
+        if isinstance(error, Incomplete):
+            self.archive.failed(_work_on(kind, tiered_state), error, kind=problem_kinds.PARTITION)
+        elif kind == RESTORING:
+            self.archive.failed(kind, error, kind=problem_kinds.PARTITION)
+        else:
+            self.archive.failed(kind, error)
+
+
+def _work_on(kind: str, tiered_state: TieredReplicaState) -> str:
+    return f"{kind} ({tiered_state.name})"

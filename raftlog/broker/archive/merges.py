@@ -1,10 +1,14 @@
-"""A leader merges the small remote segments of its partition.
+"""The leader merges the small remote segments of its partition.
 
-`core/archive/merging.py` chooses them.
+`core/archive/merging.py` chooses a run of segments, which are called the sources. A source is
+deleted only when the merged segment is known to have its records:
 
-The sources are read from the archive, because their records may have left the disk. They are
-deleted after a grace time, in which restores and other brokers may still read them, and only after
-the merged segment was read back. Each step follows from the catalog, so a new leader continues.
+1. Read the sources from the archive, because their records may have left the disk.
+2. Upload the merged segment like any other.
+3. Wait for a grace time, in which restores and other brokers may still read the sources.
+4. Read the merged segment back, and then delete the sources.
+
+The next step always follows from the catalog, so a new leader continues the work.
 """
 
 from __future__ import annotations
@@ -51,10 +55,10 @@ class Merges:
         return state.searched != self._basis(tiered_state)
 
     def _state_of(self, tiered_state: TieredReplicaState) -> MergeState | None:
-        """Return None unless this broker leads the partition, and may merge its segments.
+        """Return the state of merging, or None if this broker may not merge the partition.
 
-        Brokers of earlier releases do not expect that segments are replaced. Merging came with
-        the moments, so it waits until all brokers record those.
+        Brokers of earlier releases do not expect segments to be replaced. Each release that records
+        moments does, so merging waits until all brokers record moments.
         """
         leading = tiered_state.partition.leading
         config = tiered_state.partition.log.config
@@ -78,7 +82,8 @@ class Merges:
     async def step(self, tiered_state: TieredReplicaState) -> None:
         """Merge one run, begin the grace time of its sources, or delete them. Raises StoreError.
 
-        Call it only if `is_due`, which is what waits for the end of the grace time.
+        Call this only if `is_due` is true, because only that method waits for the end of the grace
+        time.
         """
         archive = self._archive
         state = self._state_of(tiered_state)
@@ -117,7 +122,8 @@ class Merges:
         async with self._searching:
             await others_run()
             step = await in_slices(search)
-        # Until then, a new leader takes the last segments of its predecessor for unusable.
+        # A new leader's high watermark may be too low at first, so that the last segments only seem
+        # unusable. They must be searched again.
         if tiered_state.partition.high_watermark >= state.leading.epoch_start_offset:
             state.settled_offset = step.settled_offset
         return step
@@ -125,13 +131,9 @@ class Merges:
     def _is_usable(
         self, tiered_state: TieredReplicaState, state: MergeState, segment: RemoteSegment
     ) -> bool:
-        """Return True if a segment has committed records of this leader's log, and is not being
-        deleted.
-        """
-        partition, remote = (
-            tiered_state.partition,
-            self._archive.topic.catalog.of(tiered_state.name),
-        )
+        """Return True if a segment has committed records of this log, and is not being deleted."""
+        partition = tiered_state.partition
+        remote = self._archive.topic.catalog.of(tiered_state.name)
         last_offset = segment.end_offset - 1
         return (
             self._state_of(tiered_state) is state
@@ -151,10 +153,11 @@ class Merges:
         await archive.claim.confirm()
         with archive.pace.uploading():
             joined = await self._join(tiered_state, state, sources)
+            # During the read, sources may have been deleted, or the leadership may have ended.
             await archive.topic.sync()
-            if joined is None or not all(
-                self._is_usable(tiered_state, state, each) for each in sources
-            ):
+            if joined is None:
+                return
+            if not all(self._is_usable(tiered_state, state, each) for each in sources):
                 return
             segment = merged_segment(sources, random_bytes=archive.random.randbytes(16))
             state.uploading_id = segment.id
@@ -182,6 +185,7 @@ class Merges:
                     with self._files.checking(source, LOG):
                         await in_slices(joined.add(indexes, blocks), self._archive.pace.pause)
                 except (ObjectDamaged, ObjectMissing):  # The read has reported it.
+                    # On a drive that is not mounted, all objects seem to be missing.
                     await self._archive.claim.require_archive()
                     state.unreadable.add(source.segment.id)
                     return None
@@ -211,10 +215,8 @@ class Merges:
             await archive.topic.append(name, [finished])
         finally:
             # A later leader may have deleted it before its objects were written.
-            is_deleted = catalog.of(name).state_of(segment.id) in (
-                None,
-                SegmentState.DELETE_STARTED,
-            )
+            segment_state = catalog.of(name).state_of(segment.id)
+            is_deleted = segment_state in (None, SegmentState.DELETE_STARTED)
             if is_deleted and archive.topic.catalog is catalog:
                 await archive.claim.confirm()
                 await archive.delete_segments([key])
@@ -251,6 +253,7 @@ class Merges:
         state.written = None
 
     async def _is_whole(self, source: Source) -> bool:
+        """Return True if all objects of a segment can be read from the store, past the cache."""
         self._files.forget(source)
         with suppress(ObjectDamaged, ObjectMissing):
             await self._files.indexes(source)
@@ -269,7 +272,7 @@ class Merges:
     ) -> None:
         """Keep the sources of a damaged merged segment.
 
-        It goes if they still have all its records.
+        The merged segment is marked for deletion if the sources still have all its records.
         """
         state.written = None
         if sum(source.size_bytes for source in sources) == merged.size_bytes:

@@ -1,8 +1,10 @@
-"""Reads and writes `__remote_log_metadata`, the authority on remote segments, as a client of its
-leaders.
+"""Reads and writes `__remote_log_metadata`, as a client of that topic's leaders.
 
-Each broker reads all of it into its catalog. So a follower knows what it may delete, and can lead
-at once.
+The topic is the authority on which remote segments exist. Each broker reads all of it into its
+catalog. So a follower knows which local segments it may delete, and can become the leader at once.
+
+The catalog changes only by reading committed records, even after this broker's own writes. If the
+topic turns out to lack records that the catalog was built from, the catalog is built again.
 """
 
 from __future__ import annotations
@@ -39,8 +41,10 @@ logger = logging.getLogger("raftlog.broker.tiering.metadata_topic")
 
 
 class MetadataTopic:
-    """`catalog` may be out of date until `sync` has returned, and is replaced if the topic has lost
-    records.
+    """The topic `__remote_log_metadata`, and the catalog that is read from it.
+
+    `catalog` may be out of date until `sync` has returned. It is replaced by a new object if the
+    topic has lost records.
     """
 
     def __init__(
@@ -60,9 +64,9 @@ class MetadataTopic:
         self._auto_topics = auto_topics
         self._unexpected = unexpected
         self._is_snapshot_read = self._is_archive_asked = False
-        # The leaders that are known to have the records of the catalog.
+        # For each partition, the leader epoch that is known to have the records of the catalog.
         self._compared: dict[int, LeaderEpoch] = {}
-        # The sync that has not begun yet. Its result is its error.
+        # The sync that has not begun yet. Its result is the text of its error, or None.
         self._next: asyncio.Future[str | None] | None = None
         self._reading = OccasionalWork(self._serve_syncs, f"reading {REMOTE_METADATA_TOPIC}")
 
@@ -80,9 +84,9 @@ class MetadataTopic:
         return self.catalog
 
     async def _serve_syncs(self) -> None:
-        """Read the topic once for all who have asked before.
+        """Read the topic once for all callers of `sync` that are waiting.
 
-        It goes on if they give up, so that a later request finds it done.
+        The read continues if they are cancelled, so that a later call finds the work done.
         """
         while (asked := self._next) is not None:
             self._next = None
@@ -97,16 +101,16 @@ class MetadataTopic:
             finally:
                 asked.set_result(problem or None)
 
-    async def append(self, name: ArchiveName, news: Sequence[records.RemoteRecord]) -> Catalog:
+    async def append(self, name: ArchiveName, changes: Sequence[records.RemoteRecord]) -> Catalog:
         """Commit records about one partition, and return the catalog with them.
 
-        Raises StoreError; then they may still be committed.
+        Raises StoreError. Even then, the records may be committed, now or later.
         """
         now_ms = self._clock.wall_ms()
         batch = encode_batch(
             [
                 Record(number, now_ms, None, records.encode(record))
-                for number, record in enumerate(news)
+                for number, record in enumerate(changes)
             ]
         )
         try:
@@ -123,11 +127,8 @@ class MetadataTopic:
                 "timeout": REQUEST_TIMEOUT_MS,
                 "topic_data": [data],
             }
-            _check(
-                (await self._request(_leader(topic, index), ApiKey.PRODUCE, fields))
-                .responses[0]
-                .partition_responses[0]
-            )
+            response = await self._request(_leader(topic, index), ApiKey.PRODUCE, fields)
+            _check(response.responses[0].partition_responses[0])
         except RaftlogError as error:
             raise StoreError(f"{REMOTE_METADATA_TOPIC} can't be written: {error}") from None
         return await self.sync()
@@ -153,18 +154,28 @@ class MetadataTopic:
             self._begin_again(topic)
         ends = await self.offsets(topic, list(topic.partitions), LATEST_TIMESTAMP_MS)
         if not self._is_archive_asked:
-            found = await self.snapshots.download(self.catalog, record_count=sum(ends.values()))
-            if found is not None and all(
-                [await self._has_batch(topic, *each) for each in found.positions.items()]
-            ):
-                self.catalog = found
+            await self._download_snapshot(topic, record_count=sum(ends.values()))
             self._is_archive_asked = True
-        while not all(
-            [await self._read(topic, index, end_offset) for index, end_offset in ends.items()]
-        ):
+
+        while True:
+            results = [await self._read(topic, index, end) for index, end in ends.items()]
+            if all(results):
+                break
             self._begin_again(topic)
         if self.snapshots.is_due(self.catalog):
             await self.snapshots.save(self.catalog)
+
+    async def _download_snapshot(self, topic: Topic, *, record_count: int) -> None:
+        """Use the archive's snapshot of the catalog, if it is ahead and matches the topic."""
+        found = await self.snapshots.download(self.catalog, record_count=record_count)
+        if found is None:
+            return
+        matches = [
+            await self._has_batch(topic, index, position)
+            for index, position in found.positions.items()
+        ]
+        if all(matches):
+            self.catalog = found
 
     def _begin_again(self, topic: Topic) -> None:
         if self.catalog.positions:
@@ -179,10 +190,10 @@ class MetadataTopic:
     async def offsets(
         self, topic: Topic, indexes: Sequence[int], timestamp_ms: int
     ) -> dict[int, Offset]:
-        """Ask the leaders of any topic.
+        """Send ListOffsets to the leaders of some partitions of any topic.
 
-        A new one refuses to name the end until its high watermark has all that its predecessor
-        committed.
+        A new leader refuses to name the end offset until its high watermark covers everything that
+        its predecessor committed.
         """
         asked: dict[NodeId, list[dict[str, int]]] = defaultdict(list)
         for index in indexes:
@@ -199,9 +210,8 @@ class MetadataTopic:
                 "isolation_level": 0,
                 "topics": [{"name": topic.name, "partitions": items}],
             }
-            for found in (
-                (await self._request(node_id, ApiKey.LIST_OFFSETS, fields)).topics[0].partitions
-            ):
+            response = await self._request(node_id, ApiKey.LIST_OFFSETS, fields)
+            for found in response.topics[0].partitions:
                 offsets[found.partition_index] = _check(found).offset
         return offsets
 
@@ -215,22 +225,17 @@ class MetadataTopic:
         }
         item |= {"fetch_offset": position.offset, "last_fetched_epoch": position.epoch}
         fields = {"max_wait": 0, "min_bytes": 0, "max_bytes": size_bytes_max, "isolation_level": 0}
-        # A field of older versions would make this node load all their schemas.
+        # Name the topic only by its id. A field of older versions would load all their schemas.
         topics = [{"topic_id": topic.topic_id, "partitions": [item]}]
-        return (
-            _check(
-                await self._request(
-                    _leader(topic, index), ApiKey.FETCH, {**fields, "topics": topics}
-                )
-            )
-            .responses[0]
-            .partitions[0]
+        response = await self._request(
+            _leader(topic, index), ApiKey.FETCH, {**fields, "topics": topics}
         )
+        return _check(response).responses[0].partitions[0]
 
     async def _has_batch(self, topic: Topic, index: int, position: Position) -> bool:
-        """Return True if a partition has the last batch of a position.
+        """Return True if a partition has the batch that ends at a position.
 
-        A copy of this cluster has the same epochs, but other batches.
+        The CRC is compared, because a clone of this cluster has the same epochs but other batches.
         """
         if index not in topic.partitions:
             return False
@@ -261,9 +266,11 @@ class MetadataTopic:
                 error,
             )
 
-        while (
-            position := self.catalog.positions.get(index, Position())
-        ).offset < end_offset or self._compared.get(index) != leader_epoch:
+        while True:
+            position = self.catalog.positions.get(index, Position())
+            # Fetch at least once from each new leader. Its answer shows if its log has diverged.
+            if position.offset >= end_offset and self._compared.get(index) == leader_epoch:
+                return True
             found = await self._fetch(topic, index, position)
             if found.error_code == ErrorCode.offset_out_of_range:
                 start_offset = (await self.offsets(topic, [index], EARLIEST_TIMESTAMP_MS))[index]
@@ -279,7 +286,6 @@ class MetadataTopic:
                 raise StoreError(f"partition {index} ends before offset {end_offset}")
             self._compared[index] = leader_epoch
             await in_slices(self.catalog.read(index, found.records or b"", ignored=ignored))
-        return True
 
     async def close(self) -> None:
         """Close the connections, and save the catalog. Nothing else may use it any more."""

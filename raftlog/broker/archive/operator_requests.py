@@ -1,4 +1,7 @@
-"""Does what the commands ask for with the questions and orders of `protocol/archive_questions.py`."""
+"""Dispatches the questions and orders that commands send to a broker about the archive.
+
+`protocol/archive_questions.py` defines them.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ from raftlog.protocol.archive_questions import Answer
 
 
 class OperatorRequests:
-    """A question changes nothing, because a client needs only the right to describe for it."""
+    """Answers questions, and carries out orders.
+
+    A question must change nothing, because a client needs only the right to describe to ask it.
+    """
 
     def __init__(
         self,

@@ -10,23 +10,24 @@ from typing import Final
 from raftlog.environment import Clock
 
 REST_S: Final = 0.001  # The shortest time that all event loops can wait.
-STEP_MS: Final = 100  # After each such time of work, one more slice runs between two rests.
-# After so much work, no upload rests, and together they get up to as much of the loop's time as the
-# clients.
+STEP_MS: Final = 100  # For each such time of work, one more slice runs between two rests.
+# After this much work, uploads are behind. They stop resting, and together get up to as much of the
+# event loop's time as the clients.
 BEHIND_MS: Final = 2000
-# A break makes up for so many times as much work. So a steady load is uploaded in two thirds of the
+# Idle time cancels this many times as much work. So a steady load is uploaded in two thirds of the
 # time.
 BREAK_FACTOR: Final = 2
 SLICES_PER_MS: Final = 10
-SHARE_MS_MAX: Final = 3  # In one turn of the event loop.
+SHARE_MS_MAX: Final = 3  # The most that uploads get in one turn of the event loop.
 
 
 class Pace:
-    """All uploads of a broker share one.
+    """Limits the CPU time of uploads. All uploads of a broker share one object.
 
-    They get one slice in a turn of the event loop, and rests that leave the core to others.
+    Together they get one slice of work in each turn of the event loop, and rest between slices to
+    leave the core to other processes.
 
-    The rests become rarer while there is work, and more frequent after a break. So uploads are as
+    The rests become rarer while there is work, and more frequent after idle time. So uploads are as
     slow as they can be without falling behind.
     """
 
@@ -35,7 +36,10 @@ class Pace:
         self._is_urgent = is_urgent
         self._turn = asyncio.Lock()
         self._noted_ms = clock.monotonic_ms()
-        self._busy_ms = self._slice_count = self._upload_count = self._share_count = 0
+        self._busy_ms = 0  # Grows while any upload runs, and shrinks otherwise.
+        self._slice_count = 0  # Since the last rest.
+        self._upload_count = 0
+        self._share_count = 0  # The slices that may still run in this turn of the event loop.
 
     @contextmanager
     def uploading(self) -> Iterator[None]:
@@ -57,6 +61,7 @@ class Pace:
             return
         async with self._turn:  # The other uploads wait, so that they do not count as clients.
             if is_behind:
+                # Measure how long the other tasks take in one turn, and take as much time.
                 began_ms = self._note_time()
                 await asyncio.sleep(0)
                 self._share_count = SLICES_PER_MS * min(self._note_time() - began_ms, SHARE_MS_MAX)
@@ -70,9 +75,8 @@ class Pace:
         now_ms = self._clock.monotonic_ms()
         passed_ms = now_ms - self._noted_ms
         self._noted_ms = now_ms
-        self._busy_ms = (
-            min(self._busy_ms + passed_ms, BEHIND_MS)
-            if self._upload_count
-            else max(self._busy_ms - BREAK_FACTOR * passed_ms, 0)
-        )
+        if self._upload_count:
+            self._busy_ms = min(self._busy_ms + passed_ms, BEHIND_MS)
+        else:
+            self._busy_ms = max(self._busy_ms - BREAK_FACTOR * passed_ms, 0)
         return now_ms

@@ -1,6 +1,6 @@
-"""How one partition that this broker leads gets into the archive, and how far it is there.
+"""Tracks how much of a partition that this broker leads is archived, and how long records wait.
 
-Nothing here needs the store or the catalog.
+Nothing here sends a request to the store, or reads the catalog.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from raftlog.ids import INTERNAL_TOPICS, Offset, TopicName
 class Mode(enum.Enum):
     """How new records get into the archive."""
 
-    TIERED = enum.auto()
-    COPIED = enum.auto()
-    EXCLUDED = enum.auto()
+    TIERED = enum.auto()  # As remote segments. See `uploads.py`.
+    COPIED = enum.auto()  # As a backup. See `partition_backup.py`.
+    EXCLUDED = enum.auto()  # Not at all, because of `archive.exclude.topics`.
 
 
 class Recorded(NamedTuple):
-    """A partition as the newest moment has it."""
+    """A partition's offsets, and the head of its backup, in the newest moment."""
 
     start_offset: Offset
     end_offset: Offset
@@ -41,8 +41,9 @@ class Recorded(NamedTuple):
 
 
 def is_excluded(topic: TopicName, settings: Settings) -> bool:
-    """Only its exact name excludes a topic of coordinators or of schemas, so that `*` leaves those
-    in the archive.
+    """Return True if `archive.exclude.topics` matches a topic.
+
+    Internal topics and schema topics match only by their exact names, so `*` does not exclude them.
     """
     if topic in INTERNAL_TOPICS or topic in settings.archive_schemas_topics:
         return topic in settings.archive_exclude_topics
@@ -54,19 +55,22 @@ def is_excluded(topic: TopicName, settings: Settings) -> bool:
 
 @lru_cache(maxsize=4)
 def _with_literals(patterns: tuple[str, ...]) -> list[tuple[str, str]]:
-    """Return each pattern with a string that all its matches contain.
+    """Return each pattern with a substring that all its matches contain.
 
-    Compiling 3,000 patterns instead held the event loop for 100 ms.
+    The substring is a cheap filter. Compiling 3,000 patterns blocked the event loop for 100 ms.
     """
-    return [
-        (max(re.split("[*?]", pattern.partition("[")[0]), key=len), pattern) for pattern in patterns
-    ]
+    return [(_longest_literal(pattern), pattern) for pattern in patterns]
+
+
+def _longest_literal(pattern: str) -> str:
+    before_brackets, _, _ = pattern.partition("[")
+    return max(re.split("[*?]", before_brackets), key=len)
 
 
 class PartitionProgress:
-    """A partition in one leader epoch.
+    """The progress of one partition during one leader epoch of this broker.
 
-    `assumed_ms` is the wall time since when the records from before are taken to have waited.
+    If the age of the waiting records is unknown, it is counted from the wall time `assumed_ms`.
     """
 
     def __init__(
@@ -82,7 +86,7 @@ class PartitionProgress:
         self.partition = partition
         self.leading = partition.leading
         self.name = archive_name(partition)
-        # The head of its copy, if the copy is whole and part of this log.
+        # The head of the backup, if the backup is complete and matches this log.
         self.head: Head | None = None
         self.reported_start: Offset = 0  # A restore knows that the records below it were deleted.
         self.recorded: Recorded | None = None  # None until a moment has this leader's cut.
@@ -96,19 +100,20 @@ class PartitionProgress:
         self._elected_ms = archive.clock.wall_ms() - (
             archive.clock.monotonic_ms() - self.leading.elected_ms
         )
-        self._sure_ms = 0  # The last wall time at which no other broker can have led.
-        # The last monotonic time at which the partition was as `recorded`.
+        self._sure_ms = 0  # The last wall time at which `is_sure` was true.
+        # The last monotonic time at which the partition's offsets were those of `recorded`.
         self._unchanged_ms = self.leading.elected_ms
         self._settings: Settings | None = None
         self._is_excluded = False
 
     @property
     def is_current(self) -> bool:
+        """True until this leader epoch ends on this broker."""
         return self.partition.leading is self.leading
 
     @property
     def is_sure(self) -> bool:
-        """True if no other broker can lead by now."""
+        """True if this broker is sure that it still leads: it is not cut off from controllers."""
         return self.is_current and not self._replicas.is_cut_off
 
     @property
@@ -117,16 +122,18 @@ class PartitionProgress:
 
     @property
     def mode(self) -> Mode:
-        """Schemas are copied even if they are tiered, because the other uploads wait for that copy."""
+        """How new records of this partition get into the archive.
+
+        Schema topics get a backup even if they are tiered, because other uploads wait for that
+        backup.
+        """
         config = self.partition.log.config
         settings = self._archive.settings
         if settings is not self._settings:
-            self._settings, self._is_excluded = settings, is_excluded(self.name.topic, settings)
-        if (
-            config.remote_storage_enable
-            and not config.remote_log_copy_disable
-            and (self._is_excluded or not self.has_schemas)
-        ):
+            self._settings = settings
+            self._is_excluded = is_excluded(self.name.topic, settings)
+        uploads_segments = config.remote_storage_enable and not config.remote_log_copy_disable
+        if uploads_segments and (self._is_excluded or not self.has_schemas):
             return Mode.TIERED
         return Mode.EXCLUDED if self._is_excluded else Mode.COPIED
 
@@ -145,12 +152,11 @@ class PartitionProgress:
 
     @property
     def copied_end(self) -> Offset:
+        """The end offset of the backup, or 0 if there is no usable one."""
         return 0 if self.head is None else self.head.end_offset
 
     def tiered_end(self) -> Offset:
-        """Return the offset below which all records are deleted or in remote segments, as far as is
-        known.
-        """
+        """Return the offset below which all records are deleted or in known remote segments."""
         tiered_state = self.tiered_state
         return max(
             self.partition.log.log_start_offset,
@@ -158,6 +164,7 @@ class PartitionProgress:
         )
 
     def archived_end(self) -> Offset:
+        """Return the end offset in the archive, whether in remote segments or in the backup."""
         return max(self.tiered_end(), self.copied_end)
 
     @property
@@ -172,7 +179,7 @@ class PartitionProgress:
         )
 
     def note_time(self) -> None:
-        """Note how far the log is now."""
+        """Note the high watermark at this time, to know later how long its records have waited."""
         now_ms = self._archive.clock.wall_ms()
         if self.is_current:
             self.committed.note(self.leading.high_watermark, now_ms=now_ms)
@@ -180,15 +187,16 @@ class PartitionProgress:
             self._sure_ms = now_ms
 
     def complete_ms(self, end_offset: Offset) -> int:
-        """Return the last known wall time at which no leader had committed a record from
-        `end_offset` on, or 0.
+        """Return the last wall time at which the records below `end_offset` were all there were.
+
+        No leader had committed a later record by then. Return 0 if no such time is known.
         """
-        since_ms = (
-            (self.committed.since_ms(end_offset) or self._elected_ms)
-            if end_offset >= self.leading.epoch_start_offset
-            else 0
-        )
-        return max(min(since_ms, self._sure_ms), 0 if self.head is None else self.head.complete_ms)
+        since_ms = 0
+        if end_offset >= self.leading.epoch_start_offset:
+            since_ms = self.committed.since_ms(end_offset) or self._elected_ms
+        head_ms = 0 if self.head is None else self.head.complete_ms
+        # After `_sure_ms`, another leader may have committed records.
+        return max(min(since_ms, self._sure_ms), head_ms)
 
     def unarchived_ms_max(self) -> int | None:
         """Return for how long committed records have been waiting for the archive, at most.
@@ -199,9 +207,9 @@ class PartitionProgress:
         tiered_state = self.tiered_state
         if self.is_outdated:
             return None
-        if self.is_sure and end_offset >= max(
-            self.partition.high_watermark, self.leading.epoch_start_offset
-        ):
+        # A former leader may have committed records up to the start of this epoch.
+        committed_end = max(self.partition.high_watermark, self.leading.epoch_start_offset)
+        if self.is_sure and end_offset >= committed_end:
             return 0
         since_ms = max(
             self.complete_ms(end_offset),
@@ -210,19 +218,16 @@ class PartitionProgress:
         return max(1, self._archive.clock.wall_ms() - since_ms) if since_ms else None
 
     def unarchived_ms(self) -> int:
-        """Return that time, or an estimate if it is unknown."""
+        """Return `unarchived_ms_max`, or an estimate if that is unknown."""
         known_ms = self.unarchived_ms_max()
-        return (
-            max(1, self._archive.clock.wall_ms() - self._assumed_ms)
-            if known_ms is None
-            else known_ms
-        )
+        if known_ms is not None:
+            return known_ms
+        return max(1, self._archive.clock.wall_ms() - self._assumed_ms)
 
     def is_held(self) -> bool:
-        """Return True if the waiting records of a tiered partition are late only because of
-        transactions.
+        """Return True if only transactions make the records of a tiered partition late.
 
-        After their end, the upload has one interval.
+        After a transaction ends, the upload has one interval before it counts as late by itself.
         """
         archive = self._archive
         tiered_state = self.tiered_state
@@ -242,9 +247,7 @@ class PartitionProgress:
         self._unchanged_ms = at_ms
 
     def unrecorded_ms(self) -> int:
-        """Return for how long a change of the start or the end has been waiting for a moment, at
-        most.
-        """
+        """Return the longest time that a new start or end offset may have waited for a moment."""
         now_ms = self._archive.clock.monotonic_ms()
         recorded = self.recorded
         offsets = (self.partition.log.earliest_offset, self.partition.high_watermark)
@@ -257,9 +260,9 @@ class PartitionProgress:
         return max(1, now_ms - self._unchanged_ms)
 
     def bytes_from(self, offset: Offset) -> int:
-        """Return about how many bytes the log has from an offset on.
+        """Estimate how many bytes the log has from an offset on.
 
-        The records of a segment are taken to have one size.
+        The estimate assumes that all records of a segment have the same size.
         """
         log = self.partition.log
         first, *later = log.segments.from_offset(offset)

@@ -1,4 +1,4 @@
-"""Remembers what the previews of `--free` have shown, so that an order gives up nothing else."""
+"""Remembers what the previews of `--free` have shown, so that an order deletes nothing else."""
 
 from __future__ import annotations
 
@@ -18,28 +18,29 @@ PREVIEWS_MAX: Final = 8  # A broker forgets the oldest one.
 
 @dataclass(kw_only=True)
 class Shown:
-    """What one broker has offered to give up, besides the moments before `newest_moment`."""
+    """What one broker has offered to delete, besides the moments before `newest_moment`."""
 
     newest_moment: MomentId | None
     metadata_stamp: state.Stamp  # The broker's metadata had this stamp at the preview.
     deletions: dict[TopicId, state.Stamp] = field(default_factory=dict)
-    # The deleted records end here.
+    # For each partition, the offset at which the deleted records end.
     end_offsets: dict[ArchiveName, Offset] = field(default_factory=dict)
-    # These are objects of copies.
+    # For each partition, the heads and pieces of its backup.
     stamps: dict[ArchiveName, set[Stamp]] = field(default_factory=dict)
 
     def add_records(self, name: ArchiveName, end_offset: Offset) -> None:
         self.end_offsets[name] = max(end_offset, self.end_offsets.get(name, 0))
 
     def is_needed_by(self, history: History) -> bool:
-        """Return True if one of its moments may have some of these topics or records.
+        """Return True if a moment of `history` may have some of these topics or records.
 
-        `stamps` need no check. The deleted pieces among them lie below `end_offsets`, and the
-        others were needless for `newest_moment`, and so are for each later moment.
+        `stamps` need no check. The deleted pieces among them lie below `end_offsets`. The others
+        were needless for `newest_moment`, and so are needless for each later moment.
         """
         if any(history.needs_topic(deletion) for deletion in self.deletions.values()):
             return True
-        # A partition that a moment after the preview lacks was deleted, so no later one has it.
+        # If a moment from after the preview lacks a partition, it was deleted, and no later
+        # moment has it.
         may_get_partitions = history.begins_before(self.metadata_stamp)
         return any(
             history.needed_start(name, end_offset) < end_offset
@@ -54,7 +55,7 @@ class Previews:
         self._count = 0
 
     def add(self, shown: Shown, *, now_ms: int) -> str:
-        """Return the id of a new preview. The time sets it apart from those before a restart."""
+        """Remember a preview, and return its id. The time makes the id unique across restarts."""
         self._count += 1
         preview_id = f"{now_ms}-{self._count}"
         self._shown[preview_id] = shown
@@ -63,7 +64,7 @@ class Previews:
         return preview_id
 
     def get(self, preview_id: str) -> Shown:
-        """Raises InvalidRequest."""
+        """Return what a preview has shown. Raises InvalidRequest if it is forgotten."""
         if preview_id not in self._shown:
             raise InvalidRequest(
                 "This broker no longer knows what it has offered to give up. Run the command again."

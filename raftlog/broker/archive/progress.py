@@ -1,6 +1,10 @@
-"""Tells a later restore where the partitions of this broker begin, and how far they are archived.
+"""Writes progress reports, which tell a restore where partitions begin and how far they reach.
 
-See `core/archive/progress.py`.
+`core/archive/progress.py` describes the format.
+
+A partition's `reported_start` moves only after the store has a report with that start. Regular
+deletions rely on this: a restore must be able to tell deleted records from lost ones. Old reports
+are deleted only after a new one is written.
 """
 
 from __future__ import annotations
@@ -24,11 +28,11 @@ from raftlog.core.archive.progress import (
     progress_key,
 )
 from raftlog.errors import StoreError
-from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, Offset
+from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, NodeId, Offset
 
 REPORTING: Final = "writing this broker's progress to the archive"
 WRITES_PER_INTERVAL: Final = 3
-# When records were deleted, or this broker leads other partitions.
+# The rate after records were deleted, or after this broker became the leader of a partition.
 WRITES_PER_INTERVAL_MAX: Final = 60
 OBJECTS_KEPT: Final = 3
 
@@ -56,9 +60,8 @@ class ProgressWriter:
                 self._generation != archive.claim.generation
                 or 0 < self._generation < archive.claim.generation_min
             )
-            count = (
-                WRITES_PER_INTERVAL_MAX if self._backups.has_news or is_new else WRITES_PER_INTERVAL
-            )
+            has_news = self._backups.has_news or is_new
+            count = WRITES_PER_INTERVAL_MAX if has_news else WRITES_PER_INTERVAL
             pause_ms = archive.settings.archive_interval_ms / count - archive.look_ms
             if (
                 self._written_ms is not None
@@ -70,7 +73,7 @@ class ProgressWriter:
                 failure_count = 0
                 archive.succeeded(REPORTING)
             except StoreError as error:
-                failure_count = failure_count + 1
+                failure_count += 1
                 self._backups.has_news = True
                 if failure_count > QUIET_FAILURES:
                     archive.failed(REPORTING, error)
@@ -81,20 +84,20 @@ class ProgressWriter:
             await self.write()
 
     async def write(self) -> None:
-        """Raises StoreError."""
+        """Write a report, and delete this broker's old ones. Raises StoreError."""
         async with self._writing:
             archive = self._archive
             node_id = self._archive.settings.node_id
             self._written_ms = archive.clock.monotonic_ms()
             generation = (await archive.claim.confirm()).generation
             if generation != self._generation:
-                found = [parse_key(stored.key) async for stored in archive.store.list(PROGRESS)]
-                self._generation, self._counters = (
-                    generation,
-                    sorted(each[2] for each in found if each and each[:2] == (generation, node_id)),
-                )
+                self._counters = await self._stored_counters(generation, node_id)
+                self._generation = generation
+
+            # Clear the flag first, so that a change during the write causes another report.
             self._backups.has_news = False
-            written_ms, (entries, starts) = archive.clock.wall_ms(), await self._entries()
+            written_ms = archive.clock.wall_ms()
+            entries, starts = await self._entries()
             progress = Progress(
                 generation=generation,
                 node_id=node_id,
@@ -103,6 +106,7 @@ class ProgressWriter:
                 moment=archive.history.newest,
                 moment_holder=archive.history.holder,
             )
+            # The counter must grow even if the clock goes back.
             counter = max(progress.written_ms, 1 + max(self._counters, default=0))
             try:
                 await archive.put_checked(
@@ -112,6 +116,7 @@ class ProgressWriter:
             except StoreError:
                 self._generation = 0  # The object may be there, so the next attempt lists them.
                 raise
+
             self._counters.append(counter)
             for partition_progress, start_offset in starts.items():
                 partition_progress.reported_start = start_offset
@@ -123,6 +128,16 @@ class ProgressWriter:
                     ]
                 )
                 del self._counters[: len(old)]
+
+    async def _stored_counters(self, generation: int, node_id: NodeId) -> list[int]:
+        """Return the counters of one broker's reports of one generation, in order."""
+        counters = []
+        async for stored in self._archive.store.list(PROGRESS):
+            if (parsed := parse_key(stored.key)) is not None:
+                found_generation, found_node_id, counter = parsed
+                if (found_generation, found_node_id) == (generation, node_id):
+                    counters.append(counter)
+        return sorted(counters)
 
     async def _entries(self) -> tuple[list[Entry], dict[PartitionProgress, Offset]]:
         """Return the entries, and the starts of the partitions that this broker leads."""
@@ -138,10 +153,13 @@ class ProgressWriter:
         return entries, starts
 
     def _entry(self, partition: Partition) -> Entry | None:
-        """The replicas of a partition without a leader report its start, because the objects of its
-        last leader are deleted in time.
+        """Return what this broker reports about a partition, or None.
+
+        Normally only the leader reports. If there is no leader, the followers report the start
+        offset, because the last leader's reports are deleted after a while.
         """
-        log, (topic, index) = partition.log, partition.name
+        log = partition.log
+        topic, index = partition.name
         if (backup := self._backups.of(partition)) is not None:
             if backup.progress.mode is Mode.EXCLUDED and not log.config.remote_storage_enable:
                 return None

@@ -1,7 +1,7 @@
 """Answers the commands' questions that need the store. See `protocol/archive_questions.py`.
 
-The store may be slow or hang, so the work runs in the background, and the client asks until it is
-done.
+The store may be slow or hang. So the work runs in the background, and the client polls for the
+result.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class _Asked:
 
 
 class Questions:
-    """Each question is worked on once at a time, however many clients ask it."""
+    """The running and finished questions. All clients that ask one question share its work."""
 
     def __init__(self, archive: Archive, background: BackgroundTasks) -> None:
         self._archive = archive
@@ -56,7 +56,7 @@ class Questions:
         return True
 
     async def answer(self, question: str) -> Answer:
-        """Wait a little for the result of the work that has begun."""
+        """Return the result of a question, or a pending answer if it takes more than `WAIT_MS`."""
         asked = self._asked.get(question)
         if asked is None:
             return Answer(error="the broker knows no result. It may have been restarted")

@@ -1,24 +1,30 @@
-"""The keeper records the moments that a restore can return to, and gives up those that are older
-than `archive.history.ms`.
+"""The archive coordinator records the moments that a restore can return to.
 
-Brokers share no instant, and their clocks may differ. So a moment is an order of steps, each of
-which ends on all brokers before the next:
+It also deletes the moments that are older than `archive.history.ms`.
 
-1. PAUSE: transactions can't commit, for some milliseconds. Now each has its commit markers in all
-   its partitions, or in none. Aborts need no pause, because a restore aborts all that is open.
-2. REFERENCES: the brokers note what refers to records or removes them: the start offsets, and the
-   ends of the groups' logs. Then the keeper notes the metadata, which has the deletions of topics.
-3. RECORDS: the brokers note the ends of the other logs. A program writes its output before it
-   commits an offset or deletes its input, so these have the output for all that step 2 has.
-4. RESUME: they note the ends of the schemas, which those records use. Transactions commit again.
-5. COLLECT: they upload the records. Only then is the moment written.
+Brokers have no common clock. So a moment is defined by a sequence of steps, each of which ends on
+all brokers before the next begins:
 
-A new keeper records a moment at once. After that, one is due when a change has waited for most of
-`archive.interval.ms`, or sooner if a stopping broker or `raftlog cluster archive` asks for it.
-If a step fails, the moment is given up, and another one begins.
+1. PAUSE: transactions can't commit for some milliseconds. After this step, each transaction has its
+   commit markers in all its partitions, or in none. Aborts need no pause, because a restore aborts
+   all open transactions.
+2. REFERENCES: the brokers note everything that refers to records or removes them: the start
+   offsets, and the ends of the groups' logs. Then the coordinator notes the metadata, which has the
+   deletions of topics.
+3. RECORDS: the brokers note the ends of the other logs. An application writes its output before it
+   commits an offset or deletes its input. So these logs have the output for everything that step 2
+   has noted.
+4. RESUME: the brokers note the ends of the schema topics, which those records use. Transactions can
+   commit again.
+5. COLLECT: the brokers upload the records. Only then is the moment written.
 
-The keeper works in rounds, called looks: it gives up old moments, asks the brokers what has
-changed, and records a moment if one is due. `cuts.py` has the brokers' side.
+A new coordinator records a moment at once. After that, a moment is due when a change has waited for
+most of `archive.interval.ms`, or sooner if a stopping broker or `raftlog cluster archive` asks for
+one. If a step fails, the moment is abandoned, and another one begins.
+
+The coordinator works in rounds, which the questions between brokers call looks. In each, it deletes
+old moments, asks the brokers what has changed, and records a moment if one is due. `cuts.py` has
+the brokers' side.
 """
 
 from __future__ import annotations
@@ -57,11 +63,12 @@ from raftlog.slices import in_slices
 from raftlog.storage.archive.archived_moments import KEYS_PER_REQUEST, list_moments, read_moment
 
 RECORDING: Final = "recording a moment in the archive"
-# Of `archive.interval.ms`. It is a little less than records wait by themselves, so they are
-# uploaded once.
+# Changes wait for this share of `archive.interval.ms`. It is a little below `uploads.DUE_SHARE`, so
+# that records are uploaded once, for the moment, and not also on their own schedule.
 DUE_SHARE: Final = 0.65
 STEP_TIMEOUT_MS: Final = 5000
-COLLECT_MS_MIN: Final = 20  # Between two questions about the uploads. It grows to the usual pause.
+# The first pause between two questions about the uploads. It grows to `Archive.look_ms`.
+COLLECT_MS_MIN: Final = 20
 PARTITIONS_PER_SLICE: Final = 1000
 
 # Operators set its level by this name.
@@ -69,7 +76,7 @@ logger = logging.getLogger("raftlog.broker.tiering.recorder")
 
 
 class Recorder:
-    """Each broker has one, which records only while that broker is the keeper."""
+    """Records moments. Each broker has one, idle unless it is the archive coordinator."""
 
     def __init__(
         self,
@@ -87,17 +94,17 @@ class Recorder:
         self._moments: list[MomentId] = []  # Those in the store, the oldest first.
         self._listed_ms: int | None = None
         self._damaged: set[MomentId] = set()
-        # The generation and the metadata offset of this keeper's last moment.
+        # The generation and the metadata offset of the last moment that this broker recorded.
         self._recorded: tuple[int, Offset] | None = None
         self._recorded_id: MomentId | None = None  # The name of that moment.
         self._unchanged_ms = 0  # The last monotonic time at which that moment had the metadata.
         self._requested = asyncio.Event()
-        # The looks are numbered, so that a request can wait for one that has begun after it.
+        # The rounds are numbered, so that a request can wait for one that began after it.
         self._begun_number = self._ended_number = self._succeeded_number = 0
-        self._obstacle = ""  # Why the last look has failed.
+        self._obstacle = ""  # Why the last round failed.
 
     async def answer(self, question: Question) -> Answer:
-        """Answer another broker, or this one."""
+        """Answer a question about moments from another broker, or from this one."""
         if question.step not in (Step.REQUEST, Step.OUTCOME):
             return await self._cuts.answer(question)
         if not self._is_active():
@@ -106,30 +113,29 @@ class Recorder:
             self.request()
             return Answer(look_number=self._begun_number + 1)
         if self._ended_number < question.look_number:
-            return Answer(holder="the keeper is still at work")
+            return Answer(holder="the archive coordinator is still at work")
         return Answer(
             obstacle=self._obstacle if self._succeeded_number < question.look_number else ""
         )
 
     def request(self) -> None:
-        """If this broker is the keeper, record a moment as soon as anything has changed."""
+        """If this broker is the coordinator, record a moment at once if anything has changed."""
         if self._is_active():
             self._requested.set()
 
     async def record_now(self) -> None:
-        """Return when a moment has all that was committed on any broker before this call.
+        """Return when a moment has everything that any broker committed before this call.
 
-        It has no time limit. Raises Obstacle.
+        The wait has no time limit. Raises Obstacle.
         """
         coordinator_id = archive_coordinator_of(self._metadata.image)
         look_number = (await self._ask(coordinator_id, Question(Step.REQUEST))).look_number
-        while (  # noqa: ASYNC110
-            await self._ask(coordinator_id, Question(Step.OUTCOME, look_number=look_number))
-        ).holder:
+        question = Question(Step.OUTCOME, look_number=look_number)
+        while (await self._ask(coordinator_id, question)).holder:  # noqa: ASYNC110
             await asyncio.sleep(COLLECT_MS_MIN / 1000)
 
     def behind_ms(self) -> int:
-        """On the keeper, return for how long changes of the metadata have waited for a moment."""
+        """On the coordinator, return how long metadata changes have waited for a moment."""
         now_ms = self._archive.clock.monotonic_ms()
         if self._is_active() and not self._has_metadata():
             return max(1, now_ms - self._unchanged_ms)
@@ -140,7 +146,7 @@ class Recorder:
         return self._coordinator.is_active and self._archive.history.is_on
 
     def _has_metadata(self) -> bool:
-        """Return True if this keeper's last moment has each change of the metadata that matters."""
+        """Return True if this broker's last moment has all urgent changes of the metadata."""
         if self._recorded is None:
             return False
         generation, offset = self._recorded
@@ -168,8 +174,8 @@ class Recorder:
                 failure_count = 0
             except (Obstacle, StoreError) as error:
                 failure_count += 1
-                # The moment may have been written, or the owner of a full store may give up old
-                # ones.
+                # List the moments again. This one may have been written after all, or the operator
+                # may delete old ones from a full store.
                 self._listed_ms = None
                 self._obstacle = str(error)
                 self._held_back(self._obstacle)
@@ -187,7 +193,7 @@ class Recorder:
         self._archive.history.holder = reason
 
     async def _look(self) -> None:
-        """Give up old moments, and record one if it is due. Raises Obstacle, StoreError."""
+        """Delete old moments, and record a new one if it is due. Raises Obstacle, StoreError."""
         archive = self._archive
         is_requested = self._requested.is_set()
         self._requested.clear()
@@ -195,7 +201,8 @@ class Recorder:
         if self._recorded is not None and await self._is_last_lost(reads=is_requested):
             self._recorded = None
         waiting_ms = max(self.behind_ms(), await self._tell_brokers())
-        is_first = self._recorded is None or self._recorded[0] != archive.claim.generation
+        recorded_generation, _ = self._recorded or (None, None)
+        is_first = recorded_generation != archive.claim.generation
         is_due = waiting_ms >= DUE_SHARE * archive.settings.archive_interval_ms
         if is_first or is_due or (is_requested and waiting_ms):
             await self._record()
@@ -203,9 +210,9 @@ class Recorder:
             await self._tell_brokers()
 
     async def _is_last_lost(self, *, reads: bool) -> bool:
-        """Return True if the store has lost this keeper's last moment.
+        """Return True if the store has lost the last moment that this broker recorded.
 
-        An idle cluster would never replace it.
+        Without this check, an idle cluster would never replace that moment.
         """
         if self._recorded_id is None or self._recorded_id not in self._moments:
             return True
@@ -219,7 +226,7 @@ class Recorder:
     # --- Old moments ---
 
     async def _give_up_old(self) -> None:
-        """Delete the expired moments. Only then may the brokers delete what those have needed."""
+        """Delete the expired moments. Only then may brokers delete what those moments needed."""
         archive = self._archive
         clock = self._archive.clock
         if (
@@ -230,19 +237,18 @@ class Recorder:
             self._listed_ms = clock.monotonic_ms()
         history_ms = archive.settings.archive_history_ms
         before_ms = clock.trusted_wall_ms() - history_ms
-        old = (
-            moments_before(self._moments, before_ms, now_ms=clock.wall_ms())
-            if history_ms
-            else self._moments[:-1]
-        )
-        if old := old[:KEYS_PER_REQUEST]:
+        if history_ms:
+            expired = moments_before(self._moments, before_ms, now_ms=clock.wall_ms())
+        else:
+            expired = self._moments[:-1]
+        if old := expired[:KEYS_PER_REQUEST]:
             await archive.claim.confirm()
             await archive.store.delete([moment_id.key for moment_id in old])
             del self._moments[: len(old)]
         await self._protect_from_oldest()
 
     async def _protect_from_oldest(self) -> None:
-        """Tell `History` the oldest moment that can be read. In doubt, it keeps an earlier one."""
+        """Tell `History` the oldest readable moment. When in doubt, it keeps an earlier one."""
         archive = self._archive
         self._damaged.intersection_update(self._moments)
         for oldest in (each for each in self._moments if each not in self._damaged):
@@ -258,9 +264,9 @@ class Recorder:
                     return
 
     async def _confirm_damage(self, moment_id: MomentId) -> None:
-        """Read a moment again, because it may have been damaged on its way.
+        """Read a moment again, because it may have been damaged in transit.
 
-        Nothing is kept for one that no restore can read.
+        If it is really damaged, no restore can use it, so no records are kept for it.
         """
         try:
             await self._archive.history.begin_at(moment_id)
@@ -289,8 +295,10 @@ class Recorder:
             lambda _topic_id, _index, leader: leader != NO_NODE,
             "has no leader",
         )
-        # Otherwise its notes would be newer than this moment, and need another.
+        # Write the state first. Notes on deleted topics that are newer than this moment would make
+        # another moment necessary.
         await self._coordinator.write_changes()
+
         number = 1 + max((each.number for each in self._moments), default=0)
         moment_id = MomentId(link.generation, number, archive.clock.wall_ms())
         begun_ms = archive.clock.monotonic_ms()
@@ -298,9 +306,11 @@ class Recorder:
             image = await self._cut(moment_id)
             cuts = await self._collect(moment_id, image)
         except Obstacle:
+            # Let the brokers end their pause and release their cuts without a timeout.
             with suppress(Obstacle):
                 await self._ask_all(Question(Step.CANCEL, moment_id))
             raise
+
         await self._write(moment_id, link, image, cuts)
         self._moments = sorted([*self._moments, moment_id])
         self._recorded = (link.generation, image.offset)
@@ -311,14 +321,15 @@ class Recorder:
         """Take the first four steps, and return the metadata of the moment."""
         await self._ask_all(Question(Step.PAUSE, moment_id))
         answers = await self._ask_all(Question(Step.REFERENCES, moment_id))
-        # The metadata must have each topic that any broker knows. It may hold a program's output.
+        # The metadata must have each topic that any broker knows, because the topic may hold an
+        # application's output.
         known_offset = max(answer.metadata_offset for answer in answers)
         try:
             image = await self._metadata.wait_for(
                 lambda image: image.offset >= known_offset, timeout_ms=STEP_TIMEOUT_MS
             )
         except ApiError:
-            raise Obstacle("the keeper's metadata is out of date") from None
+            raise Obstacle("the archive coordinator's metadata is out of date") from None
         await self._ask_all(Question(Step.RECORDS, moment_id))
         await self._ask_all(Question(Step.RESUME, moment_id))
         return image
@@ -334,7 +345,7 @@ class Recorder:
             await asyncio.sleep(pause_ms / 1000)
             pause_ms = min(pause_ms * 1.25, archive.look_ms)
             if not self._is_active():
-                raise Obstacle("another broker has become the keeper")
+                raise Obstacle("another broker has become the archive coordinator")
             answers = dict(zip(waiting, await self._ask_all(question, waiting), strict=True))
             cuts += (cut for answer in answers.values() for cut in answer.cuts)
             waiting = [node_id for node_id, answer in answers.items() if answer.holder]
@@ -356,7 +367,7 @@ class Recorder:
         await self._require_all(
             image, lambda topic_id, index, _: (topic_id, index) in found, "has got another leader"
         )
-        # With the notes of the topics that were deleted before the moment.
+        # This writes the notes on the topics that were deleted before the moment.
         await self._coordinator.write_changes()
         state = await in_slices(encode_state(self._coordinator.head_of(image, link), image))
         moment = Moment(id=moment_id, metadata_offset=image.offset, state=state, cuts=cuts)
@@ -367,8 +378,9 @@ class Recorder:
     async def _require_all(
         self, image: MetadataImage, is_fine: Callable[[TopicId, int, NodeId], bool], otherwise: str
     ) -> None:
-        """Raise Obstacle unless `is_fine` accepts the topic id, the index and the leader of each
-        partition that is archived.
+        """Raise Obstacle unless `is_fine` accepts each partition that is archived.
+
+        `is_fine` gets the topic id, the partition index and the leader.
         """
         settings = self._archive.settings
         count = 0
@@ -377,10 +389,8 @@ class Recorder:
                 if name != REMOTE_METADATA_TOPIC and not is_fine(
                     topic.topic_id, index, partition.leader
                 ):
-                    is_tiered = TopicConfig.resolve(
-                        settings, image.topic_configs(name)
-                    ).remote_storage_enable
-                    if is_tiered or not is_excluded(name, settings):
+                    config = TopicConfig.resolve(settings, image.topic_configs(name))
+                    if config.remote_storage_enable or not is_excluded(name, settings):
                         raise Obstacle(f"{name}-{index} {otherwise}")
                 count += 1
                 if count % PARTITIONS_PER_SLICE == 0:
@@ -411,7 +421,7 @@ class Recorder:
         return answers
 
     async def _ask(self, node_id: NodeId, question: Question) -> Answer:
-        """Raises Obstacle."""
+        """Return one broker's answer. Raises Obstacle if it has none, or names an obstacle."""
         if node_id == self._archive.settings.node_id:
             answer = await self.answer(question)
         else:
@@ -424,6 +434,7 @@ class Recorder:
         return answer
 
     async def _ask_other(self, node_id: NodeId, question: Question) -> Answer:
+        """Send a question as a config name in DescribeConfigs. The values are the answer."""
         resource = {
             "resource_type": RESOURCE_BROKER,
             "resource_name": str(node_id),

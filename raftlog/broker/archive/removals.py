@@ -1,18 +1,27 @@
-"""A leader applies the retention to its tiered log, and deletes the remote segments that nobody
-needs.
+"""The leader applies the retention to its tiered log, and deletes needless remote segments.
 
-No object and no local segment is deleted unless, at that moment, the start of the log has passed
-its records, or another complete place has them, or the user has asked for exactly that. Three
-functions decide this, and each is asked again after the last wait before its
-deletion: `Removals.needless` for remote segments, `TieredReplicaState.may_trim` for local ones, and
-`PartitionBackup._is_replaced` for a whole copy.
+An object or a local segment is deleted only if one of these is true at that time: the log start
+offset has passed its records, another complete place has them, or the user has asked for exactly
+this deletion. Three functions decide this, and each is called again after the last wait before its
+deletion:
 
-A record in `__remote_log_metadata` may be committed long after its request has failed, and tiering
-may be on again by then. So a segment that is needless only because tiering is off is marked first,
-and its deletion starts only if the controller confirms after that commit that tiering is still off.
-This broker's own metadata may be out of date.
-A replica reads the catalog after it has seen that tiering is on, and so finds the mark. The leader
-then uploads the records again.
+- `Removals.needless` for remote segments,
+- `TieredReplicaState.may_trim` for local segments,
+- `PartitionBackup._is_replaced` for a whole backup.
+
+A deletion commits DELETE_STARTED, deletes the objects, and then commits DELETE_FINISHED.
+
+Switching tiered storage off needs more care. This broker's metadata may be out of date. And a
+record in `__remote_log_metadata` may be committed long after its request has failed, when tiered
+storage is on again. So a segment that is needless only because tiered storage is off takes these
+steps:
+
+1. The leader *marks* it in the catalog. No replica relies on a marked segment.
+2. After that commit, the controller confirms that tiered storage is still off.
+3. The deletion starts.
+
+If tiered storage is switched on again, each replica reads the catalog after it has seen that
+change, and so finds the mark. The leader then uploads the records again.
 """
 
 from __future__ import annotations
@@ -56,19 +65,17 @@ CONFIRM_TIMEOUT_MS: Final = 10_000
 
 def some_segments(remote: RemotePartition) -> list[RemoteSegment]:
     """Return the segments for one step of removing all of them."""
-    return list(
-        islice(
-            chain((segment for segment, _ in remote.unfinished.values()), remote.finished),
-            SEGMENTS_PER_STEP,
-        )
-    )
+    unfinished = (segment for segment, _ in remote.unfinished.values())
+    return list(islice(chain(unfinished, remote.finished), SEGMENTS_PER_STEP))
 
 
 def _is_replaced(
     progress: PartitionProgress, remote: RemotePartition, segment: RemoteSegment
 ) -> bool:
-    """Return True if a segment lies below the start that any restore needs, or if nothing relies on
-    it and other segments have its records.
+    """Return True if no restore needs the records of a segment from that segment.
+
+    A finished segment must lie below the needed start. For an unfinished or marked one, it is
+    enough that other segments have its records.
     """
     if remote.state_of(segment.id) is SegmentState.COPY_FINISHED and not remote.is_marked(segment):
         return segment.end_offset <= progress.needed_start
@@ -83,6 +90,8 @@ def _is_replaced(
 
 
 class Removals:
+    """The deletions of remote segments for all partitions that this broker leads."""
+
     def __init__(
         self,
         archive: Archive,
@@ -99,16 +108,16 @@ class Removals:
     async def move_start(
         self, tiered_state: TieredReplicaState, remote: RemotePartition, *, applies_retention: bool
     ) -> None:
-        """Move the start past the segments that a former leader has deleted, and past those that
-        are too old or too much.
+        """Advance the log start offset past deleted segments, and apply the retention.
+
+        The deleted segments are those that a former leader has removed. This method only moves the
+        offset. `remove_needless` deletes the objects later.
         """
         partition = tiered_state.partition
         log = tiered_state.partition.log
-        leading, config, now_ms = (
-            partition.leading,
-            log.config,
-            self._archive.clock.trusted_wall_ms(),
-        )
+        leading = partition.leading
+        config = log.config
+        now_ms = self._archive.clock.trusted_wall_ms()
         partition.advance_start(
             start_after_deletions(
                 remote,
@@ -117,6 +126,8 @@ class Removals:
                 local_start_offset=log.log_start_offset,
             )
         )
+
+        # A broker that is cut off from the controllers may have outdated configs.
         if not applies_retention or not config.deletes or self._replicas.is_cut_off:
             return
         found = remote.parts_from(
@@ -130,6 +141,8 @@ class Removals:
             await asyncio.sleep(0)
         if not parts:
             return
+
+        # Count only the local segments after the remote ones, so that no record counts twice.
         local_bytes = sum(
             segment.size_bytes
             for segment in log.segments.from_offset(parts[-1].end_offset)
@@ -138,6 +151,7 @@ class Removals:
         start_offset = await in_slices(
             start_after_retention(parts, config, local_bytes=local_bytes, now_ms=now_ms)
         )
+        # The result is void if the leadership, the log or the config changed during the waits.
         if (
             start_offset is not None
             and partition.leading is leading
@@ -152,8 +166,10 @@ class Removals:
         remote: RemotePartition,
         among: Sequence[RemoteSegment] | None = None,
     ) -> list[RemoteSegment]:
-        """Return the segments that the leader may delete now: those of `among`, or else some for
-        one step.
+        """Return the segments that the leader may delete now.
+
+        With `among`, only those segments are considered. Without it, the result is limited to one
+        step.
         """
         log = tiered_state.partition.log
         backup = self._backups.of(tiered_state.partition)
@@ -165,17 +181,13 @@ class Removals:
             return []
         progress = backup.progress
         is_on = log.config.remote_storage_enable
-        # A restore uses the segments, even unfinished ones, until the copy has caught up.
+        # A restore uses the segments, even unfinished ones, until the backup has caught up.
         if not is_on and progress.mode is Mode.COPIED:
-            end_offset = max(
-                [
-                    remote.end_offset_max,
-                    *(segment.end_offset for segment, _ in remote.unfinished.values()),
-                ]
-            )
-            if progress.reported_start < log.earliest_offset or not backup.reaches(
-                min(end_offset, log.log_end_offset)
-            ):
+            unfinished_ends = [segment.end_offset for segment, _ in remote.unfinished.values()]
+            end_offset = max([remote.end_offset_max, *unfinished_ends])
+            if progress.reported_start < log.earliest_offset:
+                return []
+            if not backup.reaches(min(end_offset, log.log_end_offset)):
                 return []
         is_off = (
             not is_on
@@ -187,6 +199,7 @@ class Removals:
             if tiered_state.merging is not None and segment.id == tiered_state.merging.uploading_id:
                 return False
             if segment.is_mark:
+                # A mark is needless once the segment that it marks is gone.
                 return remote.state_of(segment.twin_id) is None
             return is_off or _is_replaced(progress, remote, segment)
 
@@ -195,18 +208,18 @@ class Removals:
                 lambda segment: is_off or segment.start_offset < progress.needed_start,
                 remote.finished,
             )
-            found = chain(
-                remote.doubtful(), (segment for segment in early if not remote.is_marked(segment))
-            )
+            unmarked = (segment for segment in early if not remote.is_marked(segment))
+            found = chain(remote.doubtful(), unmarked)
             return list(islice(filter(is_needless, found), SEGMENTS_PER_STEP))
         return list(filter(is_needless, among))
 
     async def remove_needless(self, tiered_state: TieredReplicaState) -> None:
-        """Raises StoreError."""
+        """Delete all needless segments of a partition, step by step. Raises StoreError."""
         archive = self._archive
         while True:
             async with self._turns:
                 await archive.claim.confirm()
+                # Save the start offsets first. After a crash, no log may begin at deleted records.
                 await self._replicas.checkpoint_log_starts()
                 if not await self._remove_some(tiered_state):
                     return
@@ -219,20 +232,36 @@ class Removals:
         if (backup := self._backups.of(tiered_state.partition)) is None:
             return False
         if not config.remote_storage_enable:
+            # The backup replaces the segments, so make sure that the store still has it.
             await backup.check()
         remote = (await archive.topic.sync()).of(name)
-        if tiered_state.partition.log.config is not config or not (
-            segments := self.needless(tiered_state, remote)
-        ):
+        # The catalog must have been read after the config that the decision uses.
+        if tiered_state.partition.log.config is not config:
             return False
-        if tiered_state.pending is not None and any(
-            segment.id == tiered_state.pending.segment.id for segment in segments
-        ):
-            # A later upload needs another id, because this deletion may be late.
+        segments = self.needless(tiered_state, remote)
+        if not segments:
+            return False
+
+        pending = tiered_state.pending
+        if pending is not None and any(segment.id == pending.segment.id for segment in segments):
+            # A later upload needs another id, because this deletion may reach the store late.
             tiered_state.pending = None
         if marks := [segment for segment in segments if segment.is_mark]:
             await self.forget(name, marks)
-            return True
+        else:
+            await self._mark_or_remove(tiered_state, backup.progress, remote, segments)
+        return True
+
+    async def _mark_or_remove(
+        self,
+        tiered_state: TieredReplicaState,
+        progress: PartitionProgress,
+        remote: RemotePartition,
+        segments: list[RemoteSegment],
+    ) -> None:
+        """Delete needless segments, or only mark them if some need a mark first."""
+        archive = self._archive
+        name = tiered_state.name
 
         def is_allowed() -> bool:
             return self.needless(tiered_state, archive.topic.catalog.of(name), segments) == segments
@@ -242,35 +271,34 @@ class Removals:
             for segment in segments
             if remote.state_of(segment.id) is not SegmentState.DELETE_STARTED
         )
-        given_up = [
-            segment for segment in fresh if not _is_replaced(backup.progress, remote, segment)
-        ]
+        # These segments are needless only because tiered storage is off. They take the three steps
+        # at the top of this file.
+        given_up = [segment for segment in fresh if not _is_replaced(progress, remote, segment)]
         if not all(map(remote.is_marked, given_up)):
             await self.mark(name, given_up)
-            return True
+            return
         if given_up:
             await self._confirm_off(name)
         if is_allowed():
             await self.remove(name, segments, is_allowed=is_allowed)
-        return True
 
     async def _confirm_off(self, name: ArchiveName) -> None:
-        """Return if the active controller knows the topic as not tiered. Raises StoreError.
+        """Raise StoreError unless the active controller confirms that a topic is not tiered.
 
-        Any controller answers DescribeConfigs, even one that lags. So this validates a change that
-        is refused for a tiered topic.
+        DescribeConfigs is no proof, because any controller answers it, even one that lags. So this
+        validates a change that the controller would refuse for a tiered topic.
         """
         configs = [
             {"name": key, "config_operation": Operation.SET, "value": "false"}
             for key in ("remote.storage.enable", "remote.log.delete.on.disable")
         ]
-        fields = {
+        validation = {
             "resources": [
                 {"resource_type": RESOURCE_TOPIC, "resource_name": name.topic, "configs": configs}
             ],
             "validate_only": True,
         }
-        nothing = {
+        empty_change = {
             "resources": [
                 {"resource_type": RESOURCE_TOPIC, "resource_name": name.topic, "configs": []}
             ],
@@ -278,12 +306,11 @@ class Removals:
         }
         try:
             # A controller that was replaced can validate a change, but can't commit an empty one.
-            for each in (nothing, fields):
-                (result,) = (
-                    await self._controller.request(
-                        ApiKey.INCREMENTAL_ALTER_CONFIGS, each, timeout_ms=CONFIRM_TIMEOUT_MS
-                    )
-                ).responses
+            for fields in (empty_change, validation):
+                response = await self._controller.request(
+                    ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=CONFIRM_TIMEOUT_MS
+                )
+                (result,) = response.responses
                 if result.error_code:
                     raise error_for(result.error_code)
         except ApiError as error:
@@ -292,10 +319,9 @@ class Removals:
             ) from None
 
     async def mark(self, name: ArchiveName, segments: Sequence[RemoteSegment]) -> None:
-        """Mark at most SEGMENTS_PER_STEP segments, so that they go when other segments have their
-        records.
+        """Mark segments, so that they are deleted when other segments have their records.
 
-        Raises StoreError.
+        Pass at most SEGMENTS_PER_STEP. Raises StoreError.
         """
         remote = self._archive.topic.catalog.of(name)
         node_id = self._archive.settings.node_id
@@ -312,33 +338,37 @@ class Removals:
         *,
         is_allowed: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Delete at most SEGMENTS_PER_STEP segments.
+        """Delete at most SEGMENTS_PER_STEP segments. Raises StoreError.
 
-        No broker chooses them for a read once their objects begin to go. Raises StoreError.
+        DELETE_STARTED is committed first, so that no broker chooses them for a read while their
+        objects are deleted.
         """
         archive = self._archive
         remote = archive.topic.catalog.of(name)
-        if fresh := [
+        fresh = [
             segment
             for segment in segments
             if remote.state_of(segment.id) is not SegmentState.DELETE_STARTED
-        ]:
-            await self._note(name, fresh, SegmentState.DELETE_STARTED)
+        ]
+        if fresh:
+            await self._commit_state(name, fresh, SegmentState.DELETE_STARTED)
         await archive.claim.confirm()
+        # Ask after the last wait, because the reason for the deletion may have ended.
         if is_allowed():
             await archive.delete_segments([key_of(name, segment) for segment in segments])
-            await archive.claim.confirm()  # A drive that is not mounted has no objects either.
-            await self._note(name, segments, SegmentState.DELETE_FINISHED)
+            # Confirm again, because a deletion also succeeds on a drive that is not mounted.
+            await archive.claim.confirm()
+            await self._commit_state(name, segments, SegmentState.DELETE_FINISHED)
 
     async def forget(self, name: ArchiveName, segments: Sequence[RemoteSegment]) -> None:
         """Take at most SEGMENTS_PER_STEP segments without usable objects out of the catalog.
 
         Raises StoreError.
         """
-        await self._note(name, segments, SegmentState.DELETE_STARTED)
-        await self._note(name, segments, SegmentState.DELETE_FINISHED)
+        await self._commit_state(name, segments, SegmentState.DELETE_STARTED)
+        await self._commit_state(name, segments, SegmentState.DELETE_FINISHED)
 
-    async def _note(
+    async def _commit_state(
         self, name: ArchiveName, segments: Sequence[RemoteSegment], state: SegmentState
     ) -> None:
         node_id = self._archive.settings.node_id

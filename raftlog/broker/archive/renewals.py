@@ -1,10 +1,15 @@
-"""The keeper claims the archive for its cluster, and renews the claim regularly.
+"""The archive coordinator claims the archive for its cluster, and renews the claim regularly.
 
-`core/archive/owners.py` describes the chain of links.
+`core/archive/owners.py` describes the chain of links. A renewal first commits a random token to the
+metadata log, and then creates the next link with that token in the store. In this order, a cluster
+always has the token of each link that it has made.
 
-Each renewal makes all earlier copies of the cluster's directories strangers to the archive. After a
-start of the whole cluster the keeper can't know whether it is such a copy, so it first gives a
-running original the time to renew.
+A clone from before a renewal lacks that token, so the archive refuses it. After a start of the
+whole cluster, the coordinator can't know whether its own cluster is a clone. So it waits before its
+first renewal, and a running original renews first.
+
+This module also carries out `archive.claim=new` and `archive.claim=take`. Both begin a new
+generation of the archive.
 """
 
 from __future__ import annotations
@@ -48,6 +53,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import RESOURCE_BROKER
 from raftlog.errors import ApiError, RequestTimedOut, StoreError, error_for
 from raftlog.ids import BrokerEpoch, TopicId
+from raftlog.protocol import archive_report as problem_kinds
 from raftlog.protocol.apis import ApiKey
 from raftlog.storage.archive.archived_cluster import add_link, link_numbers, read_owner
 
@@ -57,7 +63,7 @@ PERIOD_MS_MAX: Final = 60_000
 RETRY_MS_MAX: Final = 5000
 COMMIT_TIMEOUT_MS: Final = 10_000
 LINKS_KEPT: Final = 4  # Besides link 0. Up to twice as many exist.
-# So many attempts in a row may fail without a report, unless the archive is refused.
+# This many attempts in a row may fail without a report, unless the archive is refused.
 QUIET_FAILURES: Final = 2
 
 # Operators set its level by this name.
@@ -85,11 +91,12 @@ class Renewals:
         self._removals = removals
         self._metadata = metadata
         self._controller = controller
-        self._requests = ClaimOverrides(metadata, archive.claim.cluster_id)
-        # It is used again after a failure, so that an outage adds nothing to the metadata log.
+        self._overrides = ClaimOverrides(metadata, archive.claim.cluster_id)
+        # The last token. A retry uses it again, so that an outage adds nothing to the metadata log.
         self._pending: Token | None = None
-        # A link from before this broker's start, and when it was first seen.
-        self._awaited: tuple[Token, int] | None = None
+        # The token of a link from before this broker's start, and when it was first seen.
+        self._awaited_token: Token | None = None
+        self._awaited_ms = 0
 
     async def run(self) -> None:
         archive = self._archive
@@ -101,23 +108,15 @@ class Renewals:
                 if archive.claim.is_coordinator:
                     due_ms += await self._step()
                 else:
-                    self._requests.forget()
+                    self._overrides.forget()
                     due_ms += min(RETRY_MS_MAX, period_ms(archive.settings) // 5)
                 archive.succeeded(CLAIMING)
                 failure_count = 0
             except StoreError as error:
                 failure_count += 1
-                if not isinstance(error, Refused):
-                    self._requests.forget()
-                elif self._requests.ignored:
-                    error = type(error)(f"{error}. {self._requests.ignored}")
-                if isinstance(error, Refused) and archive.problems.get(CLAIMING) != str(error):
-                    archive.problems.pop(CLAIMING, None)  # A new reason is logged, too.
-                if isinstance(error, Refused) or failure_count > QUIET_FAILURES:
-                    archive.failed(CLAIMING, error)
-                due_ms = archive.clock.monotonic_ms() + min(
-                    RETRY_MS_MAX, 50 * 2 ** min(failure_count, 10), period_ms(archive.settings)
-                )
+                self._report_failure(error, failure_count)
+                backoff_ms = min(RETRY_MS_MAX, 50 * 2 ** min(failure_count, 10))
+                due_ms = archive.clock.monotonic_ms() + min(backoff_ms, period_ms(archive.settings))
             with suppress(RequestTimedOut):
                 timeout_ms = max(0, due_ms - archive.clock.monotonic_ms())
                 await self._metadata.wait_for(
@@ -125,10 +124,25 @@ class Renewals:
                     timeout_ms=timeout_ms,
                 )
 
-    def _occasion(self) -> tuple[object, ...]:
-        """Return what makes the next step due at once if it changes.
+    def _report_failure(self, error: StoreError, failure_count: int) -> None:
+        """Report a refusal at once, and other errors when they repeat."""
+        archive = self._archive
+        if isinstance(error, Refused):
+            if self._overrides.ignored:
+                error = type(error)(f"{error}. {self._overrides.ignored}")
+            if archive.problems.get(CLAIMING) != str(error):
+                archive.problems.pop(CLAIMING, None)  # So that the new reason is logged, too.
+            archive.failed(CLAIMING, error, kind=problem_kinds.CLAIM)
+        else:
+            self._overrides.forget()
+            if failure_count > QUIET_FAILURES:
+                archive.failed(CLAIMING, error, kind=problem_kinds.CLAIM)
 
-        A broker that has registered waits for a renewal.
+    def _occasion(self) -> tuple[object, ...]:
+        """Return the values whose change makes the next step due at once.
+
+        The newest broker epoch is one, because a broker that has just registered waits for a
+        renewal.
         """
         image = self._metadata.image
         return (
@@ -139,13 +153,14 @@ class Renewals:
         )
 
     async def _step(self) -> int:
-        """Add a link if the cluster may.
+        """Carry out a claim override if there is one, and add the next link if this cluster may.
 
         Return the time from the start of this step to the next. Raises StoreError.
         """
         archive = self._archive
         claim = self._archive.claim
         if request := request_of(self._metadata.image):
+            # Remove the override first. It may give up records, so it must never run twice.
             await self._configure({CLAIM_SETTING: None}, until=lambda image: not request_of(image))
             try:
                 await self._obey(request)
@@ -154,54 +169,58 @@ class Renewals:
                     "%s=%s has failed, and is not tried again: %s", CLAIM_SETTING, request, error
                 )
                 raise
+
         found = await read_owner(archive.store)
-        self._requests.note(found)
+        self._overrides.note(found)
         tokens = tokens_of(self._metadata.image)
         if found is None and not has_claimed(tokens):
             await self._begin(tokens, is_asked=False)
             return 0
-        is_own = refusal(found, tokens, claim.cluster_id) is None
-        owner = (
-            found if found is not None and is_own else await claim.own_link(must_be_witnessed=False)
-        )
-        self._requests.note(owner)
+        if found is not None and refusal(found, tokens, claim.cluster_id) is None:
+            owner = found
+        else:
+            # This broker's metadata may only be lagging. `own_link` waits for it, or raises.
+            owner = await claim.own_link(must_be_witnessed=False)
+        self._overrides.note(owner)
         if not claim.is_witnessed(owner) and (left_ms := self._wait_left_ms(owner)) > 0:
             return left_ms
+        return await self._renew(owner)
+
+    async def _renew(self, owner: Link) -> int:
+        """Add the link after `owner`, delete old tokens and links, and return the period."""
+        archive = self._archive
         obsolete = [
             token.config_name
             for token in tokens_of(self._metadata.image)
-            if token[:2] < (owner.generation, owner.number - 1)
+            if (token.generation, token.number) < (owner.generation, owner.number - 1)
         ]
         period = period_ms(archive.settings)
         token = await self._commit(owner.generation, owner.number + 1, obsolete)
         await self._add(token, former_ids=owner.former_ids, taken=owner.takes, period_ms=period)
         if (owner.number + 1) % LINKS_KEPT == 0:
-            await archive.store.delete(
-                [
-                    link_key(number)
-                    for number in await link_numbers(archive.store)
-                    if 0 < number <= owner.number - LINKS_KEPT
-                ]
-            )
+            numbers = await link_numbers(archive.store)
+            # Link 0 stays, because it shows that the store has an archive.
+            old = [number for number in numbers if 0 < number <= owner.number - LINKS_KEPT]
+            await archive.store.delete([link_key(number) for number in old])
         return period
 
     async def _obey(self, request: str) -> None:
-        """Carry out a request that was just removed, if it counts. Raises StoreError."""
+        """Carry out a claim override that was just removed, if it applies. Raises StoreError."""
         found = await read_owner(self._archive.store)
         cluster_id = self._archive.claim.cluster_id
         tokens = tokens_of(self._metadata.image)
-        if not self._requests.note(found):
-            self._requests.ignore(
+        if not self._overrides.note(found):
+            self._overrides.ignore(
                 request,
                 (
-                    "the keeper had not yet seen the present state of the archive. "
+                    "the archive coordinator had not yet seen the present state of the archive. "
                     "Give it again if it still applies"
                 ),
             )
         elif request == NEW and found is None:
             await self._begin(tokens, is_asked=True)
         elif request == NEW:
-            self._requests.ignore(request, "the place is not empty")
+            self._overrides.ignore(request, "the place is not empty")
         elif found is not None and may_take_back(found, tokens, cluster_id):
             # All objects are still this cluster's.
             logger.warning(
@@ -213,8 +232,9 @@ class Renewals:
             await self._forget_missing()
             await self._begin_generation(found)
         elif found is None or found.cluster_id != cluster_id:
-            self._requests.ignore(request, "the place has no archive that this cluster may take")
+            self._overrides.ignore(request, "the place has no archive that this cluster may take")
         elif found.token in tokens:
+            # This cluster is already the owner, so the override only repairs the archive.
             await self._forget_missing()
             await self._begin_generation(found)
         else:
@@ -224,39 +244,40 @@ class Renewals:
             await self._take(found, generation=self._generation_after(found))
 
     async def _begin_generation(self, owner: Link) -> None:
-        """Try to add the link after `owner`, with which the leaders write all copies again."""
+        """Try to add a link with a new generation, in which leaders write all backups again."""
         token = await self._commit(self._generation_after(owner), owner.number + 1, ())
         await self._add(token, former_ids=owner.former_ids, taken=owner.takes, period_ms=0)
 
     def _generation_after(self, owner: Link) -> int:
-        return (
-            max(
-                owner.generation,
-                generation_of(tokens_of(self._metadata.image).keys() - {self._pending}),
-            )
-            + 1
-        )
+        # A retry must get the same generation, so its own pending token does not count.
+        tokens = tokens_of(self._metadata.image).keys() - {self._pending}
+        return max(owner.generation, generation_of(tokens)) + 1
 
     def _wait_left_ms(self, owner: Link) -> int:
+        """Return how much longer a running original gets to renew this link."""
         now_ms = self._archive.clock.monotonic_ms()
         wait_ms = int(owner.period_ms * WAIT_PERIODS)
-        if self._awaited is None or self._awaited[0] != owner.token:
-            self._awaited = (owner.token, now_ms)
+        if self._awaited_token != owner.token:
+            self._awaited_token = owner.token
+            self._awaited_ms = now_ms
             if wait_ms:
                 logger.info(
                     "uploads begin in %.0f s, unless a copy of this cluster uses the archive",
                     wait_ms / 1000,
                 )
-        return self._awaited[1] + wait_ms - now_ms
+        return self._awaited_ms + wait_ms - now_ms
 
     async def _take(self, owner: Link, *, generation: int) -> None:
-        """Tell later restores which segments are this cluster's, and try to add the link after
-        `owner`.
+        """Take the archive from a clone of this cluster.
+
+        First write a take: an object that tells later restores which segments are this cluster's.
+        Then try to add the link after `owner`, which refers to it.
         """
         archive = self._archive
         store = self._archive.store
         await self._forget_missing()
         token = await self._commit(generation, owner.number + 1, ())
+
         ids: dict[TopicId, list[bytes]] = {
             topic_id: [] for topic_id in self._metadata.image.topic_names
         }
@@ -274,6 +295,7 @@ class Renewals:
             ),
             version=takes.VERSION,
         )
+
         await store.put(take_key(token), content)
         # Otherwise the write and its check could both go to a drive that is not mounted.
         await archive.claim.require_archive()
@@ -284,14 +306,16 @@ class Renewals:
         )
 
     async def _forget_missing(self) -> None:
-        """Take the segments that the store lacks out of the catalog, so that leaders upload the
-        records that they still have.
+        """Remove the segments that the store lacks from the catalog.
 
-        One whose `.log` is whole may be the only place of its records, so it is only marked. That
-        comes last, because a marked segment is deleted as soon as the catalog has others in its
-        place.
+        The leaders then upload the records that they still have again.
+
+        A damaged segment with a complete `.log` may be the only place of its records, so it is only
+        marked. Marking comes last, because a marked segment is deleted as soon as the catalog has
+        others with its records, and those others might be missing.
         """
         archive = self._archive
+        # Take the segments before the listing, which may lack those that are uploaded later.
         known = [
             (remote.name, list(remote.finished))
             for remote in (await archive.topic.sync()).partitions.values()
@@ -303,12 +327,12 @@ class Renewals:
             kept: list[RemoteSegment] = []
             for start in range(0, len(segments), SEGMENTS_PER_STEP):
                 missing: list[RemoteSegment] = []
-                for segment in await lacking(
-                    archive, name, segments[start : start + SEGMENTS_PER_STEP], sizes
-                ):
-                    (kept if await has_records(archive, name, segment, sizes) else missing).append(
-                        segment
-                    )
+                some = segments[start : start + SEGMENTS_PER_STEP]
+                for segment in await lacking(archive, name, some, sizes):
+                    if await has_records(archive, name, segment, sizes):
+                        kept.append(segment)
+                    else:
+                        missing.append(segment)
                 if missing:
                     offsets = missing[0].start_offset, missing[-1].end_offset - 1
                     logger.warning(
@@ -324,7 +348,7 @@ class Renewals:
     async def _add(
         self, token: Token, *, former_ids: tuple[str, ...], taken: tuple[Token, ...], period_ms: int
     ) -> None:
-        """Try to add a link. The next look at the store shows who has won."""
+        """Try to add a link. The next read of the store shows whether another cluster was first."""
         archive = self._archive
         link = Link(
             generation=token.generation,
@@ -339,13 +363,14 @@ class Renewals:
         await add_link(archive.store, link)
 
     async def _commit(self, generation: int, number: int, obsolete: Collection[str]) -> Token:
-        """Add a token to the metadata log, and remove other configs of all brokers.
+        """Commit a token to the metadata log, and remove the configs of `obsolete` tokens.
 
-        Return when this broker's image shows it.
+        Return the token when this broker's image has it.
         """
-        if self._pending is None or self._pending[:2] != (generation, number):
-            self._pending = Token(generation, number, self._archive.random.randbytes(16).hex())
         token = self._pending
+        if token is None or (token.generation, token.number) != (generation, number):
+            token = Token(generation, number, self._archive.random.randbytes(16).hex())
+            self._pending = token
         changes = {
             token.config_name: str(_newest_epoch(self._metadata.image)),
             **dict.fromkeys(obsolete),
@@ -372,11 +397,10 @@ class Renewals:
             "validate_only": False,
         }
         try:
-            (result,) = (
-                await self._controller.request(
-                    ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=COMMIT_TIMEOUT_MS
-                )
-            ).responses
+            response = await self._controller.request(
+                ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=COMMIT_TIMEOUT_MS
+            )
+            (result,) = response.responses
             if result.error_code:
                 raise error_for(result.error_code)
             await self._metadata.wait_for(until, timeout_ms=COMMIT_TIMEOUT_MS)
@@ -386,7 +410,7 @@ class Renewals:
     # --- The first link ---
 
     async def _begin(self, tokens: Collection[Token], *, is_asked: bool) -> None:
-        """Begin an archive in a place that has none."""
+        """Create an archive in a store that has none. `is_asked` means `archive.claim=new`."""
         archive = self._archive
         has_segments = await self._check_place()
         catalog = await archive.topic.sync()
@@ -412,27 +436,27 @@ class Renewals:
             for name in list(catalog.partitions):
                 while segments := some_segments(archive.topic.catalog.of(name)):
                     await self._removals.forget(name, segments)
+
         generation = generation_of(tokens) + has_claimed(tokens)
         token = await self._commit(
             generation, 0, [token.config_name for token in tokens if token.generation < generation]
         )
-        # Otherwise this broker's image was out of date.
+        # If the image now shows a claim, it was out of date, and the archive is not new.
         if not has_claimed(tokens_of(self._metadata.image)):
             await self._add(token, former_ids=(), taken=(), period_ms=0)
 
     async def _check_place(self) -> bool:
-        """Return False if the place is empty, and True if it has only segments of this cluster,
-        from Apache Kafka.
+        """Return True if the store has this cluster's segments from Apache Kafka, False if empty.
 
-        Raises StoreError.
+        Raises StoreError if it has anything else.
         """
         archive = self._archive
         has_segments = False
         known = {name.topic_id for name in (await archive.topic.sync()).partitions}
         async for stored in archive.store.list(""):
-            topic_id = None if (topic := topic_of(stored.key)) is None else topic[1]
-            if topic_id in known or (
-                topic_id is not None and topic_id in self._metadata.image.topic_names
+            _, topic_id = topic_of(stored.key) or (None, None)
+            if topic_id is not None and (
+                topic_id in known or topic_id in self._metadata.image.topic_names
             ):
                 has_segments = True
             elif not stored.key.startswith((".", "lost+found/")):

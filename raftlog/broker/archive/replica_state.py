@@ -1,10 +1,16 @@
-"""How far one replica is in the archive, and which of its local segments may go."""
+"""Tracks how much of one tiered replica is archived, and which local segments may be deleted.
+
+The archive has all local records below `copied_end`. Only remote segments whose leader epochs match
+this log count. `copied_end` can move back, for example after a truncation. So a deletion relies on
+it only while `is_current` is true.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
 from itertools import takewhile
+from typing import Final, NamedTuple
 
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.archive.catalog import Catalog
@@ -24,6 +30,30 @@ def archive_name(partition: Partition) -> ArchiveName:
     return ArchiveName(partition.name.topic, partition.topic_id, partition.name.partition)
 
 
+class Retry(NamedTuple):
+    """The backoff of one piece of work."""
+
+    failure_count: int  # In a row.
+    due_ms: int  # The monotonic time of the next attempt.
+
+
+NO_RETRY: Final = Retry(failure_count=0, due_ms=0)
+
+
+class PlannedCheck(NamedTuple):
+    """The next comparison of a partition's segments with the store. See checks.py."""
+
+    basis: object  # The state of the segments when the check was planned.
+    due_ms: int  # By the monotonic clock.
+
+
+class _Gap(NamedTuple):
+    """Records that the archive lacks, although it has later ones."""
+
+    offset: Offset
+    deadline_ms: int  # From this monotonic time on, the gap is a problem.
+
+
 @dataclass(slots=True)
 class MergeState:
     """How far one leader has merged the small segments of its partition. See merges.py."""
@@ -39,7 +69,7 @@ class MergeState:
 
 
 class TieredReplicaState:
-    """One tiered replica. It has the archive's end as of the last `update`."""
+    """The archive's view of one tiered replica, as of the last `update`."""
 
     def __init__(self, partition: Partition, *, now_ms: int) -> None:
         self.partition = partition
@@ -52,21 +82,18 @@ class TieredReplicaState:
         # The ends of this log while it was in the ISR. No leader had committed more at these times.
         self.in_sync = Waiting(None)
         self.uploaded_ms = 0  # The wall time at which this broker has finished its last upload.
-        # For each kind of work: its failures in a row, and the monotonic time of the next attempt.
-        self.retries: dict[str, tuple[int, int]] = {}
-        # An upload that has started, and is tried again after a failure.
+        self.retries: dict[str, Retry] = {}  # By the kind of work.
+        # An upload that has started, and the leadership under which it is retried after a failure.
         self.pending: UploadRange | None = None
         self.pending_for: LeaderState | None = None
         self.merging: MergeState | None = None
         # The state of the segments that was last compared with the store. See checks.py.
         self.checked: object = None
-        # A later state, and the monotonic time at which it is compared.
-        self.next_check: tuple[object, int] | None = None
+        self.next_check: PlannedCheck | None = None
         self.counted: tuple[object, Stored, Stored] | None = None  # See status.py.
         self.unusable_since_ms: int | None = None  # The time is monotonic. See lost_producers.py.
-        # Where the archive has a gap, and the monotonic time from which that is a problem.
-        self._gap: tuple[Offset, int] | None = None
-        self._basis: tuple[object, ...] = ()
+        self._gap: _Gap | None = None
+        self._basis: tuple[object, ...] = ()  # What `_state` returned when `copied_end` was reset.
 
     def _state(self, remote: RemotePartition) -> tuple[object, ...]:
         """Return what `copied_end` depends on, besides new segments.
@@ -89,11 +116,14 @@ class TieredReplicaState:
         )
 
     async def update(self, catalog: Catalog) -> None:
-        """Find the end of the segments that follow each other from the local start on, and that
-        this log has as a whole.
+        """Move `copied_end` to the end of the remote segments that continue this log's start.
+
+        The segments must follow each other without a gap, and this log must contain each of them
+        completely.
         """
         await self._recall_epochs(catalog.of(self.name))
         while True:
+            # Read both again in each slice, because they may have been replaced during the wait.
             remote = catalog.of(self.name)
             log = self.partition.log
             if self._basis != self._state(remote) or self.copied_end < log.log_start_offset:
@@ -112,11 +142,10 @@ class TieredReplicaState:
             await asyncio.sleep(0)
 
     async def _recall_epochs(self, remote: RemotePartition) -> None:
-        """Take the leader epochs of the archived records from their segments, if the log has lost
-        them.
+        """Rebuild the leader epochs of archived records from their segments, if they are lost.
 
-        A damaged `leader-epoch-checkpoint` is built again from the local batches only. A restore
-        would begin with these.
+        A damaged `leader-epoch-checkpoint` is rebuilt from the local batches only. Without the
+        older epochs, a restore would begin with those batches.
         """
         log = self.partition.log
         known_offset = log.epochs.start_offset
@@ -136,6 +165,8 @@ class TieredReplicaState:
             end_offset = part.end_offset
             if number % PARTS_PER_SLICE == 0:
                 await asyncio.sleep(0)
+
+        # Give up if the segments have a gap, or if the epochs have changed during a wait.
         if end_offset != known_offset or log.epochs.start_offset != known_offset:
             return
         known = log.epochs.entries()
@@ -146,24 +177,20 @@ class TieredReplicaState:
         log.epochs.truncate_from_start(log.earliest_offset)
 
     def is_current(self, catalog: Catalog) -> bool:
-        """Return True if nothing has happened since the last `update` that could move `copied_end`
-        back.
-        """
+        """Return True if nothing since the last `update` could have moved `copied_end` back."""
         return self._basis == self._state(catalog.of(self.name))
 
     def is_pending(self, leading: LeaderState | None) -> bool:
-        """Return True if the upload that has failed is still the next one."""
-        segment = (
-            None
-            if self.pending is None or self.pending_for is not leading
-            else self.pending.segment
-        )
-        return segment is not None and segment.start_offset <= self.copied_end < segment.end_offset
+        """Return True if this leadership has a failed upload that is still the next one."""
+        if self.pending is None or self.pending_for is not leading:
+            return False
+        segment = self.pending.segment
+        return segment.start_offset <= self.copied_end < segment.end_offset
 
     def note_time(self, *, now_ms: int) -> None:
-        """Note how far the log is at this wall time.
+        """Note the high watermark and the last stable offset at this wall time.
 
-        Followers do so, too, because they may become the leader.
+        Followers do this, too, because they may become the leader.
         """
         self.committed.note(self.partition.high_watermark, now_ms=now_ms)
         self.stable.note(self.partition.last_stable_offset, now_ms=now_ms)
@@ -180,26 +207,21 @@ class TieredReplicaState:
         A restarted broker counts from its start.
         """
         since_ms = self.committed.since_ms(self.copied_end)
-        return (
-            0
-            if since_ms is None or self.copied_end >= self.partition.high_watermark
-            else max(0, now_ms - since_ms)
-        )
+        if since_ms is None or self.copied_end >= self.partition.high_watermark:
+            return 0
+        return max(0, now_ms - since_ms)
 
     def unarchived_bytes(self) -> int:
         """Return the size of the local segments that are not in the archive as a whole."""
         log = self.partition.log
-        return (
-            0
-            if self.copied_end >= log.log_end_offset
-            else sum(segment.size_bytes for segment in log.segments.from_offset(self.copied_end))
-        )
+        if self.copied_end >= log.log_end_offset:
+            return 0
+        return sum(segment.size_bytes for segment in log.segments.from_offset(self.copied_end))
 
     # --- The local retention ---
 
     def may_trim(self, catalog: Catalog, *, now_ms: int) -> bool:
-        """Return True if the first local segment is complete in the archive, and may be too old or
-        too much.
+        """Return True if the first local segment is archived, and beyond the local retention.
 
         `now_ms` is wall time.
         """
@@ -211,28 +233,25 @@ class TieredReplicaState:
             or not self.is_current(catalog)
         ):
             return False
-        return log.segments.bases[1] <= min(
-            self.copied_end, log.flusher.recovery_point
-        ) and is_beyond_local(log, now_ms=now_ms)
+        is_safe = _first_segment_end(log) <= min(self.copied_end, log.flusher.recovery_point)
+        return is_safe and is_beyond_local(log, now_ms=now_ms)
 
     def note_gap(self, catalog: Catalog, *, until_ms: int) -> None:
-        """Give the leader until this monotonic time to fill a gap that is new.
+        """Note a new gap in the archive, and give the leader until this monotonic time to fill it.
 
-        It does so if it still has the records.
+        The leader fills the gap if it still has the records.
         """
         if not self._has_gap(catalog):
             self._gap = None
-        elif self._gap is None or self._gap[0] != self.copied_end:
-            self._gap = (self.copied_end, until_ms)
+        elif self._gap is None or self._gap.offset != self.copied_end:
+            self._gap = _Gap(self.copied_end, until_ms)
 
     def is_blocked(self, catalog: Catalog, clock: Clock) -> bool:
-        """Return True if this follower keeps its first segment because the archive has a lasting
-        gap there.
-        """
+        """Return True if a lasting gap in the archive makes this follower keep an old segment."""
         is_lasting = (
             self._gap is not None
-            and self._gap[0] == self.copied_end
-            and self._gap[1] <= clock.monotonic_ms()
+            and self._gap.offset == self.copied_end
+            and self._gap.deadline_ms <= clock.monotonic_ms()
         )
         return (
             is_lasting
@@ -241,14 +260,10 @@ class TieredReplicaState:
         )
 
     def _has_gap(self, catalog: Catalog) -> bool:
-        """Return True if the archive has later records than this follower's first segment, but not
-        all of that.
-        """
-        log, remote, end_offset = (
-            self.partition.log,
-            catalog.of(self.name),
-            self.partition.high_watermark,
-        )
+        """Return True if the archive lacks part of this follower's first segment, but has more."""
+        log = self.partition.log
+        remote = catalog.of(self.name)
+        end_offset = self.partition.high_watermark
         if (
             self.partition.leading is not None
             or len(log.segments) < 2
@@ -256,19 +271,20 @@ class TieredReplicaState:
             or not self.is_current(catalog)
         ):
             return False
-        if (
-            self.copied_end >= log.segments.bases[1]
-            or (next_start := remote.next_start(self.copied_end)) is None
-            or next_start > end_offset
-        ):
+        if self.copied_end >= _first_segment_end(log):
             return False
+        next_start = remote.next_start(self.copied_end)
+        if next_start is None or next_start > end_offset:
+            return False
+        # There is no gap if this follower has only not yet replicated the whole remote segment.
         part = remote.part_at(self.copied_end, log.epochs, end_offset=end_offset)
         only_lags = part is not None and part.end_offset == end_offset < part.segment.end_offset
         return not only_lags
 
     def holders_of_oldest(self, catalog: Catalog) -> list[RemoteSegment]:
-        """Return the remote segments with the records of the first local one, which `may_trim`
-        allows to go.
+        """Return the remote segments that have the records of the first local segment.
+
+        Call this only if `may_trim` is true.
         """
         log = self.partition.log
         parts = catalog.of(self.name).parts_from(
@@ -279,14 +295,13 @@ class TieredReplicaState:
         )
         return [
             part.segment
-            for part in takewhile(lambda part: part.start_offset < log.segments.bases[1], parts)
+            for part in takewhile(lambda part: part.start_offset < _first_segment_end(log), parts)
         ]
 
     def roll_if_expired(self, *, now_ms: int) -> bool:
-        """Close the only segment and return True if the local retention would delete it, so that it
-        is uploaded.
+        """Roll the only segment if it is beyond the local retention, so that it can be deleted.
 
-        Raises KafkaStorageError.
+        Return True if it was rolled. Raises KafkaStorageError.
         """
         log = self.partition.log
         is_uploaded = log.config.remote_storage_enable and not log.config.remote_log_copy_disable
@@ -301,16 +316,19 @@ class TieredReplicaState:
         return True
 
 
+def _first_segment_end(log: Log) -> Offset:
+    """Return the end offset of the first local segment. The log must have at least two."""
+    return log.segments.bases[1]
+
+
 def is_beyond_local(log: Log, *, now_ms: int) -> bool:
     """Return True if the first segment is beyond the local retention.
 
-    A wrong time index only lets it go earlier to the archive.
+    A wrong time index does no harm here: the segment only leaves the disk earlier.
     """
-    first, size_bytes_max, ms_max = (
-        log.segments.holding(0),
-        log.config.local_bytes_max,
-        log.config.local_ms_max,
-    )
+    first = log.segments.holding(0)
+    size_bytes_max = log.config.local_bytes_max
+    ms_max = log.config.local_ms_max
     if size_bytes_max >= 0 and log.segments.size_bytes - first.size_bytes >= size_bytes_max:
         return True
     return ms_max >= 0 and (first.size_bytes == 0 or first.age_ms(now_ms) > ms_max)

@@ -1,10 +1,14 @@
-"""Keeps records out of the archive until it has the schemas that they may use."""
+"""Delays uploads until the archive has the schemas that their records may use.
+
+A record is written after its schema is committed. So an upload first chooses its range, then asks
+for the ends of the schema topics, and then waits until their backups reach those ends.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.partition_progress import is_excluded
@@ -17,20 +21,30 @@ from raftlog.ids import LeaderEpoch, Offset
 from raftlog.storage.archive.archived_backups import list_backup, read_head
 
 WAIT_MS_MAX: Final = 5000
-PAUSE_MS_MIN: Final = 100  # Between two looks at the store. It doubles.
+PAUSE_MS_MIN: Final = 100  # The first pause between two reads of a backup's head. It doubles.
 
 # Operators set its level by this name.
 logger = logging.getLogger("raftlog.broker.tiering.schemas")
 
 
+class _Writer(NamedTuple):
+    """Under which owner of the archive, and by which leader, a backup was written."""
+
+    generation: int
+    leader_epoch: LeaderEpoch
+
+
 class SchemasFirst:
-    """While the schemas do not change, a wait costs one ListOffsets, and no request to the store."""
+    """The wait for the backups of the schema topics.
+
+    While the schemas do not change, a wait costs one ListOffsets, and no request to the store.
+    """
 
     def __init__(self, archive: Archive, metadata: MetadataFollower) -> None:
         self._archive = archive
         self._metadata = metadata
-        # Where a copy ended, under which owner and which leader.
-        self._seen: dict[ArchiveName, tuple[int, LeaderEpoch, Offset]] = {}
+        # The writer and the end offset of the last head that was read for each partition.
+        self._seen: dict[ArchiveName, tuple[_Writer, Offset]] = {}
         self._looking = asyncio.Lock()
         self._begun_count = self._ended_count = 0
         self._problem: str | None = None  # The problem that the last check found.
@@ -38,28 +52,29 @@ class SchemasFirst:
     async def wait(self) -> None:
         """Return when the archive has all schemas that were committed before this call.
 
-        Callers share the looks. Raises StoreError.
+        Concurrent callers share one check. Raises StoreError.
         """
         begun_count = self._begun_count
         async with self._looking:
+            # A check that began after this call, and has ended, answers for this call, too.
             if self._ended_count <= begun_count:
                 self._begun_count += 1
-                self._problem, self._ended_count = await self._look(), self._begun_count
+                self._problem = await self._look()
+                self._ended_count = self._begun_count
             if self._problem is not None:
                 raise StoreError(self._problem)
 
     async def _look(self) -> str | None:
+        """Wait for the backups of all schema topics. Return the problem, or None."""
         settings = self._archive.settings
         for name in settings.archive_schemas_topics:
-            if (topic := self._metadata.image.topics.get(name)) is not None and not is_excluded(
-                name, settings
-            ):
+            topic = self._metadata.image.topics.get(name)
+            if topic is not None and not is_excluded(name, settings):
                 try:
-                    for index, end_offset in (
-                        await self._archive.topic.offsets(
-                            topic, list(topic.partitions), LATEST_TIMESTAMP_MS
-                        )
-                    ).items():
+                    ends = await self._archive.topic.offsets(
+                        topic, list(topic.partitions), LATEST_TIMESTAMP_MS
+                    )
+                    for index, end_offset in ends.items():
                         await self._wait_for(topic, index, end_offset)
                 except RaftlogError as error:
                     return (
@@ -69,27 +84,29 @@ class SchemasFirst:
         return None
 
     async def _wait_for(self, topic: Topic, index: int, end_offset: Offset) -> None:
-        """Only a head of the present leader counts.
+        """Wait until the backup of one partition reaches an offset. Raises StoreError.
 
-        An earlier one may have other schemas at the same offsets.
+        Only a head of the current leader counts. An earlier one may have other schemas at the same
+        offsets.
         """
         archive = self._archive
         name = ArchiveName(topic.name, topic.topic_id, index)
-        basis = (archive.claim.generation, topic.partitions[index].leader_epoch)
-        if not end_offset or (
-            name in self._seen
-            and self._seen[name][:2] == basis
-            and self._seen[name][2] >= end_offset
-        ):
+        writer = _Writer(archive.claim.generation, topic.partitions[index].leader_epoch)
+        seen_writer, seen_end = self._seen.get(name, (None, 0))
+        if not end_offset or (seen_writer == writer and seen_end >= end_offset):
             return
+
         deadline_ms = archive.clock.monotonic_ms() + WAIT_MS_MAX
         pause_ms = PAUSE_MS_MIN
         while True:
-            head = await read_head(
-                archive.store, name, await list_backup(archive.store, name), notice=logger.debug
-            )
-            if head is not None and head.stamp[:2] == basis and head.end_offset >= end_offset:
-                self._seen[name] = (*basis, head.end_offset)
+            listing = await list_backup(archive.store, name)
+            head = await read_head(archive.store, name, listing, notice=logger.debug)
+            if (
+                head is not None
+                and _Writer(head.stamp.generation, head.stamp.leader_epoch) == writer
+                and head.end_offset >= end_offset
+            ):
+                self._seen[name] = (writer, head.end_offset)
                 return
             if archive.clock.monotonic_ms() >= deadline_ms:
                 raise StoreError(

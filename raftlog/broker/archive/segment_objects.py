@@ -1,5 +1,8 @@
-"""Reads the objects of remote segments: checked against their manifests, cached, and ahead of
-consumers.
+"""Reads the objects of remote segments through a cache, and verifies them.
+
+A segment has three objects: its log, its indexes, and a manifest with their checksums. The log is
+read in blocks of `BLOCK_BYTES`. Segments from Apache Kafka have no such checksums, so the caller
+verifies their batches.
 """
 
 from __future__ import annotations
@@ -37,6 +40,7 @@ from raftlog.errors import (
     UnsupportedForMessageFormat,
 )
 from raftlog.ids import Offset
+from raftlog.protocol import archive_report as problem_kinds
 from raftlog.protocol.checksum import crc32c
 from raftlog.slices import Turns, in_slices
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX
@@ -44,8 +48,8 @@ from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX
 # For one block. A store that hangs must not keep its loads for ever.
 READ_TIMEOUT_MS: Final = 60_000
 BLOCKS_PER_TURN: Final = 4  # Many may arrive at once, and each is checked.
-WINDOW_BLOCKS: Final = 12  # So many blocks of one read are loaded at the same time.
-SEARCH_PAUSE_MS: Final = 30_000
+WINDOW_BLOCKS: Final = 12  # This many blocks of one read are loaded at the same time.
+SEARCH_PAUSE_MS: Final = 30_000  # Between two searches for the merged segment that replaced one.
 READING: Final = "reading from the archive"
 RECHECKING: Final = "checking whether the archive can be read again"
 
@@ -63,10 +67,10 @@ class Source(NamedTuple):
 
 
 class SegmentObjects:
-    """Each coroutine raises StoreError, or ObjectDamaged.
+    """The objects of all remote segments. All coroutines raise StoreError, or ObjectDamaged.
 
-    Blocks have their own lane in the cache, because they wait for the quota of reads. Uploads and
-    new followers need only the other objects.
+    Blocks have their own lane in the cache, because they wait for the read quota. Uploads and new
+    followers need only the other objects, and so do not wait.
     """
 
     def __init__(self, archive: Archive) -> None:
@@ -77,8 +81,10 @@ class SegmentObjects:
         # The segment, the suffix and the position of the last read, if it has failed.
         self._failed: tuple[Source, str, int] | None = None
         self._following = asyncio.Lock()
-        self._searched: Source | None = None  # The last missing segment of a rehearsal.
-        self._search_ms = 0  # The monotonic time from which on the store is listed for it again.
+        # On a read-only archive: the last missing segment, and the monotonic time from which the
+        # store may be searched for it again.
+        self._searched: Source | None = None
+        self._search_ms = 0
         self._rechecking = OccasionalWork(
             partial(archive.unexpected.lasting, self._recheck, RECHECKING), RECHECKING
         )
@@ -91,12 +97,13 @@ class SegmentObjects:
         return await self.cache.get((source.key, MANIFEST), partial(self._load_manifest, source))
 
     async def indexes(self, source: Source) -> Indexes:
+        manifest = await self.manifest(source)
         return await self.cache.get(
-            (source.key, INDEXES), partial(self._load_indexes, source, await self.manifest(source))
+            (source.key, INDEXES), partial(self._load_indexes, source, manifest)
         )
 
     async def oldest_open(self, source: Source) -> Offset | None:
-        """Return where the oldest transaction begins that is open at the end of a segment, or None."""
+        """Return the start of the oldest transaction that is open at a segment's end, or None."""
 
         async def load(indexes: Indexes) -> tuple[Offset | None, int]:
             return (await self.producers(source, indexes)).transactions.oldest_start, 0
@@ -121,6 +128,7 @@ class SegmentObjects:
         async with self._large_read:
             content = bytearray()
             async for part in self._parts(source, position, end):
+                # Evict the finished blocks first, so that one large read does not empty the cache.
                 self.cache.demote((source.key, (position + len(content)) // BLOCK_BYTES - 1))
                 content += part
                 await asyncio.sleep(0)
@@ -139,12 +147,11 @@ class SegmentObjects:
             block = await self.cache.get(
                 (source.key, number), partial(self._load_block, source, manifest, number), lane=LOG
             )
-            yield memoryview(block)[
-                max(start - number * BLOCK_BYTES, 0) : end - number * BLOCK_BYTES
-            ]
+            block_start = number * BLOCK_BYTES
+            yield memoryview(block)[max(start - block_start, 0) : end - block_start]
 
     async def uncached_blocks(self, source: Source) -> AsyncIterator[Buffer]:
-        """Yield the whole log as the store has it now. Consumers keep their place in the cache."""
+        """Yield the whole log as the store has it now, without evicting the consumers' blocks."""
         manifest = await self.manifest(source)
         for number in range((source.segment.size_bytes - 1) // BLOCK_BYTES + 1):
             block, _ = await self._load_block(source, manifest, number)
@@ -179,27 +186,26 @@ class SegmentObjects:
 
     @contextmanager
     def checking(self, source: Source, suffix: str, *, block: int | None = None) -> Iterator[None]:
-        """Turn an error in the content of an object, or of one block, into ObjectDamaged.
+        """Report an error in the content of an object or block, and raise it as ObjectDamaged.
 
-        It is read again next time: it may be repaired.
+        The object is dropped from the cache, because it may be repaired before the next read.
         """
-        work = f"reading {source.key}{suffix}" + (
-            "" if block is None else f" at byte {block * BLOCK_BYTES}"
-        )
+        work = f"reading {source.key}{suffix}"
+        if block is not None:
+            work += f" at byte {block * BLOCK_BYTES}"
         try:
             yield
         except (ValueError, CorruptMessage, UnsupportedForMessageFormat) as error:
-            for key in (
-                (MANIFEST, INDEXES, *range(source.segment.size_bytes // BLOCK_BYTES + 1))
-                if block is None
-                else (MANIFEST,)
-            ):
-                self.cache.forget((source.key, key))
+            self.cache.forget((source.key, MANIFEST))
+            if block is None:
+                self.cache.forget((source.key, INDEXES))
+                for number in range(source.segment.size_bytes // BLOCK_BYTES + 1):
+                    self.cache.forget((source.key, number))
             offsets = f"{source.segment.start_offset} to {source.segment.end_offset - 1}"
             damage = (
                 f"{source.key}{suffix}, which has the offsets {offsets}, can't be used: {error}"
             )
-            self._archive.failed(work, ObjectDamaged(damage))
+            self._archive.failed(work, ObjectDamaged(damage), kind=problem_kinds.DAMAGE)
             raise ObjectDamaged(damage) from None
         self._archive.succeeded(work)
 
@@ -207,10 +213,8 @@ class SegmentObjects:
         content = await self._get(source, MANIFEST, end=MANIFEST_BYTES_MAX)
         with self.checking(source, MANIFEST):
             manifest = Manifest.parse(content)
-            segment, blocks = (
-                manifest.described()[1],
-                None if manifest.checksums is None else manifest.checksums.blocks,
-            )
+            _, segment = manifest.described()
+            blocks = None if manifest.checksums is None else manifest.checksums.blocks
             if (segment.id, segment.size_bytes) != (source.segment.id, source.segment.size_bytes):
                 raise ValueError("it describes another segment")
             if blocks is not None and len(blocks) != (segment.size_bytes - 1) // BLOCK_BYTES + 1:
@@ -230,10 +234,8 @@ class SegmentObjects:
     async def _load_block(
         self, source: Source, manifest: Manifest, number: int
     ) -> tuple[Buffer, int]:
-        start, end = (
-            number * BLOCK_BYTES,
-            min((number + 1) * BLOCK_BYTES, source.segment.size_bytes),
-        )
+        start = number * BLOCK_BYTES
+        end = min(start + BLOCK_BYTES, source.segment.size_bytes)
         await self._archive.pace_fetch(end - start)
         content = await self._get(source, LOG, start=start, end=end)
         await self._checksums.wait()
@@ -257,7 +259,7 @@ class SegmentObjects:
         except StoreError as error:
             if isinstance(error, ObjectMissing) and archive.settings.archive_read_only:
                 await self._follow_merge(source)
-            # Otherwise the retention or a merge has deleted it during the read.
+            # It is no problem if the retention or a merge has deleted the segment during the read.
             if self._is_needed(source):
                 archive.fetches.error_count += 1
                 archive.failed(READING, error)
@@ -270,12 +272,14 @@ class SegmentObjects:
         return content
 
     async def _follow_merge(self, source: Source) -> None:
-        """The read still fails, but the consumer's next fetch finds the merged segment."""
+        """Put the merged segment that has replaced a missing one into the catalog.
+
+        This read still fails, but the consumer's next fetch finds the merged segment.
+        """
         async with self._following:
             now_ms = self._archive.clock.monotonic_ms()
-            if not self._is_needed(source) or (
-                self._searched == source and now_ms < self._search_ms
-            ):
+            is_searched = self._searched == source and now_ms < self._search_ms
+            if not self._is_needed(source) or is_searched:
                 return
             self._searched = source
             self._search_ms = now_ms + SEARCH_PAUSE_MS
@@ -288,20 +292,20 @@ class SegmentObjects:
         )
 
     async def _recheck(self) -> None:
-        """End the problem of a failed read when it works again, or its segment is deleted.
+        """Retry the last failed read, and clear the problem when it works or its segment is gone.
 
-        No consumer may ever try again.
+        Without this, the problem would stay for ever if no consumer tries again.
         """
         failure_count = 0
         while (failed := self._failed) is not None:
-            (source, suffix, start), failure_count = failed, failure_count + 1
+            source, suffix, start = failed
+            failure_count += 1
             await self._archive.rest(failure_count)
             with suppress(StoreError):
                 if self._is_needed(source):
+                    key = source.key + suffix
                     await _in_time(
-                        partial(
-                            self._archive.store.get, source.key + suffix, start=start, end=start + 1
-                        )
+                        partial(self._archive.store.get, key, start=start, end=start + 1)
                     )
                 if self._failed is failed:
                     self._failed = None

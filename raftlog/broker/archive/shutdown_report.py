@@ -1,5 +1,6 @@
-"""Says at the stop of a broker whether the archive has all its records: in the log, and in a file
-for `raftlog down`.
+"""Reports at a broker's shutdown whether the archive has all its records.
+
+The report goes to the log, and to a file that `raftlog down` reads.
 """
 
 from __future__ import annotations
@@ -26,8 +27,10 @@ logger = logging.getLogger("raftlog.broker.tiering.leaving")
 
 
 class ShutdownReport:
-    """Made when the stop begins, because the broker gives up its partitions before the last records
-    have arrived.
+    """Compares the archive with the logs at the end of a shutdown.
+
+    It is created when the shutdown begins, to remember which partitions this broker leads. The
+    broker hands them over before it closes.
     """
 
     def __init__(
@@ -46,7 +49,7 @@ class ShutdownReport:
             for each in replicas.hosted()
             if (backup := backups.of(each)) is not None
         }
-        # The leaders of the other partitions answer for the records so far.
+        # For the partitions that this broker follows, their leaders are responsible up to here.
         self._ends = {
             each: each.log.log_end_offset
             for each in replicas.hosted()
@@ -54,7 +57,7 @@ class ShutdownReport:
         }
 
     def tell(self, files: Files, directory: str) -> None:
-        """Call this when clients can't write any more."""
+        """Log the report, and write its file. Call this when clients can't write any more."""
         lacks = self._lacks()
         if lacks:
             logger.warning("%s %s", LEFT_SOMETHING, lacks)
@@ -65,6 +68,7 @@ class ShutdownReport:
             files.replace(f"{directory}/{LAST_STOP_FILE}", stop.encode())
 
     def _lacks(self) -> str:
+        """Return what the archive may lack, as the end of a sentence, or "" if nothing."""
         if self._archive.settings.archive_read_only:
             return ""
         if self._archive.refused_work:
@@ -78,9 +82,10 @@ class ShutdownReport:
         return ""
 
     def _restored_end(self, progress: PartitionProgress) -> Offset:
-        """A restore has the groups as of the newest moment.
+        """Return the offset up to which a restore would have a partition.
 
-        The former leader answers for their records from before the election.
+        A restore has the groups only as of the newest moment. The former leader is responsible for
+        their records from before the election.
         """
         if progress.name.topic not in OF_GROUPS or not self._archive.history.is_on:
             return progress.archived_end()
@@ -98,9 +103,7 @@ class ShutdownReport:
             return progress.mode is not Mode.EXCLUDED and (
                 progress.is_outdated or self._restored_end(progress) < log.log_end_offset
             )
-        if (
-            topic == REMOTE_METADATA_TOPIC
-            or self._ends.get(partition, log.log_start_offset) >= log.log_end_offset
-        ):
+        covered_end = self._ends.get(partition, log.log_start_offset)
+        if topic == REMOTE_METADATA_TOPIC or covered_end >= log.log_end_offset:
             return False
         return log.config.remote_storage_enable or not is_excluded(topic, self._archive.settings)

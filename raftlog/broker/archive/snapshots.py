@@ -1,8 +1,7 @@
-"""Keeps the catalog's snapshot on this broker's disk, and one in the archive for brokers that have
-none.
+"""Keeps a snapshot of the catalog on this broker's disk, and one in the archive.
 
-Both are caches. Whatever goes wrong here, the only result is that a start reads more of
-`__remote_log_metadata`.
+A broker without a recent snapshot downloads the archive's. Both are caches: after any failure here,
+a start only has to read more of `__remote_log_metadata`.
 """
 
 from __future__ import annotations
@@ -20,9 +19,9 @@ from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.slices import in_slices
 from raftlog.storage.stores.limits import CLUSTER_BYTES_MAX, get_limited
 
-# Between two snapshots. In a large catalog, a tenth of the number of segments is used.
+# The records between two snapshots: at least this many, and a tenth of the number of segments.
 RECORDS_MIN: Final = 2000
-DOWNLOAD_FACTOR: Final = 5  # A broker that lacks so many times as many records asks the archive.
+DOWNLOAD_FACTOR: Final = 5  # A broker that lacks this many times as many records downloads one.
 DOWNLOAD_MS_MAX: Final = 30_000
 
 # Operators set its level by this name.
@@ -30,7 +29,10 @@ logger = logging.getLogger("raftlog.broker.tiering.snapshots")
 
 
 class Snapshots:
-    """`saved_count` is the number of records that the snapshot on the disk was made from."""
+    """Saves and loads the catalog.
+
+    `saved_count` is the number of records that the snapshot on the disk was made from.
+    """
 
     def __init__(
         self, files: Files, store: ObjectStore, claim: Claim, directory: Callable[[], str]
@@ -78,7 +80,7 @@ class Snapshots:
         return _is_many(catalog.record_count - self.saved_count, catalog)
 
     async def save(self, catalog: Catalog) -> None:
-        """Nothing may be replayed meanwhile."""
+        """Write the snapshot to the disk. The catalog must not change until this returns."""
         try:
             await self._files.replace_later(self._path, await in_slices(catalog.to_snapshot()))
         except StorageError as error:
@@ -86,23 +88,21 @@ class Snapshots:
         self.saved_count = catalog.record_count
 
     async def share(self) -> None:
-        """Copy the snapshot from the disk to the archive, if it is new and saves time.
+        """Upload the snapshot from the disk, if it is new and large enough to save time.
 
         Raises StoreError, StorageError.
         """
-        if (count := self.saved_count) >= RECORDS_MIN and self._shared != (
-            self._claim.generation,
-            count,
-        ):
+        count = self.saved_count
+        if count >= RECORDS_MIN and self._shared != (self._claim.generation, count):
             link = await self._claim.confirm()
             await self._store.put(SNAPSHOT_KEY, await self._read())
             self._shared = (link.generation, count)
 
     async def download(self, own: Catalog, *, record_count: int) -> Catalog | None:
-        """Return the archive's catalog if it is ahead of `own`, and `own` is far behind a topic
-        with so many records.
+        """Return the archive's catalog if `own` is far behind, and the archive's is ahead of it.
 
-        It may be from a copy of this cluster, so the caller compares it with the topic.
+        `record_count` is the number of records in the topic. The snapshot may come from a clone of
+        this cluster, so the caller must compare it with the topic.
         """
         if not _is_many((record_count - own.record_count) // DOWNLOAD_FACTOR, own):
             return None
@@ -120,11 +120,8 @@ class Snapshots:
                 str(error) or "it is late",
             )
             return None
-        return (
-            found
-            if found.topic_id == own.topic_id and found.record_count > own.record_count
-            else None
-        )
+        is_ahead = found.topic_id == own.topic_id and found.record_count > own.record_count
+        return found if is_ahead else None
 
 
 def _is_many(record_count: int, catalog: Catalog) -> bool:

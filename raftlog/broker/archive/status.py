@@ -1,4 +1,4 @@
-"""Describes how far one partition is in the archive. See `core/archive/status.py`."""
+"""Describes how much of one partition is archived. See `core/archive/status.py`."""
 
 from __future__ import annotations
 
@@ -18,17 +18,13 @@ SEGMENTS_PER_SLICE: Final = 500
 
 
 def status_of(backup: PartitionBackup, catalog: Catalog) -> Generator[None, None, PartitionStatus]:
-    """Works in slices."""
-    progress, partition, tiered_state = (
-        backup.progress,
-        backup.progress.partition,
-        backup.progress.tiered_state,
-    )
-    remote, strays = (
-        (Stored(), Stored())
-        if tiered_state is None
-        else (yield from _segments(tiered_state, catalog.of(tiered_state.name)))
-    )
+    """Return the status of a partition. The generator yields between slices of work."""
+    progress = backup.progress
+    partition = progress.partition
+    tiered_state = progress.tiered_state
+    remote = strays = Stored()
+    if tiered_state is not None:
+        remote, strays = yield from _segments(tiered_state, catalog.of(tiered_state.name))
     if progress.head is not None:
         remote = _sum(remote, Stored(len(progress.head.pieces), progress.head.size_bytes))
     for stray in backup.strays:
@@ -39,6 +35,7 @@ def status_of(backup: PartitionBackup, catalog: Catalog) -> Generator[None, None
         )
         remote = _sum(remote, pieces._replace(first_key=""))
         strays = _sum(strays, pieces)
+
     end_offset = progress.archived_end()
     is_tiered = progress.mode is Mode.TIERED
     is_waiting = end_offset < partition.high_watermark
@@ -65,9 +62,10 @@ def _sum(first: Stored, second: Stored) -> Stored:
 def _segments(
     tiered_state: TieredReplicaState, remote: RemotePartition
 ) -> Generator[None, None, tuple[Stored, Stored]]:
-    """Count all segments, and those whose last record is not the log's record at that offset.
+    """Count all remote segments, and the strays: those with records that the log does not have.
 
-    Two logs with one record agree on all before it.
+    It is enough to compare the last record, because two logs that share a record agree on all
+    before it. The result is cached.
     """
     log = tiered_state.partition.log
     basis = (
@@ -77,26 +75,26 @@ def _segments(
         tiered_state.partition.leader_epoch,
         log.earliest_offset,
     )
-    if tiered_state.counted is None or tiered_state.counted[0] != basis:
-        segments = list(remote.finished)
-        size_bytes = 0
-        strays = Stored()
-        for number, segment in enumerate(segments, 1):
-            size_bytes += segment.size_bytes
-            last_offset = segment.end_offset - 1
-            if last_offset >= log.log_end_offset or (
-                last_offset >= log.earliest_offset
-                and log.epochs.epoch_at(last_offset) != segment.epoch_at(last_offset)
-            ):
-                strays = _sum(
-                    strays,
-                    Stored(
-                        1,
-                        segment.size_bytes,
-                        strays.first_key or key_of(tiered_state.name, segment) + LOG,
-                    ),
-                )
-            if number % SEGMENTS_PER_SLICE == 0:
-                yield
-        tiered_state.counted = (basis, Stored(len(segments), size_bytes), strays)
-    return tiered_state.counted[1:]
+    if tiered_state.counted is not None:
+        counted_basis, total, strays = tiered_state.counted
+        if counted_basis == basis:
+            return total, strays
+
+    segments = list(remote.finished)
+    size_bytes = 0
+    strays = Stored()
+    for number, segment in enumerate(segments, 1):
+        size_bytes += segment.size_bytes
+        last_offset = segment.end_offset - 1
+        is_stray = last_offset >= log.log_end_offset or (
+            last_offset >= log.earliest_offset
+            and log.epochs.epoch_at(last_offset) != segment.epoch_at(last_offset)
+        )
+        if is_stray:
+            first_key = strays.first_key or key_of(tiered_state.name, segment) + LOG
+            strays = _sum(strays, Stored(1, segment.size_bytes, first_key))
+        if number % SEGMENTS_PER_SLICE == 0:
+            yield
+    total = Stored(len(segments), size_bytes)
+    tiered_state.counted = (basis, total, strays)
+    return total, strays

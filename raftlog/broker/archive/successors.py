@@ -1,7 +1,8 @@
-"""A rehearsal follows the merges of the archive's owner.
+"""Lets a cluster with a read-only archive follow the merges of the archive's owner.
 
-Its catalog has the segments as they were at the restore. When the owner has merged one and deleted
-it, the rehearsal looks in the store for the merged segment, and puts that into its own catalog.
+Such a cluster, a rehearsal of a restore, has the segments in its catalog as they were at the
+restore. The owner may since have merged one and deleted it. The rehearsal then searches the store
+for the merged segment, and puts that into its own catalog.
 """
 
 from __future__ import annotations
@@ -38,6 +39,8 @@ async def replace_by_merged(archive: Archive, name: ArchiveName, missing: Remote
     has_aborted = manifest.segment_indexes.transaction is not None
     added = records.added(name, merged, broker_id=node_id, has_aborted=has_aborted)
     catalog = await archive.topic.append(name, [added, updated(merged, SegmentState.COPY_FINISHED)])
+
+    # Remove the sources from the catalog only after it has the merged segment.
     sources = sources_of(merged, catalog.of(name))
     states = (SegmentState.DELETE_STARTED, SegmentState.DELETE_FINISHED)
     for start in range(0, len(sources), SEGMENTS_PER_BATCH):
@@ -50,8 +53,9 @@ async def replace_by_merged(archive: Archive, name: ArchiveName, missing: Remote
 async def _find_merged(
     archive: Archive, name: ArchiveName, missing: RemoteSegment
 ) -> Manifest | None:
-    """Return the manifest of the last merged segment that begins at or before a missing one, if it
-    has that.
+    """Return the manifest of the merged segment that contains a missing one, or None.
+
+    Only the last readable merged segment that begins at or before the missing one is considered.
     """
     folder = f"{topic_folder(name.topic, name.topic_id)}{name.partition}/"
     start_of_key = key_of(name, missing)[:-ID_CHARACTERS]

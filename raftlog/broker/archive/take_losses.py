@@ -1,8 +1,6 @@
 """Finds what `archive.claim=take` would give up, so that a command can show it first.
 
-Nothing is changed.
-
-Each coroutine raises RaftlogError.
+Nothing here changes the archive. All coroutines raise RaftlogError.
 """
 
 from __future__ import annotations
@@ -41,7 +39,7 @@ async def take_losses(archive: Archive, image: MetadataImage) -> list[str]:
     if may_take_back(owner, tokens, cluster_id):
         lines.append(f"the backup of the restored cluster {owner.cluster_id}, which has not run")
     elif owner.cluster_id != cluster_id:
-        return []  # The request has no effect.
+        return []  # The override would have no effect.
     is_of_clone = owner.cluster_id == cluster_id and owner.token not in tokens
     if is_of_clone:
         until = iso_time(owner.written_ms)
@@ -58,6 +56,7 @@ async def take_losses(archive: Archive, image: MetadataImage) -> list[str]:
 
 
 async def _unknown_topics(archive: Archive, image: MetadataImage) -> list[str]:
+    """Return a line for each topic that the archive's newest state has and this cluster lacks."""
     state = await read_state(
         archive.store,
         notice=logger.debug,
@@ -68,7 +67,7 @@ async def _unknown_topics(archive: Archive, image: MetadataImage) -> list[str]:
 
 
 async def _longer_backups(archive: Archive, image: MetadataImage) -> list[str]:
-    """Name the partitions that are not tiered, and that end later in the archive than here."""
+    """Return a line for each backup that ends later than its partition in this cluster."""
     lines = []
     backups = await list_backups(archive.store)
     for name in sorted(backups):
@@ -76,7 +75,7 @@ async def _longer_backups(archive: Archive, image: MetadataImage) -> list[str]:
         partition = None if topic is None else topic.partitions.get(name.partition)
         if topic is None or partition is None or partition.leader == NO_NODE:
             continue
-        with suppress(ObjectDamaged, ObjectMissing):  # A restore can't use such a copy either.
+        with suppress(ObjectDamaged, ObjectMissing):  # A restore can't use such a backup either.
             head = await read_head(archive.store, name, backups[name], notice=logger.debug)
             ends = await archive.topic.offsets(topic, [name.partition], LATEST_TIMESTAMP_MS)
             if head is not None and head.end_offset > ends[name.partition]:
@@ -85,7 +84,7 @@ async def _longer_backups(archive: Archive, image: MetadataImage) -> list[str]:
 
 
 async def _of_segments(archive: Archive, name: ArchiveName, *, is_of_clone: bool) -> list[str]:
-    """Name the remote segments that only the store has, and those that it lacks."""
+    """Return lines on the remote segments that only the store has, and on those that it lacks."""
     known = list(archive.topic.catalog.of(name).finished)
     if not known and not is_of_clone:
         return []
@@ -94,6 +93,7 @@ async def _of_segments(archive: Archive, name: ArchiveName, *, is_of_clone: bool
     missing: list[RemoteSegment] = []
     for number, segment in enumerate(known, 1):
         key = key_of(name, segment)
+        # Leave only the manifests of unknown segments in `sizes`.
         sizes.pop(key + MANIFEST, None)
         if sizes.get(key + LOG) != segment.size_bytes:
             missing.append(segment)
@@ -112,7 +112,10 @@ async def _of_segments(archive: Archive, name: ArchiveName, *, is_of_clone: bool
 async def _unknown_segments(
     archive: Archive, name: ArchiveName, sizes: Mapping[str, int]
 ) -> list[str]:
-    """`sizes` has only the manifests of segments that this cluster does not know."""
+    """Return a line on the segments that this cluster does not know.
+
+    The caller has removed the manifests of all known segments from `sizes`.
+    """
     keys = [key.removesuffix(MANIFEST) for key in sizes if key.endswith(MANIFEST)]
     if not keys:
         return []

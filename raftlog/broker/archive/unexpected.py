@@ -1,6 +1,6 @@
-"""Errors in the archive's background work that no code expects.
+"""Logs and remembers unexpected errors in the archive's background work.
 
-The work begins again, and `raftlog doctor` shows the error meanwhile.
+The work is restarted, and `raftlog doctor` shows the error meanwhile.
 """
 
 from __future__ import annotations
@@ -36,21 +36,20 @@ class UnexpectedErrors:
         }
 
     def note(self, work: str, error: Exception) -> str:
-        """Return the text of an error.
+        """Remember an error, and return its text.
 
-        It is logged unless the work has failed lately. `work` must not name a partition or an
-        object.
+        The error is logged unless the work has failed recently. `work` must not name a partition or
+        an object, because entries are never removed.
         """
-        text = f"unexpected {type(error).__name__}: {error}".encode(
-            errors="backslashreplace"
-        ).decode()
+        text = f"unexpected {type(error).__name__}: {error}"
+        text = text.encode(errors="backslashreplace").decode()  # Escape lone surrogates.
         if work not in self.recent():
             logger.error("%s failed and begins again: %s", work, text, exc_info=error)
         self._last[work] = (text, self._clock.monotonic_ms())
         return text
 
     async def lasting(self, work: Callable[[], Awaitable[None]], name: str) -> None:
-        """Run `work` until it returns. After an error, begin again."""
+        """Run `work` until it returns, and restart it after each error."""
         while True:
             try:
                 return await work()

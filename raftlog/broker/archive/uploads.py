@@ -1,16 +1,25 @@
-"""A leader copies its log to the archive, range by range.
+"""The leader of a tiered partition uploads its log as remote segments, range by range.
 
-A range begins where the archive ends, so that segments overlap only after a failover. It ends with
-the local segment, or, if a moment needs its records or they have waited for most of
-`archive.interval.ms`, at the last stable offset. So a quiet partition needs no roll. The time
-counts from their write, so records that a transaction has held back are uploaded when it ends.
+A range begins where the archive ends, so segments overlap only after a failover. It ends with the
+local segment. It ends earlier, at the last stable offset, if a moment needs its records or if they
+have waited for most of `archive.interval.ms`. So a quiet partition needs no roll. The wait counts
+from the write, so records that a long transaction has held back are uploaded when it ends.
+
+An upload has these steps:
+
+1. Confirm the claim, flush the range to the local disk, and build its indexes.
+2. Wait until the archive has the schemas.
+3. Commit COPY_STARTED to `__remote_log_metadata`, so that any leader can find and delete the
+   objects of a failed upload.
+4. Write the objects, and check them.
+5. Commit COPY_FINISHED. Only then may replicas delete their local segments.
 """
 
 from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -19,9 +28,11 @@ from raftlog.broker.archive.replica_state import TieredReplicaState
 from raftlog.broker.archive.segment_objects import SegmentObjects, Source
 from raftlog.config.topic import TopicConfig
 from raftlog.core.archive import records
+from raftlog.core.archive.catalog import Catalog
 from raftlog.core.archive.objects import key_of
-from raftlog.core.archive.segments import SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
 from raftlog.core.log.producers import ProducerStates
+from raftlog.environment import Buffer
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import Offset
 from raftlog.storage.log.log import Log
@@ -35,8 +46,10 @@ REST_SHARE: Final = 0.1  # The pause before an upload of records that a transact
 
 
 class Uploads:
-    """`before_upload` is awaited after the end of a range is chosen, and raises StoreError if the
-    range must not be archived yet.
+    """The uploads of all tiered partitions that this broker leads.
+
+    `before_upload` is awaited after the end of a range is chosen. It raises StoreError if the range
+    must not be archived yet.
     """
 
     def __init__(
@@ -49,11 +62,9 @@ class Uploads:
 
     def due_end(self, tiered_state: TieredReplicaState) -> Offset | None:
         """Return the end of the range that should be uploaded now, or None."""
-        partition, log, settings = (
-            tiered_state.partition,
-            tiered_state.partition.log,
-            self._archive.settings,
-        )
+        partition = tiered_state.partition
+        log = partition.log
+        settings = self._archive.settings
         if (
             partition.leading is None
             or not log.config.remote_storage_enable
@@ -61,35 +72,55 @@ class Uploads:
             or settings.archive_read_only
         ):
             return None
-        start_offset, stable_offset, now_ms = (
-            max(tiered_state.copied_end, log.log_start_offset),
-            partition.last_stable_offset,
-            self._archive.clock.wall_ms(),
-        )
+        start_offset = max(tiered_state.copied_end, log.log_start_offset)
+        stable_offset = partition.last_stable_offset
+        now_ms = self._archive.clock.wall_ms()
         if start_offset >= stable_offset:
             return None
-        later = log.segments.from_offset(start_offset)
+
+        first, *later = log.segments.from_offset(start_offset)
         committed_ms = tiered_state.committed.since_ms(start_offset) or 0
         is_ordered = self._archive.is_ordered(committed_ms)
         if not is_ordered and _is_delayed(
             log.config,
-            age_ms=lambda: later[0].age_ms(now_ms) if later[0].size_bytes else now_ms,
-            later_bytes=lambda: sum(each.size_bytes for each in later[1:]),
+            age_ms=lambda: first.age_ms(now_ms) if first.size_bytes else now_ms,
+            later_bytes=lambda: sum(each.size_bytes for each in later),
         ):
             return None
-        if len(later) > 1 and later[1].base_offset <= stable_offset:
-            return later[1].base_offset
+        # A closed segment is uploaded as soon as all its records are stable.
+        if later and later[0].base_offset <= stable_offset:
+            return later[0].base_offset
         if start_offset < tiered_state.wanted_end <= stable_offset:
             return stable_offset
-        stable_ms = tiered_state.stable.since_ms(start_offset)
+        has_waited = self._has_waited(
+            tiered_state,
+            start_offset,
+            committed_ms=committed_ms,
+            now_ms=now_ms,
+            is_ordered=is_ordered,
+        )
+        return stable_offset if has_waited else None
+
+    def _has_waited(
+        self,
+        tiered_state: TieredReplicaState,
+        offset: Offset,
+        *,
+        committed_ms: int,
+        now_ms: int,
+        is_ordered: bool,
+    ) -> bool:
+        """Return True if the stable records from `offset` on should not wait for the next roll."""
+        stable_ms = tiered_state.stable.since_ms(offset)
         if is_ordered or self._archive.is_stopping or stable_ms is None:
-            return stable_offset
-        interval_ms = settings.archive_interval_ms
+            return True
+        interval_ms = self._archive.settings.archive_interval_ms
+        # A negative age means that the clock went back, so the real age is unknown.
         is_due = not 0 <= now_ms - stable_ms < interval_ms * DUE_SHARE
-        # Long transactions that overlap release overdue records all the time.
+        # Long transactions that overlap release overdue records all the time, so pause in between.
         is_rested = abs(now_ms - tiered_state.uploaded_ms) >= interval_ms * REST_SHARE
         is_released = is_rested and now_ms - committed_ms >= interval_ms * DUE_SHARE
-        return stable_offset if is_due or is_released else None
+        return is_due or is_released
 
     async def upload_all(self, tiered_state: TieredReplicaState) -> None:
         """Upload ranges as long as one is due.
@@ -101,9 +132,9 @@ class Uploads:
                 async with self._turns:  # Other partitions get their turn between two ranges.
                     with self._archive.pace.uploading():
                         await tiered_state.update(await self._archive.topic.sync())
-                        if self.due_end(tiered_state) is None or not await self._upload(
-                            tiered_state
-                        ):
+                        if self.due_end(tiered_state) is None:
+                            return
+                        if not await self._upload(tiered_state):
                             return
 
     async def _upload(self, tiered_state: TieredReplicaState) -> bool:
@@ -125,6 +156,7 @@ class Uploads:
         await archive.claim.confirm()
         tiered_state.note_time(now_ms=archive.clock.wall_ms())
         end_offset = self.due_end(tiered_state)
+        # A retry uses the same range and segment id, and so writes the same objects.
         found = tiered_state.pending if tiered_state.is_pending(leading) else None
         if found is None and end_offset is not None and is_valid():
             found = await self._upload_range(tiered_state, log, end_offset, is_valid)
@@ -133,63 +165,66 @@ class Uploads:
         tiered_state.pending = found
         tiered_state.pending_for = leading
         await self.before_upload()
+        content = content_of(log, found, is_valid=is_valid, pause=archive.pace.pause)
+        catalog = await self._write_segment(tiered_state, found, content)
+
+        end_before = tiered_state.copied_end
+        await tiered_state.update(catalog)
+        return tiered_state.copied_end > end_before
+
+    async def _write_segment(
+        self, tiered_state: TieredReplicaState, found: UploadRange, content: AsyncIterable[Buffer]
+    ) -> Catalog:
+        """Commit COPY_STARTED, write the objects, and commit COPY_FINISHED. Return the catalog."""
+        archive = self._archive
+        name = tiered_state.name
         segment = found.segment
+        key = key_of(name, segment)
         node_id = archive.settings.node_id
-        if archive.topic.catalog.of(tiered_state.name).state_of(segment.id) is None:
-            await archive.topic.append(
-                tiered_state.name,
-                [
-                    records.added(
-                        tiered_state.name,
-                        segment,
-                        broker_id=node_id,
-                        has_aborted=len(found.indexes.aborted) > 0,
-                    )
-                ],
-            )
+        if archive.topic.catalog.of(name).state_of(segment.id) is None:
+            has_aborted = len(found.indexes.aborted) > 0
+            added = records.added(name, segment, broker_id=node_id, has_aborted=has_aborted)
+            await archive.topic.append(name, [added])
         known = archive.topic.catalog
 
-        def is_deleted() -> bool:
-            """Return True if the segment was deleted during the upload, perhaps before its objects
-            were written.
-            """
-            return archive.topic.catalog is known and known.of(tiered_state.name).state_of(
-                segment.id
-            ) in (None, SegmentState.DELETE_STARTED)
-
         try:
-            await archive.put_segment(
-                key_of(tiered_state.name, segment),
-                tiered_state.name,
-                found,
-                content_of(log, found, is_valid=is_valid, pause=archive.pace.pause),
-            )
+            await archive.put_segment(key, name, found, content)
         except RangeChanged:
             tiered_state.pending = None
             raise
         except StoreError:
             with suppress(StoreError):
                 await archive.topic.sync()
-            if is_deleted():
-                # A later upload needs another id, because this deletion may be late.
+            if self._is_deleted(known, name, segment):
+                # A later upload needs another id, because this deletion may reach the store late.
                 tiered_state.pending = None
                 await archive.claim.confirm()
-                await archive.delete_segments([key_of(tiered_state.name, segment)])
+                await archive.delete_segments([key])
             raise
+
         finished = records.updated(
-            tiered_state.name,
+            name,
             segment,
             SegmentState.COPY_FINISHED,
             broker_id=node_id,
             now_ms=archive.clock.wall_ms(),
         )
-        catalog = await archive.topic.append(tiered_state.name, [finished])
-        tiered_state.pending, tiered_state.uploaded_ms = None, archive.clock.wall_ms()
-        if is_deleted():
-            await archive.delete_segments([key_of(tiered_state.name, segment)])
-        before = tiered_state.copied_end
-        await tiered_state.update(catalog)
-        return tiered_state.copied_end > before
+        catalog = await archive.topic.append(name, [finished])
+        tiered_state.pending = None
+        tiered_state.uploaded_ms = archive.clock.wall_ms()
+        if self._is_deleted(known, name, segment):
+            await archive.delete_segments([key])
+        return catalog
+
+    def _is_deleted(self, known: Catalog, name: ArchiveName, segment: RemoteSegment) -> bool:
+        """Return True if a segment that `known` listed was deleted during its upload.
+
+        The deletion may have come before the objects were written, so the uploader must delete
+        them. A catalog that was replaced meanwhile proves nothing.
+        """
+        if self._archive.topic.catalog is not known:
+            return False
+        return known.of(name).state_of(segment.id) in (None, SegmentState.DELETE_STARTED)
 
     async def _upload_range(
         self,
@@ -198,9 +233,10 @@ class Uploads:
         end_offset: Offset,
         is_valid: Callable[[], bool],
     ) -> UploadRange | None:
-        """Describe the next range.
+        """Read the next range of the log, and describe it as a remote segment.
 
-        It reaches into the next segments if compaction has left it without a batch.
+        If compaction has left the range without a batch, it is extended into the next local
+        segments.
         """
         start_offset = max(tiered_state.copied_end, log.log_start_offset)
         archive = self._archive
@@ -223,33 +259,29 @@ class Uploads:
             stable_offset = tiered_state.partition.last_stable_offset
             if found is not None or end_offset >= stable_offset:
                 return found
-            end_offset = min(
-                stable_offset, *bases[bisect_right(bases, end_offset) :][:1], log.log_end_offset
-            )
+            next_index = bisect_right(bases, end_offset)
+            next_base = bases[next_index] if next_index < len(bases) else log.log_end_offset
+            end_offset = min(stable_offset, next_base, log.log_end_offset)
 
     async def _producers_at(
         self, tiered_state: TieredReplicaState, log: Log, offset: Offset
     ) -> ProducerStates:
-        """In the middle of a local segment, the last upload's snapshot saves reading that segment
-        from its start.
+        """Return the state of the producers at the start of a range.
 
-        It also knows better which transactions are open: compaction may have removed one of a local
-        snapshot, with its marker.
+        The snapshot of the previous remote segment is preferred in two cases. In the middle of a
+        local segment, it saves reading that segment from its start. And if the local snapshot has
+        open transactions, compaction may have removed one of them together with its marker.
         """
-        local = (
-            await _local_producers(log, offset)
-            if offset == log.segments.holding(offset).base_offset
-            else None
-        )
+        local = None
+        if offset == log.segments.holding(offset).base_offset:
+            local = await _local_producers(log, offset)
         if local is not None and not local.transactions.starts:
             return local
         if offset <= log.earliest_offset:
             return ProducerStates()
-        if (
-            before := self._archive.topic.catalog.of(tiered_state.name).part_at(
-                offset - 1, log.epochs, end_offset=offset, is_whole=True
-            )
-        ) is not None:
+        remote = self._archive.topic.catalog.of(tiered_state.name)
+        before = remote.part_at(offset - 1, log.epochs, end_offset=offset, is_whole=True)
+        if before is not None:
             source = Source.of(tiered_state.name, before.segment)
             with suppress(ObjectDamaged, ObjectMissing):
                 return await self._files.producers(source, await self._files.indexes(source))
@@ -266,12 +298,11 @@ async def _local_producers(log: Log, offset: Offset) -> ProducerStates:
 def _is_delayed(
     config: TopicConfig, *, age_ms: Callable[[], int], later_bytes: Callable[[], int]
 ) -> bool:
-    """Return True if `remote.copy.lag.ms` and `.bytes` both keep a segment back.
+    """Return True if both `remote.copy.lag.ms` and `.bytes` delay the upload of a segment.
 
-    One without a limit does not count. Source: KIP-1241.
+    A setting without a limit is ignored. Source: KIP-1241.
 
-    Both end with the local retention, because no retention applies to a segment until it is
-    uploaded.
+    The local retention limits both, because no retention applies to a segment before its upload.
     """
     lag_ms = min(
         (limit for limit in (config.remote_copy_lag_ms, config.local_ms_max) if limit >= 0),
