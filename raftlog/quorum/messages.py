@@ -1,4 +1,4 @@
-"""The messages between voters as bytes, with fixed layouts and limited sizes.
+"""The wire format of the messages between voters: fixed layouts with size limits.
 
 A frame has the generation of the connection, a sequence number, the kind of the message and its
 fields. `FrameReceiver` uses the numbers to notice lost, repeated and reordered frames.
@@ -24,7 +24,10 @@ from raftlog.environment import Buffer
 from raftlog.errors import RaftlogError
 
 Message: TypeAlias = dict[str, Any]  # The form that pysyncobj uses.
-Entry: TypeAlias = tuple[bytes, int, int]  # Command, index, term.
+Entry: TypeAlias = tuple[bytes, int, int]  # A plain tuple, because pysyncobj uses one.
+ENTRY_COMMAND: Final = 0
+ENTRY_INDEX: Final = 1
+ENTRY_TERM: Final = 2
 
 VERSION: Final = 4  # The highest version that this release has.
 VERSION_PRE_VOTE: Final = 1
@@ -38,7 +41,7 @@ APPEND_BYTES_MAX: Final = 1024 * 1024  # The entries in one message. A single en
 SNAPSHOT_CHUNK_BYTES_MAX: Final = 1024 * 1024
 FRAME_BYTES_MAX: Final = ENTRY_BYTES_MAX + 2 * APPEND_BYTES_MAX
 ENTRIES_PER_MESSAGE_MAX: Final = 4096
-RECORDS_PER_TURN: Final = 250  # Take 3 ms.
+RECORDS_PER_TURN: Final = 250  # Applying this many records takes about 3 ms.
 NO_INDEX: Final = -1
 
 _FRAME: Final = struct.Struct(">qqb")
@@ -48,9 +51,9 @@ _KIND_APPEND: Final = 3
 
 
 class _Layout:
-    """The fields of a message: numbers, then maybe `rest`, which is bytes.
+    """The layout of one kind of message: fixed-size numbers, then optional bytes.
 
-    `size_bytes` is the size of `rest`.
+    `rest` names the field with the bytes. A number called `size_bytes` is their length.
     """
 
     def __init__(self, kind: int, numbers: str, fields: str, rest: str = "") -> None:
@@ -74,10 +77,10 @@ _LAYOUTS: Final = {
     # A voter that has lost its log asks the others for their term. See returning.py.
     "confirm": _Layout(9, "q", "term"),
     "confirmed": _Layout(10, "qq", "term last_index"),
-    # The first frame of the voter that connects, if the other one has told its version. See
+    # The first frame of the connecting voter, if the other voter has sent its version. See
     # handshake.py.
     "version": _Layout(11, "i", "version"),
-    # "Would you vote for me?" Changes nothing.
+    # Asks whether the receiver would vote for the sender. See elections.py.
     "pre_vote": _Layout(12, "qqq", "term last_log_index last_log_term"),
     "pre_vote_answer": _Layout(13, "q?", "term granted"),
     # A part of an entry that is too large for the link. See pacing.py.
@@ -106,7 +109,7 @@ class Sizes(Struct, frozen=True):
     segment_bytes: int  # A new segment of the log begins after this size.
     append_bytes: int = APPEND_BYTES_MAX
     chunk_bytes: int = SNAPSHOT_CHUNK_BYTES_MAX
-    # Applied before the event loop goes on. A restart may have a million to apply.
+    # The records applied before the event loop continues. A restart may have to apply a million.
     records_per_turn: int = RECORDS_PER_TURN
 
 
@@ -187,7 +190,10 @@ def _encode_append(message: Message) -> bytes:
 
 
 def decode_message(kind: int, body: memoryview) -> Message:
-    """Raises MalformedMessage for an unknown kind, a wrong size or an impossible number."""
+    """Return the message in the body of a frame.
+
+    Raises MalformedMessage for an unknown kind, a wrong size or an impossible number.
+    """
     try:
         return _decode(kind, body)
     except struct.error:
@@ -219,28 +225,23 @@ def _decode(kind: int, body: memoryview) -> Message:
 
 def _check_part(message: Message) -> None:
     """Check a part of a snapshot or an entry."""
-    kind, size_bytes, position, total_bytes = (
-        message["type"],
-        message.pop("size_bytes"),
-        message["position"],
-        message["total_bytes"],
-    )
-    is_small = (
-        size_bytes <= SNAPSHOT_CHUNK_BYTES_MAX
-        if kind == "snapshot_chunk"
-        else total_bytes <= ENTRY_BYTES_MAX
-    )
-    if (
-        len(message["data"]) != size_bytes
-        or size_bytes <= 0
-        or not 0 <= position <= total_bytes - size_bytes
-        or not is_small
-    ):
+    kind = message["type"]
+    size_bytes = message.pop("size_bytes")
+    position = message["position"]
+    total_bytes = message["total_bytes"]
+    if kind == "snapshot_chunk":
+        is_within_limit = size_bytes <= SNAPSHOT_CHUNK_BYTES_MAX
+    else:
+        is_within_limit = total_bytes <= ENTRY_BYTES_MAX
+    has_stated_size = size_bytes > 0 and len(message["data"]) == size_bytes
+    is_inside_whole = 0 <= position <= total_bytes - size_bytes
+    if not (has_stated_size and is_inside_whole and is_within_limit):
         raise MalformedMessage(f"a {kind} of {size_bytes} bytes at {position} of {total_bytes}")
-    if kind == "entry_part" and (
-        message["index"] <= 0
-        or not message["previous_term"] <= message["entry_term"] <= message["term"]
-    ):
+
+    if kind != "entry_part":
+        return
+    are_terms_ordered = message["previous_term"] <= message["entry_term"] <= message["term"]
+    if message["index"] <= 0 or not are_terms_ordered:
         raise MalformedMessage(
             f"a part of entry {message['index']} of term {message['entry_term']}, "
             f"in term {message['term']}"
@@ -251,6 +252,7 @@ def _decode_append(body: memoryview) -> Message:
     term, commit_index, previous, previous_term, count = _APPEND.unpack_from(body)
     if not 0 <= count <= ENTRIES_PER_MESSAGE_MAX or (previous == NO_INDEX and count):
         raise MalformedMessage(f"an append of {count} entries after {previous}")
+
     entries: list[Entry] = []
     position = _APPEND.size
     entry_term_before = previous_term
@@ -259,11 +261,8 @@ def _decode_append(body: memoryview) -> Message:
         position += _ENTRY.size
         command = bytes(body[position : position + size_bytes])
         position += size_bytes
-        if (
-            not 0 < size_bytes <= ENTRY_BYTES_MAX
-            or len(command) != size_bytes
-            or not entry_term_before <= entry_term <= term
-        ):
+        has_valid_size = 0 < size_bytes <= ENTRY_BYTES_MAX and len(command) == size_bytes
+        if not has_valid_size or not entry_term_before <= entry_term <= term:
             raise MalformedMessage(
                 f"entry {index} of term {entry_term} and {size_bytes} bytes, "
                 f"in an append of term {term}"
@@ -272,12 +271,13 @@ def _decode_append(body: memoryview) -> Message:
         entries.append((command, index, entry_term))
     if position != len(body):
         raise MalformedMessage(f"{len(body) - position} bytes too many in an append")
-    known = previous != NO_INDEX
+
+    has_previous = previous != NO_INDEX
     return {
         "type": "append_entries",
         "term": term,
         "commit_index": commit_index,
-        "prevLogIdx": previous if known else None,
-        "prevLogTerm": previous_term if known else None,
+        "prevLogIdx": previous if has_previous else None,
+        "prevLogTerm": previous_term if has_previous else None,
         "entries": entries,
     }

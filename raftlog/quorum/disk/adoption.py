@@ -1,17 +1,21 @@
-"""Brings a metadata log that Apache Kafka's controllers have written into the form of raftlog's
-journal.
+"""Converts a metadata log that Apache Kafka's controllers wrote into raftlog's journal.
 
-Kafka counts records. Raft, as it is used here, counts entries, and all voters must count alike
-although each has other snapshots. So a log of Kafka becomes one with an entry for each record: the
-index of an entry then follows from its offset. Entries that raftlog adds later may have many
-records. They are counted from there, and snapshots of raftlog have the index in their header.
+Kafka counts records. This Raft engine counts entries, and all voters must give an entry the same
+index although they have different snapshots. So the converted log has one entry for each record,
+and the index of an entry follows from its offset. Entries that raftlog adds later may have many
+records. They are counted from there, and raftlog's snapshots have the index in their header.
 
-A log is Kafka's if its latest snapshot has no index, or if one of its leaders was elected by
-Kafka's voters: Kafka notes who voted for the leader. The new log begins at the latest snapshot, and
-its notes of leaders name no votes. Kafka reads it like its own.
+A log is Kafka's if its latest snapshot has no index, or if one of its LeaderChange records lists
+the voters that granted their votes. The new log begins at the latest snapshot, and its LeaderChange
+records list no votes. Kafka can still read it.
 
-The new log is complete before the old one is touched. If the node fails in between, the next start
-continues.
+The new log is complete and on disk before the old one is touched:
+
+1. Write the new log to a temporary file, sync it, and rename it to `*.adopted`.
+2. Write the index into the latest snapshot.
+3. Delete the old segments, and give the new log its final name.
+
+After a crash, the next start repeats step 1 if there is no `*.adopted` file, and then the others.
 """
 
 from __future__ import annotations
@@ -45,7 +49,7 @@ from raftlog.quorum.disk.snapshots import SnapshotFile, latest_snapshot_file
 READY_SUFFIX: Final = ".adopted"  # The new log, complete.
 PART_SUFFIX: Final = ".adopted.part"
 BATCHES_PER_SLICE: Final = 100
-# Files that Kafka keeps beside a log. They describe the old one, and Kafka makes them again.
+# Files that Kafka keeps next to a log. They describe the old log, and Kafka can rebuild them.
 DERIVED: Final = (".index", ".timeindex", ".txnindex", ".snapshot", "leader-epoch-checkpoint")
 
 _log = logging.getLogger("raftlog.quorum.adoption")  # Operators set its level by this name.
@@ -89,9 +93,9 @@ def adopt_log(files: Files, directory: str) -> Generator[None]:
 
 
 def is_interrupted(files: Files, directory: str) -> bool:
-    """True if a conversion has begun to replace the old log.
+    """True if a conversion has written the new log, but has not replaced the old one yet.
 
-    It must end before the log is checked.
+    The conversion must be finished before the log is checked.
     """
     return any(name.endswith(READY_SUFFIX) for name in files.list(directory))
 
@@ -126,9 +130,7 @@ def _elected_by_kafka(batch: StoredBatch) -> bool:
 def _write(
     files: Files, path: str, batches: Iterable[StoredBatch], *, start_offset: int
 ) -> Generator[None]:
-    """Write the new log beside the old one: the records from `start_offset` on, each in a batch of
-    its own.
-    """
+    """Write the new log: the records from `start_offset` on, each in its own batch."""
     part = f"{path}{PART_SUFFIX}"
     position = 0
     file = files.open(part, create=True)
@@ -150,6 +152,7 @@ def _write(
 
 
 def _single(record: Record, header: BatchHeader) -> bytes:
+    """Return a batch with one record. A LeaderChange record loses its list of granted votes."""
     if header.is_control and control_type_of(record) == ControlType.LEADER_CHANGE:
         change = decode_leader_change(record.value or b"")
         record = record._replace(
@@ -174,7 +177,8 @@ def _finish(files: Files, directory: str) -> None:
     if snapshot is not None:
         _set_index(files, snapshot)
     names = files.list(directory)
-    for name in (*log_names(files, directory), *(name for name in names if name.endswith(DERIVED))):
+    derived = [name for name in names if name.endswith(DERIVED)]
+    for name in (*log_names(files, directory), *derived):
         files.remove(f"{directory}/{name}")
     for name in names:
         if name.endswith(READY_SUFFIX):

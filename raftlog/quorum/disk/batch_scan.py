@@ -1,4 +1,4 @@
-"""Finds the intact batches in a segment or a snapshot of the metadata log, also behind damage.
+"""Finds the intact batches in a segment or a snapshot of the metadata log, also after damage.
 
 A batch with one flipped bit counts as intact, and is returned as it was written. The CRC finds such
 a bit in the bytes that it covers. The length is right if the CRC matches, and the base offset
@@ -30,10 +30,11 @@ from raftlog.protocol.batches import (
 from raftlog.protocol.checksum import crc32c
 from raftlog.storage.side_files.bit_flips import differ_in_one_bit, with_bit_restored
 
-BYTES_PER_SLICE: Final = 32 * 1024  # Of small batches, about 2 ms.
+BYTES_PER_SLICE: Final = 32 * 1024  # Scanning this many bytes of small batches takes about 2 ms.
 LENGTH_BITS: Final = 32
 
-# No batch of the metadata log has a producer id, a producer epoch or a sequence.
+# No batch of the metadata log has a producer id, a producer epoch or a sequence. So all headers
+# have these bytes, and a search for them finds the next batch after a damaged range.
 _NO_PRODUCER: Final = b"\xff" * 14
 _NO_PRODUCER_POSITION: Final = 43
 
@@ -72,12 +73,13 @@ def scan_batches(
     view = memoryview(content)
     batches: list[ScannedBatch] = []
     position = 0
-    end_position = 0  # Of the last intact batch.
+    end_position = 0  # The end of the last intact batch.
     end_offset = start_offset
     pause_position = BYTES_PER_SLICE
     while position < len(content):
         skipped_bytes = position - end_position
         batch = _intact_at(view, position)
+        # Corrections are tried only directly after an intact batch, where the next must begin.
         if batch is None and not skipped_bytes:
             batch = yield from _corrected_at(view, position)
         if batch is not None and not skipped_bytes and end_offset < synced_offset:
@@ -121,12 +123,16 @@ def _corrected_at(view: memoryview, position: int) -> Generator[None, None, Scan
     if len(rest) < HEADER_BYTES:
         return None
     found = parse_header(rest)
+
+    # Try each bit of the length first, because the CRC can't be computed without the length.
     for bit in range(LENGTH_BITS):
         header = found._replace(length=_with_bit_flipped(found.length, bit))
         if _fits(header, rest) and crc32c(rest[CRC_START : header.size_bytes]) == header.crc:
             return _rebuilt(position, header, rest[CRC_START : header.size_bytes])
     if not _fits(found, rest):
         return None
+
+    # Then try the magic byte, the CRC itself, and the bytes that the CRC covers.
     covered = rest[CRC_START : found.size_bytes]
     crc = crc32c(covered)
     if crc == found.crc and differ_in_one_bit(found.magic & 0xFF, MAGIC):

@@ -9,6 +9,14 @@ batch. It stands for the deleted part of the log.
 
 pysyncobj handles an entry as a command: one byte for its kind, then the batch. All commands are
 also in memory. Their number is limited, since the log is deleted up to each snapshot.
+
+Everything that was acknowledged must survive a crash, and a start must be able to tell a torn write
+from damage. So the files change in these orders:
+
+- `sync` writes the term and the vote, then the entries, then the sync mark. The log never has an
+  entry of a later term than the state file, and the mark is never ahead of the log.
+- A truncation lowers the mark and the state file on disk first, and then deletes entries.
+- Segments are deleted from the ends of the log towards its middle, so that no gap remains.
 """
 
 from __future__ import annotations
@@ -44,7 +52,7 @@ from raftlog.protocol.control_records import (
 from raftlog.quorum.disk.snapshots import Snapshot
 from raftlog.quorum.disk.state_file import STATE_FILE, StoredState
 from raftlog.quorum.disk.sync_mark import MarkFile, SyncMark
-from raftlog.quorum.messages import Entry
+from raftlog.quorum.messages import ENTRY_COMMAND, ENTRY_INDEX, ENTRY_TERM, Entry
 from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter_set import VoterHistory, VoterSet, control_records, voters_in
 from raftlog.storage.side_files.json_checksums import with_checksum
@@ -71,7 +79,7 @@ def segment_name(base_offset: Offset) -> str:
 
 
 def log_names(files: Files, directory: str) -> list[str]:
-    """Return the names of the files of a log, the first one first."""
+    """Return the names of the segment files of a log, the oldest first."""
     return [name for name in files.list(directory) if _LOG_NAME.fullmatch(name)]
 
 
@@ -88,7 +96,7 @@ def whole_batches(content: memoryview) -> Iterator[tuple[BatchHeader, memoryview
 
 
 class JournalDiverged(RaftlogError):
-    """An entry of the leader does not fit to this log. The voter must stop."""
+    """An entry of the leader does not continue this log. The voter must stop."""
 
 
 ORIGIN: Final = Snapshot(SnapshotId(0, 0), FIRST_INDEX)  # The empty state before offset 0.
@@ -147,27 +155,31 @@ class Journal:
         self._directory = directory
         self._node_id = node_id
         self.voters = VoterHistory(voters)
-        # All changes of the voters before it are known to be committed.
+        # All changes of the voters before this offset are known to be committed.
         self._voters_end_offset: Offset = 0
         self._wall_ms = wall_ms
         self._segment_bytes = segment_bytes
+
         self._segments: list[Segment] = []
         # These lists are parallel. The first entry may be virtual, with an empty command.
         self._entries: list[Entry] = [(b"", ORIGIN.index, ORIGIN.id.epoch)]
         self._base_offsets: list[Offset] = [0]
         self._positions: list[int] = [0]  # In the segment files, for entries that are written.
         self.end_offset: Offset = 0
-        self._pending: list[bytes] = []
+        self._pending: list[bytes] = []  # The commands that are not written yet.
         self._dirty = False  # True if a file has data that is not synced.
+
         self._term = 0
         self._voted_for: NodeId | None = None
         self._has_won = False  # True if this voter was elected in its term.
         self._state_dirty = False
         self._stored_term = 0
-        # For another voter. A candidate that loses drops its own vote.
+        # True if the state file has a vote for another voter. A vote for this voter does not
+        # count, because a candidate that loses drops it.
         self._has_stored_vote = False
+
         self._synced_offset: Offset = 0  # Everything before it is on disk.
-        # The same, as noted in the state file. A log that ends earlier is damaged.
+        # The synced offset that the state file has. A log that ends earlier is damaged.
         self._promised_offset: Offset = 0
         self.mark = MarkFile(files, directory)
         self.state_content: bytes | None = None  # The state file, as last read or written.
@@ -185,11 +197,16 @@ class Journal:
 
     @property
     def first_index(self) -> int:
-        return self._entries[0][1]
+        return self._entries[0][ENTRY_INDEX]
 
     @property
     def last_index(self) -> int:
-        return self._entries[-1][1]
+        return self._entries[-1][ENTRY_INDEX]
+
+    @property
+    def last_term(self) -> int:
+        """The term of the last entry."""
+        return self._entries[-1][ENTRY_TERM]
 
     @property
     def start_offset(self) -> Offset:
@@ -210,30 +227,30 @@ class Journal:
 
     def term_at(self, index: int) -> int | None:
         """Return the term of an entry, or None if it is not in the log."""
-        position = index - self._entries[0][1]
-        return self._entries[position][2] if 0 <= position < len(self._entries) else None
+        position = index - self.first_index
+        return self._entries[position][ENTRY_TERM] if 0 <= position < len(self._entries) else None
 
     def bounds(self, index: int) -> tuple[Offset, Offset]:
         """Return the first offset of an entry, and the offset after its last record."""
-        position = index - self._entries[0][1]
+        position = index - self.first_index
         after = position + 1
-        return self._base_offsets[position], self._base_offsets[after] if after < len(
-            self._entries
-        ) else self.end_offset
+        end_offset = self._base_offsets[after] if after < len(self._entries) else self.end_offset
+        return self._base_offsets[position], end_offset
 
     def read(self, offset: Offset, *, end_offset: Offset, size_bytes_max: int) -> bytes:
-        """Return whole batches before `end_offset`, beginning with the one that contains `offset`;
-        at least one if there is any.
+        """Return whole batches before `end_offset`, beginning with the one that contains `offset`.
+
+        The first batch is returned even if it is larger than `size_bytes_max`.
         """
         if offset >= end_offset:
             return b""
         position = bisect_right(self._base_offsets, offset) - 1
-        if not self._entries[position][0]:
-            position += 1  # A virtual entry.
+        if not self._entries[position][ENTRY_COMMAND]:
+            position += 1  # Skip the virtual entry.
         parts: list[bytes] = []
         size_bytes = 0
         while position < len(self._entries) and self._base_offsets[position] < end_offset:
-            command = self._entries[position][0]
+            command = self._entries[position][ENTRY_COMMAND]
             size_bytes += len(command) - 1
             if parts and size_bytes > size_bytes_max:
                 break
@@ -243,11 +260,11 @@ class Journal:
 
     def end_offset_for_epoch(self, epoch: LeaderEpoch) -> tuple[LeaderEpoch, Offset]:
         """Return the largest epoch up to `epoch` and its end offset, (-1, -1) if there is none."""
-        after = bisect_right(self._entries, epoch, key=lambda entry: entry[2])
+        after = bisect_right(self._entries, epoch, key=lambda entry: entry[ENTRY_TERM])
         if after == 0:
             return NO_LEADER_EPOCH, -1
         end_offset = self._base_offsets[after] if after < len(self._entries) else self.end_offset
-        return self._entries[after - 1][2], end_offset
+        return self._entries[after - 1][ENTRY_TERM], end_offset
 
     # --- writing ----------------------------------------------------------------------------------
 
@@ -255,11 +272,10 @@ class Journal:
     def has_committed_voters(self) -> bool:
         """True if the voter set in force is known to be committed."""
         index = self.voters.index
-        return (
-            self.voters.is_first
-            or index <= self.first_index
-            or self.bounds(index)[1] <= self._voters_end_offset
-        )
+        if self.voters.is_first or index <= self.first_index:
+            return True
+        _, end_offset = self.bounds(index)
+        return end_offset <= self._voters_end_offset
 
     def voters_committed(self, end_offset: Offset) -> None:
         """Note that a change of the voters is committed. The note is written with the next sync."""
@@ -267,20 +283,25 @@ class Journal:
         self._state_dirty = True
 
     def add(self, command: bytes, index: int, term: int) -> None:
-        """Append an entry of this leader, which gets its offset here, or one of another leader.
+        """Append an entry in memory. The next `sync` writes it.
 
-        A proposal that was decided in another epoch than `term` becomes a no-op. Raises
-        JournalDiverged.
+        A proposal of this leader gets its offset here. It becomes a no-op if it was decided in
+        another epoch than `term`. An entry from another leader must have the next offset already.
+
+        Raises JournalDiverged.
         """
-        if index != self.last_index + 1 or term < self._entries[-1][2]:
+        if index != self.last_index + 1 or term < self.last_term:
             raise JournalDiverged(
                 f"entry {index} of term {term} can't follow entry {self.last_index} of term "
-                f"{self._entries[-1][2]}"
+                f"{self.last_term}"
             )
-        # The election is decided. Only the winner adds a no-op without a batch.
+
+        # The first entry of a term decides its election. Only the winner adds a no-op that has no
+        # batch yet. A loser gets the winner's no-op with its batch.
         if term == self._term and self._is_candidate:
             self._has_won = command == KIND_NO_OP
             self._state_dirty = True
+
         if command == KIND_NO_OP:
             command = self._no_op(term)
         header = parse_header(command, 1)
@@ -296,10 +317,12 @@ class Journal:
                 f"is for offset {header.base_offset} and epoch {header.leader_epoch}, "
                 f"not for offset {self.end_offset}"
             )
+
         self._base_offsets.append(self.end_offset)
         self._entries.append((command, index, term))
         self.end_offset += header.last_offset_delta + 1 if command[:1] != KIND_NO_OP else 1
         self._pending.append(command)
+        # A voter set is in force as soon as it is in the log, even before it is committed.
         if command[:1] == KIND_VOTERS:
             voters = voters_in(memoryview(command)[1:])
             assert voters is not None
@@ -326,7 +349,7 @@ class Journal:
     @property
     def _is_candidate(self) -> bool:
         """True if this voter has voted for itself, and has no entry of that term yet."""
-        return self._voted_for == self._node_id and self._entries[-1][2] < self._term
+        return self._voted_for == self._node_id and self.last_term < self._term
 
     def sync(self) -> None:
         """Write entries, term and vote to disk, if any has changed. Raises StorageError."""
@@ -342,7 +365,7 @@ class Journal:
         self.mark.write(self._current_mark())
 
     def _current_mark(self) -> SyncMark:
-        """Return what is on disk.
+        """Return the sync mark for what is on disk.
 
         A term or vote that is not written yet must not be in the mark.
         """
@@ -390,7 +413,10 @@ class Journal:
         self._promised_offset = self._synced_offset
 
     def _retract(self, end_offset: Offset) -> None:
-        """Note in the mark and the state file that the log will be truncated to `end_offset`."""
+        """Lower the synced offset on disk, before the log is truncated to `end_offset`.
+
+        Otherwise a start after a crash would find the log too short, and report damage.
+        """
         self.deletions += 1
         self._synced_offset = min(self._synced_offset, end_offset)
         self.mark.write_durably(self._current_mark())
@@ -401,9 +427,9 @@ class Journal:
         """Encode Kafka's `quorum-state` file, version 0.
 
         Kafka does not use `appliedOffset`. Here it is the offset up to which the log was on disk.
-        `votersOffset` is this project's own.
+        `votersOffset` is a field of raftlog only.
 
-        Kafka takes a vote for the node itself for an open election, and may exit if the log has an
+        Kafka treats a node's vote for itself as an open election, and may exit if the log has an
         entry of that epoch. So the winner is stored as the leader instead, as in Kafka. The vote of
         a loser is dropped: the winner's majority does not include it.
         """
@@ -431,15 +457,18 @@ class Journal:
             return
         end_offset = self._base_offsets[position]
         self._retract(end_offset)
-        written = len(self._positions)
+
+        written_count = len(self._positions)
         del self._entries[position:]
         del self._base_offsets[position:]
         self.end_offset = end_offset
         self.voters.truncate(self.last_index)
         self.synced_index = min(self.synced_index, self.last_index)
-        if position >= written:
-            del self._pending[position - written :]
+        if position >= written_count:
+            # None of the deleted entries has reached a file.
+            del self._pending[position - written_count :]
             return
+
         self._pending.clear()
         if self._segments[-1].base_offset > end_offset:
             while self._segments[-1].base_offset > end_offset:
@@ -456,12 +485,13 @@ class Journal:
     def cut_before(self, end_offset: Offset) -> None:
         """Delete the segments below `end_offset`.
 
-        A snapshot on disk must contain their entries. A held one stays until the next call.
+        A snapshot on disk must contain their entries. The segment with the last entry always stays.
+        A segment that another program has locked stays until the next call.
         """
         removed = 0
-        while len(self._segments) > 1 and self._segments[1].base_offset <= min(
-            end_offset, self.end_offset - 1
-        ):
+        limit_offset = min(end_offset, self.end_offset - 1)
+        # A segment ends where the next one begins.
+        while len(self._segments) > 1 and self._segments[1].base_offset <= limit_offset:
             self._segments[0].file.close()
             if self._files.is_held(self._segments[0].path):
                 break
@@ -485,9 +515,11 @@ class Journal:
         """
         self._retract(snapshot.id.end_offset)
         while self._segments:
-            # The newest first, so that a crash leaves no gap.
+            # Delete the newest segment first, so that a crash leaves no gap.
             self._drop_segment(self._segments.pop())
         self._files.sync_directory(self._directory)
+
+        # The snapshot may end in the term of this candidate. That decides its election.
         self._state_dirty |= self._is_candidate and snapshot.id.epoch == self._term
         self._entries = [(b"", snapshot.index, snapshot.id.epoch)]
         self._base_offsets = [snapshot.id.end_offset]
@@ -506,7 +538,7 @@ class Journal:
     def close(self) -> None:
         """Close the files, and note the end of the log for the next start."""
         if self._promised_offset < self._synced_offset and not self._state_dirty:
-            # It only helps the next start to notice more damage.
+            # A failure is harmless: this write only helps the next start to notice more damage.
             with contextlib.suppress(StorageError):
                 self._write_state()
         for segment in self._segments:
@@ -537,9 +569,9 @@ class Journal:
                 yield memoryview(command)[1:]
 
     def replace_segment(self, segment: Segment, draft_path: str) -> None:
-        """Put a copy in the place of a segment.
+        """Replace a segment by a draft that was written from memory.
 
-        It is completed first, if entries were written since. Raises StorageError.
+        Entries that were appended since then are added to the draft first. Raises StorageError.
         """
         with contextlib.closing(self._files.open(draft_path)) as draft:
             size_bytes = draft.size()
@@ -554,7 +586,7 @@ class Journal:
             segment.file = self._files.open(segment.path)
 
     def replace_mark(self) -> None:
-        """Write the file of the mark anew. Raises StorageError."""
+        """Replace the file of the sync mark. Raises StorageError."""
         self.mark.replace(self._current_mark())
 
     # --- recovery ---------------------------------------------------------------------------------
@@ -562,28 +594,34 @@ class Journal:
     def open(
         self, snapshot: Snapshot | None, voters: VoterSet | None = None, *, reconciled: bool = True
     ) -> Generator[None]:
-        """Read the files in slices, remove an incomplete end, and make the log consistent with the
-        snapshot, which has `voters`.
+        """Read the files in slices, and make the log consistent with the snapshot.
 
-        Raises StorageError for damage that a crash can't cause, unless repair/healing.py has
-        removed it before. `reconciled=False` deletes a log that does not begin at the snapshot, as
-        pysyncobj would.
+        An incomplete end is removed. `voters` are those in the snapshot. With `reconciled=False`, a
+        log that does not begin at the snapshot is deleted, as pysyncobj would do.
+
+        Raises StorageError for damage that a crash can't cause. repair/healing.py normally removes
+        such damage before.
         """
         self._files.make_directory(self._directory)
         state = self._read_state()
         anchor = snapshot or ORIGIN
-        if anchor.id.epoch > self._term:  # The snapshot is that of a recovery.
+        if anchor.id.epoch > self._term:
+            # A quorum recovery writes a snapshot whose epoch is beyond all earlier terms.
             self.set_term(anchor.id.epoch, None)
         self.voters.restart(anchor.index, voters)
+
         stored, size_bytes = yield from self._read_segments()
+        # Check for lost entries before the tail is cut off, which would destroy the evidence.
         self._check_complete(stored, anchor, has_state=state is not None)
         if self._segments:
             self._secure_tail(self._segments[-1], size_bytes, stored)
         self._synced_offset = max(self.end_offset, anchor.id.end_offset)
         if state is not None and not (state.has_checksum and self._files.exists(self.mark.path)):
-            # Kafka and earlier releases leave the mark outdated. The checksum makes it count again.
+            # Kafka and earlier releases do not update the mark. So write a current mark first, and
+            # then a state file with a checksum, which shows that the mark is valid.
             self.replace_mark()
             self._state_dirty = True
+
         if not stored:
             self.reset(anchor, voters)
             return
@@ -592,11 +630,9 @@ class Journal:
                 f"{self._directory} begins at offset {stored[0].base_offset}, "
                 f"after snapshot {anchor.id}: entries are missing"
             )
-        below = (
-            self._count_below(stored, anchor)
-            if reconciled or stored[0].base_offset == anchor.id.end_offset
-            else None
-        )
+        below = None
+        if reconciled or stored[0].base_offset == anchor.id.end_offset:
+            below = self._count_below(stored, anchor)
         if below is None:
             _log.warning(
                 "%s does not fit to snapshot %s; using the snapshot only",
@@ -606,7 +642,7 @@ class Journal:
             self.reset(anchor, voters)
             return
         self._number(stored, anchor, below)
-        # From an earlier release.
+        # Earlier releases stored a node's vote for itself even after the election was decided.
         self._state_dirty |= (
             self._voted_for == self._node_id and not self._has_won and not self._is_candidate
         )
@@ -628,8 +664,9 @@ class Journal:
             )
 
     def _count_below(self, stored: list[_Stored], anchor: Snapshot) -> int | None:
-        """Return the number of batches that the snapshot contains, or None if the log lacks its
-        last entry.
+        """Return the number of stored batches that the snapshot contains.
+
+        Return None if the log begins before the snapshot's end, but lacks its last entry.
         """
         below = 0
         while below < len(stored) and stored[below].base_offset < anchor.id.end_offset:
@@ -714,10 +751,9 @@ class Journal:
         self, content: bytes, segment: Segment, stored: list[_Stored]
     ) -> Generator[None]:
         for header, batch in whole_batches(memoryview(content)):
-            if header.base_offset != self.end_offset or header.leader_epoch < (
-                stored[-1].term if stored else 0
-            ):
-                break  # A leftover from before a truncation.
+            last_term = stored[-1].term if stored else 0
+            if header.base_offset != self.end_offset or header.leader_epoch < last_term:
+                break  # This batch is left over from before a truncation.
             kind = KIND_RECORDS
             if header.is_control:
                 kind = KIND_NO_OP if voters_in(batch) is None else KIND_VOTERS
@@ -735,10 +771,10 @@ class Journal:
                 yield
 
     def _secure_tail(self, segment: Segment, size_bytes: int, stored: list[_Stored]) -> None:
-        """Remove a damaged end, and write what may not be on disk although it could be read.
+        """Remove a torn end, and write the batches again that may not be on disk.
 
-        After a failed fsync, Linux takes the unwritten data for written: it can be read, but no
-        later fsync writes it. So write it again.
+        After a failed fsync, Linux marks the unwritten pages as clean. They can still be read, but
+        no later fsync writes them. So all batches after the promised offset are written again.
         """
         if segment.size_bytes < size_bytes:
             cut_bytes = size_bytes - segment.size_bytes

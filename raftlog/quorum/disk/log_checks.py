@@ -45,7 +45,7 @@ class CheckedSegment(Struct):
 class CheckedLog(NamedTuple):
     segments: Sequence[CheckedSegment]
     is_kafkas: bool  # True if Kafka's voters have elected one of its leaders.
-    end_offset: Offset  # Of the last batch with a valid CRC, even if its epoch is wrong.
+    end_offset: Offset  # The end of the last batch with a valid CRC, even if its epoch is wrong.
 
     @property
     def batches(self) -> Iterator[ScannedBatch]:
@@ -91,7 +91,7 @@ def check_log(
 
 
 def _drop_from(segment: CheckedSegment, offset: Offset) -> None:
-    """Ignore what the next segment has, too.
+    """Drop the batches from `offset` on, where the next segment begins.
 
     A repair that was interrupted leaves such an overlap.
     """
@@ -132,7 +132,7 @@ def _drop_wrong_epochs(
     term: int | None,
     starts: Mapping[Offset, LeaderEpoch],
 ) -> None:
-    """Correct the epochs in which one bit has flipped, and leave out batches with other wrong ones."""
+    """Correct epochs that have one flipped bit, and drop the batches with other wrong epochs."""
     wrong_offsets: set[Offset] = set()
     last_epoch = NO_LEADER_EPOCH
     for run in runs:
@@ -150,7 +150,10 @@ def _drop_wrong_epochs(
                 batch.correct(base_offset=header.base_offset, leader_epoch=epoch)
             else:
                 wrong_offsets.add(header.base_offset)
-    for segment in segments if wrong_offsets else ():
+
+    if not wrong_offsets:
+        return
+    for segment in segments:
         right = [
             batch for batch in segment.batches if batch.header.base_offset not in wrong_offsets
         ]
@@ -159,7 +162,7 @@ def _drop_wrong_epochs(
 
 
 def _is_from_the_future(run: _Run, term: int | None) -> bool:
-    """True if nothing confirms an epoch that the voter has never been in."""
+    """True if the epoch of a run is later than the voter's term, and nothing confirms it."""
     is_confirmed = len(run.batches) > 1 or (run.change is not None and run.change.epoch is not None)
     return not is_confirmed and term is not None and run.batches[0].header.leader_epoch > term
 
@@ -170,6 +173,7 @@ def _epoch_of(run: _Run, *, known: LeaderEpoch | None, synced_offset: Offset) ->
         known = run.change.epoch
     if known is not None:
         return known
+    # No record states the epoch, so the majority of the synced batches decides.
     synced = [batch for batch in run.batches if batch.header.base_offset < synced_offset]
     counts = Counter(batch.header.leader_epoch for batch in synced or run.batches[:1])
     epoch = max(counts, key=counts.__getitem__)

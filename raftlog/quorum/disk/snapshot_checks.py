@@ -44,6 +44,7 @@ def check_snapshot(
     problem = found.problem or _missing_part(batches, size_bytes=len(found.data))
     if problem is not None or header is None:
         return CheckedSnapshot(batches, problem or "it has no header", is_whole=False)
+    # The CRC does not cover the epoch. If only some batches have a wrong one, it is corrected.
     if all(batch.header.leader_epoch != snapshot_id.epoch for batch in batches):
         return CheckedSnapshot([], "it has the content of another snapshot", is_whole=False)
     for batch in batches:

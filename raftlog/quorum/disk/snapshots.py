@@ -3,6 +3,10 @@
 A file has a control batch with a SnapshotHeader record, batches with metadata records, and a
 control batch with a SnapshotFooter record. The header has Raft's index of the last entry in a
 tagged field, which Kafka ignores. Source: KIP-630.
+
+A file with the final name is always complete. It is written under a temporary name, synced, and
+then renamed. A snapshot is checked before it is sent, so that damage does not spread to other
+nodes.
 """
 
 from __future__ import annotations
@@ -35,7 +39,7 @@ from raftlog.slices import at_once
 from raftlog.storage.side_files.file_damage import MISSING, DamagedFile, read_content
 
 BOOTSTRAP_FILE: Final = "bootstrap.checkpoint"
-BATCH_RECORDS_MAX: Final = 500  # Records of one batch in a snapshot.
+BATCH_RECORDS_MAX: Final = 500  # The records in one batch of a snapshot.
 BATCH_BYTES_MAX: Final = 256 * 1024
 SUFFIX: Final = ".checkpoint"
 PART_SUFFIX: Final = ".checkpoint.part"  # An incomplete snapshot.
@@ -72,10 +76,9 @@ def encode_snapshot(
     header = encode_snapshot_header(
         SnapshotHeader(last_contained_ms=last_contained_ms, raft_index=index, end_offset=end_offset)
     )
-    first = [
-        (ControlType.SNAPSHOT_HEADER, header),
-        *(control_records(voters) if voters is not None and voters.kraft_version else ()),
-    ]
+    first = [(ControlType.SNAPSHOT_HEADER, header)]
+    if voters is not None and voters.kraft_version:
+        first += control_records(voters)
     yield encode_control_records(first, base_offset=0, epoch=epoch, timestamp_ms=now_ms)
     offset = len(first)
     values = iter(records)
@@ -93,6 +96,7 @@ def encode_snapshot(
 
 
 def _take(values: Iterator[bytes]) -> list[bytes]:
+    """Return the record values for the next batch."""
     chunk: list[bytes] = []
     size_bytes = 0
     for value in islice(values, BATCH_RECORDS_MAX):
@@ -110,7 +114,7 @@ class SnapshotContent(NamedTuple):
 
 
 def decode_snapshot(content: bytes, *, path: str) -> SnapshotContent:
-    """Raises StorageError if the file is damaged."""
+    """Return the content of a snapshot file. Raises StorageError if the file is damaged."""
     control: list[tuple[int, bytes]] = []
     records: list[bytes] = []
     index: int | None = None
@@ -123,9 +127,11 @@ def decode_snapshot(content: bytes, *, path: str) -> SnapshotContent:
                 if not header.is_control:
                     records.append(record.value or b"")
                     continue
-                control.append((control_type_of(record), record.value or b""))
-                if control[-1][0] == ControlType.SNAPSHOT_HEADER:
-                    index = decode_snapshot_header(control[-1][1]).raft_index
+                kind = control_type_of(record)
+                value = record.value or b""
+                control.append((kind, value))
+                if kind == ControlType.SNAPSHOT_HEADER:
+                    index = decode_snapshot_header(value).raft_index
         voters = voters_of(control)
     except ApiError as error:
         raise StorageError(f"snapshot {path} is damaged: {error}") from None
@@ -138,8 +144,9 @@ def decode_snapshot(content: bytes, *, path: str) -> SnapshotContent:
 def write_bootstrap_checkpoint(
     files: Files, directory: str, records: Sequence[bytes], *, now_ms: int = 0
 ) -> None:
-    """Write `bootstrap.checkpoint`: the records that the first active controller of a new cluster
-    writes to the log.
+    """Write `bootstrap.checkpoint`.
+
+    It has the records that the first active controller of a new cluster writes to the log.
     """
     content = b"".join(
         encode_snapshot(records, epoch=0, index=None, last_contained_ms=0, now_ms=now_ms)
@@ -171,7 +178,7 @@ def latest_snapshot_file(files: Files, directory: str) -> SnapshotFile | None:
 def snapshot_ids(files: Files, directory: str) -> list[SnapshotId]:
     """Return the complete snapshots in a directory, the oldest first."""
     found = (_NAME.fullmatch(name) for name in files.list(directory))
-    return sorted(SnapshotId(int(match[1]), int(match[2])) for match in found if match)
+    return sorted(SnapshotId(*map(int, match.groups())) for match in found if match)
 
 
 class SnapshotStore:
@@ -181,7 +188,8 @@ class SnapshotStore:
         self._files = files
         self._directory = directory
         self._latest: Snapshot | None = None
-        self._served: dict[SnapshotId, bytes] = {}  # Checked contents. Other nodes get only these.
+        # The contents that have passed the check. Only these are sent to other nodes.
+        self._served: dict[SnapshotId, bytes] = {}
         self._damaged: set[SnapshotId] = set()
         self.unreported: list[DamagedFile] = []  # Damage that was found since the last scrub.
 
@@ -222,8 +230,9 @@ class SnapshotStore:
         return SnapshotWriter(self._files, self._directory, snapshot)
 
     def adopt(self, snapshot: Snapshot, *, in_use: Collection[SnapshotId] = ()) -> None:
-        """Use a finished snapshot as the latest one, and delete old ones that are neither `in_use`
-        nor held.
+        """Use a finished snapshot as the latest one, and delete old and damaged ones.
+
+        Files that another program has locked stay, and so do intact ones that are `in_use`.
         """
         self._latest = snapshot
         self._damaged.discard(snapshot.id)
@@ -272,12 +281,13 @@ class SnapshotStore:
         return content[position : position + size_bytes_max], len(content)
 
     def _read_checked(self, snapshot_id: SnapshotId) -> bytes:
-        """Raises SnapshotNotFound."""
+        """Read and check a snapshot. Raises SnapshotNotFound if it is missing or damaged."""
         if snapshot_id not in self._damaged:
             found = read_content(self._files, self.path_of(snapshot_id))
             problem = at_once(check_snapshot(found, snapshot_id)).problem
             if problem is None:
                 return found.data
+            # A missing old snapshot is not damage: it was deleted after a newer one was written.
             is_latest = self._latest is not None and self._latest.id == snapshot_id
             if problem != MISSING or is_latest:
                 self.discard(snapshot_id, problem)
@@ -314,8 +324,9 @@ class SnapshotWriter:
         self.position += len(data)
 
     def is_free(self, *, durable: bool = True) -> bool:
-        """End the writing, and return whether `finish` can rename the file without waiting for
-        another program.
+        """Close the file, and return True if no other program has locked it.
+
+        `finish` can then rename the file without waiting.
         """
         self._close(durable=durable)
         return not self._files.is_held(self._part)
@@ -339,9 +350,8 @@ class SnapshotWriter:
 
     def problem(self) -> str | None:
         """Return what is wrong with the bytes that were written, or None if they are a snapshot."""
-        return at_once(
-            check_snapshot(read_content(self._files, self._part), self.snapshot.id)
-        ).problem
+        written = read_content(self._files, self._part)
+        return at_once(check_snapshot(written, self.snapshot.id)).problem
 
     def abandon(self) -> None:
         self._file.close()

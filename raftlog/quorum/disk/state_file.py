@@ -24,7 +24,7 @@ class StoredState(NamedTuple):
 
     @staticmethod
     def parse(content: bytes) -> StoredState:
-        """Raises ValueError. Its text has no bytes of the file."""
+        """Parse the file. Raises ValueError, whose message never quotes the file."""
         content = verified(content)
         try:
             state = json.loads(content)

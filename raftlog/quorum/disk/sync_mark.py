@@ -1,7 +1,8 @@
 """The file `raftlog-sync-mark`, which says how far the metadata log was on disk.
 
-With it, a start tells a torn write from damage. An entry before the mark may have been
-acknowledged, so the log is damaged if it can't be read. Anything after the mark is cut off.
+A start uses it to tell a torn write from damage. An entry before the mark may have been
+acknowledged, so the log is damaged if that entry can't be read. Unreadable bytes after the mark are
+cut off.
 
 The mark is overwritten after each sync of the log, and is not synced with it: a commit still takes
 one fsync. So it is exact after the process has died, and may be a little behind after a power
@@ -34,7 +35,8 @@ class SyncMark(Struct, frozen=True, kw_only=True):
     term: int  # This and `has_voted` show if `quorum-state` is an older version.
     has_voted: bool
     start_offset: Offset
-    start_epoch: LeaderEpoch  # Of the batch at `start_offset`. Its LeaderChange may be deleted.
+    # The epoch of the batch at `start_offset`, whose LeaderChange record may have been deleted.
+    start_epoch: LeaderEpoch
 
     def encode(self) -> bytes:
         body = msgspec.json.encode(self).removesuffix(b"}")
@@ -43,7 +45,7 @@ class SyncMark(Struct, frozen=True, kw_only=True):
 
     @staticmethod
     def parse(content: bytes) -> SyncMark:
-        """Raises ValueError."""
+        """Parse the file. Raises ValueError if it is damaged or has another version."""
         content = verified(content)
         if not has_checksum(content):
             raise ValueError("it has no checksum")
@@ -67,7 +69,7 @@ class MarkFile:
 
     def __init__(self, files: Files, directory: str) -> None:
         self.path = f"{directory}/{MARK_FILE}"
-        self.content: bytes | None = None  # As last written.
+        self.content: bytes | None = None  # The file, as last written.
         self._files = files
         self._file: File | None = None
         self._mark: SyncMark | None = None
@@ -83,13 +85,14 @@ class MarkFile:
         self._is_synced = True
 
     async def sync_later(self) -> None:
-        """Bring the mark to disk, off the event loop."""
+        """Sync the mark, off the event loop."""
         if self._file is not None and not self._is_synced:
+            # Set the flag first, so that a write during the await clears it again.
             self._is_synced = True
             await self._file.sync_later()
 
     def replace(self, mark: SyncMark) -> None:
-        """Write a new file in place of the present one, whatever that has."""
+        """Replace the file by a new one, whatever the old one contains."""
         self.close()
         self._files.replace(self.path, mark.encode())
         self._mark = mark

@@ -23,7 +23,7 @@ from raftlog.storage.side_files.file_damage import (
 
 
 def check_bootstrap(files: Files, directory: str) -> CheckedSnapshot | None:
-    """Return the intact batches of the file in a log directory, or None if there is no such file."""
+    """Check the file in a log directory. Return its intact batches, or None if it is missing."""
     found = read_content(files, f"{directory}/{BOOTSTRAP_FILE}")
     return None if found.problem == MISSING else at_once(check_snapshot(found, ORIGIN.id))
 

@@ -1,11 +1,13 @@
 """Repairs the metadata log of a voter before it starts.
 
-1. What the other files can replace is repaired in place: a flipped bit, a derived file, entries
-   that a snapshot has, a snapshot whose entries the log has.
+A voter must not vote with a log that lacks something it has acknowledged. There are three cases:
+
+1. Damage that the other files can replace is repaired in place: a flipped bit, a derived file,
+   entries that a snapshot has, or a snapshot whose entries the log has.
 2. A voter that has lost entries or its vote sets its whole log aside. It then continues like one
-   with a new disk: see engine/returning.py.
-3. The only voter needs no votes, so they are rebuilt. If it has lost entries, it does not start:
-   `raftlog quorum recover` shows the operator what is lost.
+   with a new disk: see engine/returning.py. It stores the loss before it moves any file.
+3. A single voter has voted for no other node, so its vote file is rebuilt. If it has lost entries,
+   it does not start. `raftlog quorum recover` shows the operator what is lost.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ from raftlog.storage.side_files.file_damage import (
 from raftlog.storage.side_files.json_checksums import with_checksum
 from raftlog.text.shell import shell_command
 
-UNFINISHED_LOG: Final = "damaged-log.part"  # A log that is being set aside.
+UNFINISHED_LOG: Final = "damaged-log.part"  # The folder of a log that is being set aside.
 DRAFT_SUFFIX: Final = ".repair.part"  # A segment that a scrub was writing again.
 
 _log = logging.getLogger(__name__)
@@ -64,7 +66,7 @@ class Healing:
         self._listed = listed
         self._rng = rng
         self._wall_ms = wall_ms
-        self._written_ms = 0  # When the last run wrote to the log.
+        self._written_ms = 0  # When the node last wrote to the log, before this start.
         self.found: list[DamagedFile] = []
         self.is_kafkas = False  # True if Apache Kafka has written to the log.
 
@@ -81,6 +83,7 @@ class Healing:
             with contextlib.suppress(StorageError):
                 modified_ms = self._files.modified_ms(f"{self._directory}/{name}")
                 self._written_ms = max(self._written_ms, modified_ms)
+
         state = yield from survey(self._files, self._directory)
         self.is_kafkas = state.is_kafkas
         if UNFINISHED_LOG in names:  # An earlier start has ended in the middle of `_set_aside`.
@@ -127,10 +130,11 @@ class Healing:
         """Copy what can be read of a file. The folder is only created if there is such a file."""
         found = read_content(self._files, path)
         if found.problem != MISSING:
-            self._files.replace(f"{folder()}/{path.rpartition('/')[2]}", found.data)
+            _, _, name = path.rpartition("/")
+            self._files.replace(f"{folder()}/{name}", found.data)
 
     def _rebuilt_votes(self, state: Survey) -> list[Repair]:
-        """Return new files for the only voter. No other node can have got its vote."""
+        """Return new vote and identity files for the only voter."""
         vote = {
             "clusterId": "",
             "leaderId": NO_NODE,
@@ -140,7 +144,7 @@ class Healing:
             "currentVoters": [{"voterId": self._node_id}],
             "data_version": 0,
         }
-        # Others may know its earlier id.
+        # `has_returned` lets nodes that know the earlier id accept the new one.
         own = StoredIdentity(self._new_log_id(), has_returned=True)
         contents = {
             f"{self._directory}/{STATE_FILE}": with_checksum(json.dumps(vote).encode()),
@@ -149,23 +153,29 @@ class Healing:
         return [Repair(damage, contents[damage.path]) for damage in state.lost_votes]
 
     def _set_aside(self, state: Survey) -> None:
-        """Move all files away, and leave those of a voter that knows that it has lost its log."""
+        """Move all files into a folder, and leave only an identity that says the log is lost."""
         files = self._files
         directory = self._directory
         folder = f"{directory}/{UNFINISHED_LOG}"
         files.make_directory(folder)
+        # After an interrupted attempt the original is already kept, and must not be overwritten.
         if not files.exists(f"{folder}/{identity.FILE}"):
             self._keep(f"{directory}/{identity.FILE}", lambda: folder)
-        # The loss is on disk before any file goes. Otherwise the rest could pass for a whole log.
+
+        # Store the loss before any file is moved. Otherwise the files that remain after a crash
+        # could look like a complete log.
         self._note_loss(state.identity)
         for name in file_names(files, directory):
             if name != identity.FILE:
                 files.rename(f"{directory}/{name}", f"{folder}/{name}")
         files.sync_directory(folder)
         files.sync_directory(directory)
+
+        # The final name of the folder shows that the move is complete.
         kept = kept_files.new_log_path(files, directory, now_ms=self._now_ms())
         files.rename(folder, kept)
         files.sync_directory(directory)
+
         self.is_kafkas = False
         self.found += state.losses
         for damage in state.losses:
@@ -188,5 +198,5 @@ class Healing:
 
 
 def _has_failed_disk(state: Survey) -> bool:
-    """True if neither the vote nor the identity can be read. The files may be intact then."""
+    """True if the disk can read neither the vote nor the identity. The files may be intact."""
     return sum(damage.reason == UNREADABLE for damage in state.lost_votes) > 1

@@ -44,5 +44,5 @@ def remove_expired(files: Files, directory: str, *, now_ms: int) -> None:
     """Remove what has been kept long enough. The log must be whole. Raises StorageError."""
     for name in files.list(directory):
         match = _FOLDER.fullmatch(name)
-        if match and now_ms - int(match[1]) > KEPT_DAYS * _DAY_MS:
+        if match and now_ms - int(match.group(1)) > KEPT_DAYS * _DAY_MS:
             files.remove_tree(f"{directory}/{name}")

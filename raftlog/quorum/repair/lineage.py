@@ -1,9 +1,10 @@
-"""Tells the metadata log after a recovery from the one before it, and keeps a copy of a log that is
-replaced.
+"""Tells a recovered metadata log from the former log, and keeps a copy of the former one.
 
-A recovered log begins with a snapshot far beyond all earlier offsets. Each offset therefore says
-how often the quorum was recovered (the generation), and on which node (with the generation: the
-lineage). No offset is used twice, and so no broker epoch.
+A recovered log begins with a snapshot far beyond all earlier offsets. So each offset encodes two
+numbers. The generation counts the recoveries of the quorum. The lineage combines the generation
+with the id of the node on which the quorum was recovered.
+
+No offset is used twice, and therefore no broker epoch is used twice.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from raftlog.storage.side_files.file_damage import read_content
 
 # Enough for 100 records a second, for three years. Clusters write far fewer.
 LINEAGE_OFFSETS: Final = 10**10
-LINEAGES: Final = 100  # Per generation.
+LINEAGES: Final = 100  # The number of lineages in one generation.
 COPY_PREFIX: Final = "before-recovery-"
 
 
@@ -30,7 +31,7 @@ def generation_of(offset: Offset) -> int:
 
 
 def next_lineage_offset(offset: Offset, node_id: NodeId) -> Offset:
-    """Return where a log continues that ends at `offset`, if it is recovered on this node."""
+    """Return the start offset after a recovery on this node, for a log that ends at `offset`."""
     return ((generation_of(offset) + 1) * LINEAGES + node_id % LINEAGES) * LINEAGE_OFFSETS
 
 

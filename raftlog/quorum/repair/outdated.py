@@ -1,8 +1,8 @@
 """Keeps voters from before a recovery out of the quorum until they have the recovered log.
 
 Two of them could be a majority of the former voters, and elect a leader of their own. So a node
-with a recovered log says so in its first message. The other node then takes its log for lost, see
-returning.py, and gets the snapshot of the leader.
+with a recovered log says so in its first message. The other node then treats its own log as lost
+(see returning.py), keeps a copy of it, and gets the leader's snapshot.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Outdated:
         self._on_lost = on_lost
         self._is_outdated = False
         self._told_lineage = 0
-        # They were recovered separately. Their messages must be ignored.
+        # The nodes that were recovered separately from this one. Their messages must be ignored.
         self.rivals: set[NodeId] = set()
 
     def connected(self, peer: NodeId) -> None:
@@ -58,11 +58,12 @@ class Outdated:
             self._raft.send(peer, {"type": "recovered", "end_offset": end_offset})
 
     def receive(self, peer: NodeId, message: Message) -> None:
-        """Another node has a recovered log."""
+        """Handle the message that another node has a recovered log."""
         raft = self._raft
-        own = self._raft.journal.end_offset
-        other = message["end_offset"]
-        if generation_of(other) == generation_of(own) and lineage_of(other) != lineage_of(own):
+        own_offset = self._raft.journal.end_offset
+        other_offset = message["end_offset"]
+        is_same_generation = generation_of(other_offset) == generation_of(own_offset)
+        if is_same_generation and lineage_of(other_offset) != lineage_of(own_offset):
             self.rivals.add(peer)
             _log.error(
                 "this node and node %d were recovered separately, and are two clusters now. "
@@ -70,15 +71,15 @@ class Outdated:
                 "move its directory __cluster_metadata-0 away, and start it again",
                 peer,
             )
-        elif generation_of(other) > generation_of(own) and not self._is_outdated:
+        elif generation_of(other_offset) > generation_of(own_offset) and not self._is_outdated:
             self._is_outdated = True
             if raft.is_leader:
                 raft.step_down()
             elif raft.is_candidate:
-                raft.enter_term(raft.term + 1)  # Votes that are under way must not elect it.
+                raft.enter_term(raft.term + 1)  # Votes that are in flight must not elect this node.
             self._returning.begin()
             self._on_lost()
-            if own:
+            if own_offset:
                 _log.warning(
                     "the quorum was recovered without this node. It copies the new metadata log; "
                     "its own is kept in %s",

@@ -1,5 +1,7 @@
-"""What the node does on which the quorum was recovered: it checks that no other quorum works, and
-gives the former voters their votes again.
+"""The start of the node on which the quorum was recovered.
+
+Before it leads for the first time, the node checks that no other quorum works, because two quorums
+would split the cluster. It also remembers the former voters until the leader has added them back.
 """
 
 from __future__ import annotations
@@ -38,17 +40,18 @@ class RecoveryRefused(RaftlogError):
 class Recovery(Struct, frozen=True, kw_only=True):
     """The content of FILE.
 
-    It counts only if the log has the lineage of `start_offset`: it is written before the snapshot.
+    The file is written before the recovery's snapshot. So it is valid only if the log has the
+    lineage of `start_offset`.
     """
 
     version: int = 1
     former_end_offset: Offset
     start_offset: Offset
-    awaited: tuple[Member, ...]  # The former voters that have not got their votes again.
+    awaited: tuple[Member, ...]  # The former voters that have not been added back yet.
 
     @staticmethod
     def read(files: Files, directory: str) -> Recovery | None:
-        """Raises StorageError."""
+        """Return the content of the file, or None if it is missing. Raises StorageError."""
         path = f"{directory}/{FILE}"
         try:
             return Recovery.parse(files.read(path)) if files.exists(path) else None
@@ -59,7 +62,7 @@ class Recovery(Struct, frozen=True, kw_only=True):
 
     @staticmethod
     def parse(content: bytes) -> Recovery:
-        """Raises ValueError. Its text has no bytes of the file."""
+        """Parse the file. Raises ValueError, whose message never quotes the file."""
         content = verified(content)
         try:
             return msgspec.json.decode(content, type=Recovery)
@@ -95,7 +98,7 @@ async def ask_all(
 
 
 class RecoveredNode:
-    """Follows the recovery in one directory, if there was one."""
+    """The state of the recovery in one directory, if there was a recovery."""
 
     def __init__(self, files: Files, directory: str, members: Members) -> None:
         self._files = files
@@ -124,25 +127,16 @@ class RecoveredNode:
         self._recovery = recovery
         self._members.awaited = recovery.awaited
         if end_offset > recovery.start_offset:
-            return False
-        answers = await ask_all(
-            ask,
-            [
-                *(member.addresses[0] for member in recovery.awaited),
-                *addresses_of_settings(settings),
-            ],
-        )
+            return False  # The log has grown, so this node has led since the recovery.
+
+        former_addresses = [member.addresses[0] for member in recovery.awaited]
+        answers = await ask_all(ask, [*former_addresses, *addresses_of_settings(settings)])
         for other in answers.values():
             if isinstance(other, str) or other.node_id == settings.node_id:
                 continue
-            if other.leader_id != NO_NODE or generation_of(other.end_offset) >= generation_of(
-                end_offset
-            ):
-                found = (
-                    "belongs to a quorum that works"
-                    if other.leader_id != NO_NODE
-                    else "was recovered as well"
-                )
+            has_leader = other.leader_id != NO_NODE
+            if has_leader or generation_of(other.end_offset) >= generation_of(end_offset):
+                found = "belongs to a quorum that works" if has_leader else "was recovered as well"
                 undo = shell_command(
                     "raftlog", "quorum", "recover", "--undo", settings.data_directory
                 )
@@ -153,10 +147,9 @@ class RecoveredNode:
         return True
 
     def follow(self, journal: Journal) -> None:
-        """Forget the former voters that have their votes again, so that they can be removed for
-        good.
+        """Forget the former voters that have been added back. Raises StorageError.
 
-        Raises StorageError.
+        Otherwise the leader would add such a voter again after the operator has removed it.
         """
         recovery = self._recovery
         if recovery is None or not journal.has_committed_voters:

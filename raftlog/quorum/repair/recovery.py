@@ -7,8 +7,13 @@ recovered state skips all numbers that these decisions can have used: offsets, c
 leader epochs, partition epochs and producer ids. No partition keeps its leader or its ISR, because
 both may be outdated.
 
-The recovery takes effect in one step, when its snapshot gets its name. Before that the old log is
-in force.
+The steps are:
+
+1. Keep a copy of the old log.
+2. Write the recovery file, which lists the former voters.
+3. Write a snapshot with the recovered state. The recovery takes effect when the snapshot gets its
+   final name. Until then the old log is in force.
+4. Delete the old log.
 """
 
 from __future__ import annotations
@@ -58,20 +63,21 @@ def write_recovered_log(
 ) -> str:
     """Replace the log in a directory by one whose only voter is `own`.
 
-    Return where the old one is kept. Raises StorageError.
+    `lost` lists the nodes whose disks may be empty. Return the path of the copy of the old log.
 
-    The disks of the nodes `lost` may be empty.
+    Raises StorageError.
     """
-    start_offset, epoch = (
-        next_lineage_offset(log.image.offset, own.node_id),
-        skipped(max(log.term, log.image.epoch)),
-    )
+    start_offset = next_lineage_offset(log.image.offset, own.node_id)
+    epoch = skipped(max(log.term, log.image.epoch))
+
     files.remove(f"{directory}/{missing.FILE}")
     kept = keep_copy(files, directory, log.image.offset)
     awaited = former.without(own.node_id).members
-    Recovery(former_end_offset=log.image.offset, start_offset=start_offset, awaited=awaited).write(
-        files, directory
+    recovery = Recovery(
+        former_end_offset=log.image.offset, start_offset=start_offset, awaited=awaited
     )
+    recovery.write(files, directory)
+
     snapshot = Snapshot(SnapshotId(start_offset, epoch), start_offset + FIRST_INDEX)
     records = (
         r.encode(record, metadata_version=log.image.metadata_version)
@@ -89,6 +95,7 @@ def write_recovered_log(
     ):
         writer.write(batch)
     writer.finish()
+
     remove_former_log(files, directory)
     return kept
 
@@ -96,7 +103,7 @@ def write_recovered_log(
 def remove_former_log(files: Files, directory: str) -> None:
     """Remove what a complete recovery has replaced.
 
-    The node could not start with it if it is damaged.
+    If those files are damaged, the node could not start while they exist.
     """
     snapshots = [f"{snapshot_id}{SUFFIX}" for snapshot_id in snapshot_ids(files, directory)[:-1]]
     for name in (
@@ -112,15 +119,14 @@ def remove_former_log(files: Files, directory: str) -> None:
 
 def undo_recovery(files: Files, directory: str, recovery: Recovery) -> None:
     """Put the kept log back. The recovery must be unused. Raises StorageError."""
-    snapshot, kept = (
-        latest_snapshot_file(files, directory),
-        copy_path(directory, recovery.former_end_offset),
-    )
+    snapshot = latest_snapshot_file(files, directory)
+    kept = copy_path(directory, recovery.former_end_offset)
     assert snapshot is not None
     if not files.list(kept):
         raise StorageError(f"the copy of the former metadata log is missing: {kept}")
     files.remove(f"{directory}/{MARK_FILE}")  # A start that was refused has written it.
     copy_files(files, kept, directory)
+    # Remove the recovery's snapshot only after the old log is back. This step undoes the recovery.
     files.remove(snapshot.path)
     files.sync_directory(directory)
     if not files.exists(f"{kept}/{recovered.FILE}"):
@@ -160,8 +166,9 @@ def _without_leader(
 ) -> r.PartitionRecord:
     """Return a partition whose next leader is the replica with the most complete log.
 
-    Any replica that has its disk may have been in sync last, so the controller must hear of all of
-    them. Old metadata versions can't say this. There the replicas that were in sync stay so.
+    Any replica that still has its disk may have been the last one in sync, so the controller must
+    wait for all of them. They become the last known eligible leader replicas (ELR). Metadata
+    versions without ELR can't express this. There, the replicas that were in sync stay in the ISR.
     """
     complete = (
         (*record.isr, *(record.eligible_leader_replicas or ()))
@@ -171,14 +178,16 @@ def _without_leader(
     kept = tuple(
         node_id for node_id in dict.fromkeys((*complete, *record.replicas)) if node_id not in lost
     )
+    if has_elr:
+        isr: tuple[NodeId, ...] = ()
+    else:
+        isr = tuple(node_id for node_id in complete if node_id in kept) or kept or complete
     return replace(
         record,
         leader=NO_NODE,
         leader_epoch=skipped(record.leader_epoch),
         partition_epoch=skipped(record.partition_epoch),
-        isr=()
-        if has_elr
-        else tuple(node_id for node_id in complete if node_id in kept) or kept or complete,
+        isr=isr,
         eligible_leader_replicas=None,
         last_known_elr=(kept or complete) if has_elr else None,
     )

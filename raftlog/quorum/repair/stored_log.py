@@ -1,4 +1,8 @@
-"""Reads the metadata in the files of a stopped voter, also behind damage. Nothing is changed."""
+"""Reads the metadata in the files of a stopped voter. It changes nothing.
+
+It replays the latest intact snapshot and the entries up to the first gap. If entries are lost, it
+then salvages the intact batches after the gap.
+"""
 
 from __future__ import annotations
 
@@ -54,22 +58,22 @@ class StoredLog(Struct, frozen=True, kw_only=True):
     newest_ms: int = 0  # When the last change was made, 0 if that is not known.
     may_vote: bool = False  # False if the node has lost entries or votes.
     problem: str | None = None  # Why it can't vote, or why the rest can't be read.
-    whole: Position = Position(0, 0)  # Up to the first gap. `image` also has what follows.
+    whole: Position = Position(0, 0)  # The end of the part before the first gap.
     gaps: tuple[Gap, ...] = ()
     has_lost_snapshot: bool = False  # The gaps may have records of any age.
 
     @property
     def rank(self) -> tuple[Position, Offset]:
-        """The larger, the more complete."""
-        return self.whole, self.image.offset - sum(
-            gap.end_offset - gap.start_offset for gap in self.gaps
-        )
+        """The sort key of logs. A more complete log has a larger rank."""
+        lost_count = sum(gap.end_offset - gap.start_offset for gap in self.gaps)
+        return self.whole, self.image.offset - lost_count
 
 
 def read_stored_log(files: Files, directory: str) -> StoredLog:
     """Read a metadata log.
 
-    If the voter has set its log aside and has no better one yet, read that.
+    If the voter has set its log aside and is still catching up, return the most complete of its
+    current log and the logs that it set aside.
     """
     try:
         found = at_once(survey(files, directory))
@@ -83,9 +87,9 @@ def read_stored_log(files: Files, directory: str) -> StoredLog:
 
 
 def wholly_lost_log(files: Files, directory: str, *, end_offset: Offset) -> StoredLog:
-    """Return what takes the place of a log of which no file is left.
+    """Return a substitute for a log of which no file is left. It has the bootstrap records.
 
-    It reached at least `end_offset`.
+    The lost log reached at least `end_offset`.
     """
     records = _outside_transactions(_bootstrap_of(files, directory))
     return StoredLog(
@@ -147,36 +151,42 @@ def _bootstrap_of(files: Files, log_directory: str) -> list[r.MetadataRecord]:
     return list(_records_in(checked.batches))
 
 
-# --- behind damage --------------------------------------------------------------------------------
+# --- salvage after damage -------------------------------------------------------------------------
 
 
 def _salvage(found: Survey, log: StoredLog, *, bootstrap: list[r.MetadataRecord]) -> StoredLog:
-    """Add all intact batches behind the first gap, also those of damaged snapshots."""
+    """Apply all intact batches after the first gap, including those of damaged snapshots."""
     later = [batch for batch in found.log.batches if batch.header.base_offset >= found.end_offset]
-    pieces = [(batch.header.end_offset, [batch]) for batch in later]
-    for snapshot_id, snapshot in found.snapshots.items():
-        if snapshot_id.end_offset > found.end_offset:
-            pieces.append((snapshot_id.end_offset, list(snapshot.batches)))
-    pieces.sort(key=lambda piece: piece[0])
-    records = list(log.image.transaction or ())
-    for _, batches in pieces:
-        records += _records_in(batches)
+    records = [*(log.image.transaction or ()), *_salvaged_records(found, later)]
+
     epochs = [log.image.epoch, *(batch.header.leader_epoch for batch in later)]
     epochs += [snapshot_id.epoch for snapshot_id in found.snapshots]
     end_offset = max(found.synced_offset, found.log.end_offset, found.end_offset)
     start = replace(log.image, transaction=None, offset=end_offset, epoch=max(epochs))
     image = with_records(start, _outside_transactions(records))
     if not image.features:
+        # The first records of the log are lost, so use the bootstrap records in their place.
         image = with_records(start, _outside_transactions([*bootstrap, *records]))
+
     first_offset = found.log.segments[0].base_offset if found.log.segments else end_offset
+    is_latest_snapshot_damaged = max(found.snapshots, default=found.anchor) != found.anchor
     return replace(
         log,
         image=image,
         newest_ms=later[-1].header.max_timestamp_ms if later else log.newest_ms,
         gaps=tuple(_gaps(log, later, end_offset=end_offset)),
-        has_lost_snapshot=max(found.snapshots, default=found.anchor) != found.anchor
-        or first_offset > found.end_offset,
+        has_lost_snapshot=is_latest_snapshot_damaged or first_offset > found.end_offset,
     )
+
+
+def _salvaged_records(found: Survey, later: Iterable[ScannedBatch]) -> Iterator[r.MetadataRecord]:
+    """Yield the records of the batches and snapshots after the gap, ordered by end offset."""
+    pieces = [(batch.header.end_offset, [batch]) for batch in later]
+    for snapshot_id, snapshot in found.snapshots.items():
+        if snapshot_id.end_offset > found.end_offset:
+            pieces.append((snapshot_id.end_offset, list(snapshot.batches)))
+    for _, batches in sorted(pieces, key=lambda piece: piece[0]):
+        yield from _records_in(batches)
 
 
 def _gaps(whole: StoredLog, later: Iterable[ScannedBatch], *, end_offset: Offset) -> Iterator[Gap]:
@@ -193,7 +203,7 @@ def _gaps(whole: StoredLog, later: Iterable[ScannedBatch], *, end_offset: Offset
 
 
 def _outside_transactions(records: Iterable[r.MetadataRecord]) -> list[r.MetadataRecord]:
-    """Leave out aborted metadata transactions, and the markers of the others: some may be lost."""
+    """Drop aborted metadata transactions, and all transaction markers, as some may be lost."""
     kept: list[r.MetadataRecord] = []
     begin = None
     for record in records:
@@ -211,7 +221,7 @@ def _outside_transactions(records: Iterable[r.MetadataRecord]) -> list[r.Metadat
 def with_records(image: MetadataImage, records: Iterable[r.MetadataRecord]) -> MetadataImage:
     """Apply records, except those that depend on lost ones.
 
-    A new topic replaces one with its name.
+    A new topic replaces an earlier topic of the same name, whose deletion must have been lost.
     """
     replay = Replay(image)
     topic_ids = {name: topic.topic_id for name, topic in image.topics.items()}

@@ -6,7 +6,7 @@ The main question is whether the voter has lost something that it may have ackno
 
 1. The *anchor* is the latest snapshot that is whole. The log can be read from there to
    `end_offset`.
-2. `synced_offset` is how far the log was on disk, by any sign that is left of it.
+2. `synced_offset` is how far the log was on disk, according to all evidence that is left.
 3. If the log can't be read that far, entries are lost. Unreadable bytes after that offset are a
    torn write: the voter syncs before it acknowledges, so nobody relies on them.
 """
@@ -68,7 +68,7 @@ def survey(
 
 
 class Survey:
-    """What the directory of a metadata log has."""
+    """The contents of a metadata log's directory, its damage, and the possible repairs."""
 
     def __init__(self, files: Files, directory: str) -> None:
         self._files = files
@@ -84,7 +84,8 @@ class Survey:
         self.log = CheckedLog((), is_kafkas=False, end_offset=0)
         self.entries: list[ScannedBatch] = []  # Those that follow the anchor without a gap.
         self.synced_offset: Offset = 0  # The log was on disk up to here.
-        self._recorded_offset: Offset = 0  # The same, by the mark and the state file alone.
+        # The synced offset according to the mark and the state file alone.
+        self._recorded_offset: Offset = 0
         self._has_torn_mark = False
 
     @property
@@ -103,7 +104,7 @@ class Survey:
 
     @property
     def has_lost_log(self) -> bool:
-        """True if the voter is still copying a log that it has lost earlier."""
+        """True if the voter is still replicating a log that it lost earlier."""
         return self.identity is not None and self.identity.has_lost_log
 
     @property
@@ -121,7 +122,8 @@ class Survey:
         for snapshot in self.snapshots.values():
             candidates += snapshot.batches
         for batch in candidates:
-            if batch.header.is_control and (voters := voters_in(batch.content)) is not None:
+            voters = voters_in(batch.content) if batch.header.is_control else None
+            if voters is not None:
                 return voters
         return None
 
@@ -136,7 +138,7 @@ class Survey:
     # --- reading ----------------------------------------------------------------------------------
 
     def read(self, *, is_thorough: bool) -> Generator[None]:
-        # The mark comes first. A running node moves it last, so the other files are not older.
+        # Read the mark first. A running node updates it last, so the other files are not older.
         self._read_mark()
         self._read_vote()
         self._read_identity()
@@ -172,7 +174,8 @@ class Survey:
         if not isinstance(mark, DamagedFile):
             self.mark = mark
         elif mark.reason != MISSING:
-            # A power loss that tears the mark may tear the log, too. Other damage excuses nothing.
+            # A power loss that tears the mark may also tear the log, so a torn log is then not
+            # damage. Other damage of the mark does not explain a torn log.
             self._has_torn_mark = may_be_torn(read_content(self._files, mark.path).data)
             empty = SyncMark(end_offset=0, term=0, has_voted=False, start_offset=0, start_epoch=0)
             self.repairs.append(Repair(mark, empty.encode()))
@@ -197,8 +200,9 @@ class Survey:
         elif own.reason != MISSING:
             self.lost_votes.append(own)
         elif self.state is not None and self.state.has_checksum:
-            # The voter takes a new id. It learns from the others that it must catch up first. One
-            # of two can't keep its log then: if that is the longer one, neither could be elected.
+            # The identity file is missing, so the voter takes a new id. It then learns from the
+            # others that it must catch up first. In a quorum of two it must also give up its log:
+            # if that log is the longer one, neither voter could be elected.
             if len(self.state.voter_ids) == 2:
                 self.lost_votes.append(own)
             else:
@@ -223,6 +227,7 @@ class Survey:
         return f"{self.directory}/{snapshot_id}{SUFFIX}"
 
     def _start_epochs(self) -> dict[Offset, LeaderEpoch]:
+        """Return the known epochs at the offsets where the log may begin."""
         epochs = {each.end_offset: each.epoch for each in self.snapshots if each.end_offset}
         if self.mark is not None and self.mark.start_offset < self.mark.end_offset:
             epochs[self.mark.start_offset] = self.mark.start_epoch
@@ -253,7 +258,7 @@ class Survey:
             if has_taken_part and all(damage.path != path for damage in self.lost_votes):
                 self.lost_votes.append(DamagedFile(path, MISSING))
             return
-        known = (state.term, state.voted_for is not None)  # This pair only grows in a voter's life.
+        known = (state.term, state.voted_for is not None)  # This pair never decreases.
         is_behind_mark = mark is not None and known < (mark.term, mark.has_voted)
         if is_behind_mark or (self.entries and state.term < self.last_epoch):
             self.lost_votes.append(DamagedFile(path, "it is an older version"))
@@ -279,12 +284,12 @@ class Survey:
             self._repair_segments([*_leading_to(batches, self.anchor.end_offset), *self.entries])
 
     def _highest_synced_offset(self, latest: SnapshotId) -> Offset:
-        """Return how far the log was on disk, by all signs of a sync."""
+        """Return how far the log was on disk, according to all evidence of a sync."""
         offsets = [self._recorded_offset, latest.end_offset]
         if self.log.segments:  # A segment is synced before the next one begins.
             offsets.append(self.log.segments[-1].base_offset)
         if self.mark is None and not self._has_torn_mark:
-            # Without a mark, an intact batch behind damage is the only sign that it was synced.
+            # Without a mark, an intact batch after damage is the only sign that it was synced.
             offsets.append(self.log.end_offset)
         return max(offsets)
 
@@ -302,6 +307,7 @@ class Survey:
         return last.end_position == segment.size_bytes and last.header.end_offset <= self.end_offset
 
     def _cause_of_loss(self, latest: SnapshotId) -> DamagedFile:
+        """Return the file that explains the lost entries, with the reason."""
         if latest.end_offset > self.end_offset or _contradicts(list(self.log.batches), latest):
             return DamagedFile(
                 self._snapshot_path(latest), self.snapshots[latest].problem or CHANGED
