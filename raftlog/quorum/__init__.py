@@ -1,17 +1,21 @@
-"""The metadata quorum: a Raft log of controllers' decisions, which is the Kafka log
-`__cluster_metadata-0`.
+"""The metadata quorum: the Raft log in which the controllers store their decisions.
 
-quorum.py      the interface for the rest of the node: start here
-voter.py       one voter without sockets: the order in which entries are written, sent and applied
-applying.py    shows the state machine what was decided
-own_snapshots.py, snapshot_transfers.py    write snapshots; send and receive them
-scrubbing.py   checks the files of a running voter, and repairs them from its memory
+On disk it is the Kafka log `__cluster_metadata-0`. A Raft entry is one record batch, and a Raft
+term is a leader epoch. Raft numbers entries by index, and Kafka numbers records by offset.
 
-engine/        Raft: pysyncobj, and what makes it safe
-disk/          the journal and the snapshots
-peers/         connections between voters
-membership/    who the voters are, and how that changes
-repair/        damaged files, and a lost majority of the voters
+quorum.py              The interface for the rest of the node. Start here.
+voter.py               One voter without sockets. It orders writing, sending and applying.
+applying.py            Applies committed entries to the state machine, and answers proposals.
+own_snapshots.py       Writes snapshots of this node's state, and deletes the log before them.
+snapshot_transfers.py  Sends snapshots to followers, and receives them from the leader.
+scrubbing.py           Checks the files of a running voter, and repairs them from memory.
+messages.py            The wire format of the messages between voters.
+states.py              The values that the quorum exchanges with other packages.
+voter_set.py           The set of voters, and its records in the log.
 
-messages.py, states.py, voter_set.py    the values that all of these share
+engine/                Raft: pysyncobj, and the rules that make it safe.
+disk/                  The files: the journal, the snapshots, the term and the vote.
+peers/                 The connections between voters.
+membership/            Who the voters are, and how they are added and removed.
+repair/                Repair of damaged files, and recovery after the loss of a majority.
 """

@@ -1,8 +1,8 @@
-"""Shows the state machine what the quorum has decided, in the order of the log: entries, snapshots,
-and who leads.
+"""Applies committed entries, snapshots and leader changes to the state machine, in log order.
 
-Proposals are answered in the same order, so the state machine knows an entry before its proposer
-does.
+Proposals are answered from the same queue, so the state machine has applied an entry before its
+proposer gets the answer. A loss of leadership is reported before the queued entries. A new leader
+is reported after them, so a controller becomes active only when its state is complete.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class _Slices(Struct):
 
 
 class Applier:
-    """What this node has applied, and what it must still apply."""
+    """The queue of committed entries, and the position of the last applied one."""
 
     def __init__(
         self, raft: RaftState, state_machine: StateMachine, *, records_per_turn: int
@@ -56,17 +56,18 @@ class Applier:
         self._state_machine = state_machine
         self._records_per_turn = records_per_turn
         self._open_proposals: dict[int, _Proposal] = {}
-        # Committed. They are applied after the journal is synced.
+        # The committed items. They are applied after the journal is synced.
         self.ready: deque[Entry | _Answered | _Slices] = deque()
         self.leadership = Leadership()
         self.high_watermark: Offset = 0
-        self.index = 0  # This and the next two describe the last entry.
+        # The index, epoch and timestamp of the last applied entry.
+        self.index = 0
         self.epoch = 0
         self.timestamp_ms = NO_TIMESTAMP
         self.size_bytes = 0  # The size of the entries since the latest snapshot.
 
     def expect(self, epoch: ControllerEpoch, answer: Answer) -> Callable[[object, int], None]:
-        """Return what the engine calls when a proposal is applied.
+        """Register a proposal, and return the callback that the engine calls with its result.
 
         `answer` then gets the end offset, or an error.
         """
@@ -74,52 +75,51 @@ class Applier:
         self._open_proposals[id(proposal)] = proposal
 
         def answered(result: object, reason: int) -> None:
-            end_offset = (
-                self._raft.journal.bounds(result)[1]
-                if reason == 0 and isinstance(result, int)
-                else None
-            )
+            end_offset = None
+            if reason == 0 and isinstance(result, int):
+                _, end_offset = self._raft.journal.bounds(result)
             self.ready.append(_Answered(proposal, end_offset))
 
         return answered
 
     def load(self, snapshot: Snapshot, records: list[bytes]) -> Iterator[None]:
         """Replace the state by that of a snapshot, in slices."""
-        self.index, self.epoch, self.high_watermark = (
-            snapshot.index,
-            snapshot.id.epoch,
-            snapshot.id.end_offset,
-        )
+        self.index = snapshot.index
+        self.epoch = snapshot.id.epoch
+        self.high_watermark = snapshot.id.end_offset
         self.size_bytes = 0
         yield from self._state_machine.load_snapshot(
             records, end_offset=snapshot.id.end_offset, epoch=snapshot.id.epoch
         )
 
     def load_later(self, snapshot: Snapshot, records: list[bytes]) -> None:
-        """The same, after what is ready."""
+        """Queue the loading of a snapshot behind the items that are ready."""
         self.ready.append(_Slices(self.load(snapshot, records), is_entry=False))
 
     def show_ready(self) -> None:
-        """Apply as much as one turn may take."""
+        """Apply the ready items, up to the limit of one turn. Then report a leader change."""
         raft = self._raft
         if self.leadership.active and not (raft.is_active and raft.term == self.leadership.epoch):
-            # First, because the entries may be another leader's, and an active controller would
-            # take them for its own.
+            # Report the loss of leadership first. The entries may come from another leader, and an
+            # active controller would treat them as its own.
             self._show_leadership(Leadership(raft.leader_id, raft.term, False))
-        shown = 0
+
+        record_count = 0
         while self.ready:
-            if shown >= self._records_per_turn:
-                return  # Who leads is shown after all entries: an active controller must know them.
+            if record_count >= self._records_per_turn:
+                # The leader is not reported yet: an active controller must know all entries.
+                return
             item = self.ready[0]
             if isinstance(item, _Slices) and next(item.slices, _LAST) is not _LAST:
                 return
             self.ready.popleft()
             if isinstance(item, tuple):
-                shown += self._show_entry(item)
+                record_count += self._show_entry(item)
             elif isinstance(item, _Answered):
                 self._answer(item)
             elif item.is_entry:
-                shown = self._records_per_turn
+                record_count = self._records_per_turn  # The end of a long entry ends the turn.
+
         leadership = Leadership(raft.leader_id, raft.term, raft.is_active)
         if leadership != self.leadership:
             self._show_leadership(leadership)
@@ -137,7 +137,8 @@ class Applier:
         slices = self._slices_of(entry)
         if next(slices, _LAST) is not _LAST:
             self.ready.appendleft(_Slices(slices, is_entry=True))
-        return parse_header(memoryview(entry[0])[1:]).record_count
+        command, _, _ = entry
+        return parse_header(memoryview(command)[1:]).record_count
 
     def _slices_of(self, entry: Entry) -> Iterator[None]:
         command, index, term = entry
@@ -152,6 +153,8 @@ class Applier:
             header.base_offset, header.end_offset, term, header.max_timestamp_ms, records
         )
         yield from self._state_machine.apply(batch) or ()
+
+        # The position advances only after the last slice, when the whole entry is applied.
         self.index = index
         self.epoch = term
         self.timestamp_ms = header.max_timestamp_ms
@@ -160,12 +163,12 @@ class Applier:
 
     def _answer(self, answered: _Answered) -> None:
         proposal = self._open_proposals.pop(id(answered.proposal), None)
-        if proposal is not None:
-            proposal.answer(
-                NotController("leadership was lost")
-                if answered.end_offset is None
-                else answered.end_offset
-            )
+        if proposal is None:
+            return  # `fail_proposals` has already answered it.
+        if answered.end_offset is None:
+            proposal.answer(NotController("leadership was lost"))
+        else:
+            proposal.answer(answered.end_offset)
 
     def fail_proposals(self, *, keep_epoch: ControllerEpoch | None) -> None:
         """Answer the proposals of other epochs with an error.

@@ -1,11 +1,13 @@
 """Writes snapshots of this node's own state, and then deletes the log before them.
 
-A large snapshot is written in steps, so that heartbeats are not delayed.
+Entries are deleted only after a snapshot that contains them is on disk. So the order is: write the
+file, sync it, rename it, delete old snapshots, and delete old segments. A large snapshot is written
+over several turns, so that heartbeats are not delayed.
 
-A start replays the log after the latest snapshot, and the 20 MiB that the setting allows would take
-seconds. So a snapshot is also written early, as soon as that is much less work than the replay. The
-log stays until it has the size of the setting: a controller that was away for a short time then
-needs no snapshot.
+A start replays the log after the latest snapshot. The setting allows 20 MiB between snapshots by
+default, and replaying that takes seconds. So an early snapshot is written as soon as that is much
+less work than the replay. An early snapshot deletes no log: a controller that was down for a short
+time can then catch up without a snapshot.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ _log = logging.getLogger(__name__)
 
 
 class OwnSnapshots:
-    """The snapshot that is being written, if there is one."""
+    """Decides when a snapshot is due, and writes it over one or more turns."""
 
     def __init__(
         self,
@@ -51,18 +53,19 @@ class OwnSnapshots:
         self._writing: tuple[SnapshotWriter, Iterator[bytes]] | None = None
         self._is_early = False
         self._written_bytes = 0  # The size of the last snapshot that this process has written.
-        # The snapshot is written, but can't get its name yet. Later turns try again.
-        self._is_held = False
+        # True if the snapshot is complete, but another program has locked its file. Later turns
+        # try the rename again.
+        self._is_locked = False
 
     @property
     def is_writing(self) -> bool:
-        return self._writing is not None and not self._is_held
+        return self._writing is not None and not self._is_locked
 
     @property
     def needs_new_entry(self) -> bool:
         """True if a new snapshot of this leader would have the name of the damaged one.
 
-        Brokers that are fetching that one would mix the bytes of both.
+        Brokers that are fetching the damaged snapshot would mix the bytes of both files.
         """
         latest = self._store.latest
         is_at_end = latest is not None and latest.index == self._raft.journal.last_index
@@ -72,19 +75,20 @@ class OwnSnapshots:
     def _is_due(self) -> bool:
         latest = self._store.latest
         if latest is not None and self._store.is_latest_damaged:
+            # A leader waits for a new entry first. See `needs_new_entry`.
             return not self._raft.is_leader or self._applier.index > latest.index
         early_bytes = max(EARLY_BYTES_MIN, EARLY_FACTOR * self._written_bytes)
         return self._applier.size_bytes >= min(self._bytes_between, early_bytes)
 
     def write_some(self, *, in_use: Collection[SnapshotId]) -> None:
-        """Begin a snapshot if one is due, or go on with it.
+        """Begin a snapshot if one is due, or continue the current one.
 
-        Those `in_use` are being sent to other nodes.
+        `in_use` lists the snapshots that are being sent to other nodes.
         """
         if self._writing is None:
+            # Wait until the applier's queue is empty. It may hold a newer snapshot from the leader,
+            # and in that case the log already begins at that snapshot.
             if not self._is_due or self._applier.ready:
-                # What is ready may be a newer snapshot, received from the leader, and the log
-                # begins there already.
                 return
             records = self._state_machine.take_snapshot()
             if records is None:
@@ -93,12 +97,14 @@ class OwnSnapshots:
                 max(self._applier.size_bytes, self._raft.journal.size_bytes) < self._bytes_between
             )
             self._writing = self._begin(records)
+
         writer, batches = self._writing
         for _ in range(BATCHES_PER_TURN):
             batch = next(batches, None)
             if batch is None:
-                self._is_held = not writer.is_free(durable=self._raft.guards.snapshot_durable_first)
-                if not self._is_held:
+                is_durable = self._raft.guards.snapshot_durable_first
+                self._is_locked = not writer.is_free(durable=is_durable)
+                if not self._is_locked:
                     self._writing = None
                     self._finish(writer, in_use)
                 return
@@ -108,9 +114,10 @@ class OwnSnapshots:
 
     def abandon(self) -> None:
         if self._writing is not None:
-            self._writing[0].abandon()
+            writer, _ = self._writing
+            writer.abandon()
             self._writing = None
-            self._is_held = False
+            self._is_locked = False
 
     def _begin(self, records: Iterable[bytes]) -> tuple[SnapshotWriter, Iterator[bytes]]:
         applier = self._applier
@@ -133,6 +140,7 @@ class OwnSnapshots:
         cut = 0 if self._is_early else min((writer.snapshot.id, *in_use)).end_offset
         is_durable = self._raft.guards.snapshot_durable_first
         if not is_durable:
+            # This order is unsafe. Only tests use it, to show that the guard is needed.
             self._raft.journal.cut_before(cut)
         writer.finish(durable=is_durable)
         self._written_bytes = writer.position

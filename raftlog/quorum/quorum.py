@@ -1,5 +1,16 @@
-"""The interface of the metadata quorum: propose records, get committed records, ask who leads, read
-the log.
+"""The interface of the metadata quorum for the rest of the node.
+
+`Quorum` proposes records, reports the leader, reads the log and changes the voters. It connects one
+`Voter` to the event loop and the network: each event is passed to the voter, and then a turn is
+scheduled. voter.py describes the order of the steps in a turn.
+
+A start has these steps:
+
+1. Repair the files, and convert them if Apache Kafka wrote them.
+2. Load the directory's identity, the latest snapshot and the log.
+3. After a quorum recovery, check that no other quorum is working.
+4. Suspend voting if the log was lost, or may have been lost.
+5. Connect to the other voters. This is last, so no vote request arrives before step 4.
 """
 
 from __future__ import annotations
@@ -82,18 +93,18 @@ __all__ = [
 ]
 
 # If the connection to the leader closes, its process is probably dead. A follower then starts an
-# election after a random part of the election timeout, between these two. A voter does the same if
-# it has connected to all others and there is no leader.
+# election early, after a random fraction of the election timeout between these two limits. A voter
+# does the same if it has connected to all others and there is no leader.
 HASTENED_PART_MIN: Final = 0.05
 HASTENED_PART_MAX: Final = 0.25
-NOT_READY_PAUSE_MS: Final = 50  # Until a new voter is tried again that has not copied the log yet.
+NOT_READY_PAUSE_MS: Final = 50  # Between two attempts to add a voter that has not caught up.
 FIND_PAUSE_MS: Final = 500  # Between two attempts to find the voters.
 TIMER_SLACK_S: Final = 0.001  # The engine acts only after its deadline, not exactly at it.
-# A scrub looks this often whether a damaged snapshot has been replaced.
+# A scrub checks at this interval whether a damaged snapshot has been replaced.
 SNAPSHOT_POLL_MS: Final = 50
 SNAPSHOT_POLLS_MAX: Final = 200
 COMMIT_WAITERS_MAX: Final = 10_000
-REPORT_MS: Final = 2_000  # How often this voter looks for missing ones while there is no leader.
+REPORT_MS: Final = 2_000  # The interval of `_look_after_voters`.
 
 _log = logging.getLogger(__name__)
 
@@ -127,8 +138,9 @@ class Quorum:
         on_fatal: Callable[[BaseException], None] | None = None,
         directory_id: uuid.UUID = NO_UUID,
     ) -> None:
-        """`directory_id` is that of the node's meta.properties, by which Kafka's tools name a
-        voter.
+        """Create the voter, without reading any file. `start` loads the log.
+
+        `directory_id` comes from the node's meta.properties. Kafka's tools identify a voter by it.
         """
         self._settings = settings
         self._environment = environment
@@ -136,10 +148,12 @@ class Quorum:
         self._state_machine = state_machine
         directory = f"{settings.metadata_directory}/{METADATA_TOPIC}-0"
         voters = voters_of_settings(settings.voters, settings.controller_listener_names[0])
+        # The voters and contacts for which the connections were last updated.
         self._followed: tuple[VoterSet, Mapping[NodeId, Member]] = (voters, {})
         self._voters_changed: list[Callable[[VoterSet], None]] = []
-        self._changing = ""
+        self._changing = ""  # Describes the voter change in progress. Empty if there is none.
         self._loop: asyncio.AbstractEventLoop
+
         self._identity = identity.VoterIdentity(environment.files, directory)
         self._links = Links(
             network=environment.network,
@@ -152,6 +166,7 @@ class Quorum:
             listed=voters,
         )
         self.addresses = AddressChecks(self._links.ask, node_id=settings.node_id)
+
         snapshot_bytes = settings.metadata_log_max_record_bytes_between_snapshots
         self._directory = directory
         self._cluster_id = cluster_id
@@ -172,10 +187,11 @@ class Quorum:
             on_returned=self._identity.returned,
             on_joining=self._identity.joins,
         )
+
         self._timer: asyncio.TimerHandle | None = None
         self._reporting: asyncio.Task[None] | None = None
         self._finding: asyncio.Task[None] | None = None
-        self._reported = ""
+        self._reported = ""  # The last error of `_find_voters`. A repeated one is not logged.
         self._reports = MissingReports(environment.files, directory)
         self._recovered = RecoveredNode(environment.files, directory, self._voter.members)
         self._healing = Healing(
@@ -188,6 +204,7 @@ class Quorum:
         )
         self._unreported: list[DamagedFile] = []  # Found by the start. The next scrub returns it.
         self._scrubbing = asyncio.Lock()
+
         self._turn_handle: asyncio.Handle | None = None
         self._is_loaded = False
         self._is_accepted = False  # The operator has accepted that this node's log is lost.
@@ -208,22 +225,25 @@ class Quorum:
         self._environment.files.make_directory(self._directory)
         await self._heal()
         self._write_partition_metadata()
+
         self._identity.open(self._environment.random)
         self._is_accepted = inventory.is_accepted(
             self._environment.files, self._settings.metadata_directory
         )
         await in_slices(self._voter.open())
         self._is_loaded = True
-        if await self._recovered.open(
+
+        is_just_recovered = await self._recovered.open(
             self._settings, self._links.ask, end_offset=self._voter.journal.end_offset
-        ):
+        )
+        if is_just_recovered:
             self._identity.recovered()
-        if self._identity.has_lost_log or (
-            self._voter.journal.end_offset == 0 and not self._has_met_all
-        ):
-            # An empty log is new or lost. The other voters know which, so this one does not vote
-            # before it has met all of them.
+        # An empty log is either new or lost, and only the other voters know which. So this voter
+        # does not vote before it has met all of them.
+        may_have_lost_log = self._voter.journal.end_offset == 0 and not self._has_met_all
+        if self._identity.has_lost_log or may_have_lost_log:
             self._voter.engine.returning.begin()
+
         self._is_open = True
         self._links.start()
         if not self.voters.members:
@@ -235,8 +255,9 @@ class Quorum:
         self._turn()
 
     async def _heal(self) -> None:
-        """Repair the files, and convert them if they are Kafka's."""
+        """Repair the files, and convert them if Apache Kafka wrote them."""
         files = self._environment.files
+        # An interrupted conversion must end first: its old log may be partly deleted.
         if is_interrupted(files, self._directory):
             await in_slices(adopt_log(files, self._directory))
         await in_slices(self._healing.run(data_directory=self._settings.data_directory))
@@ -265,8 +286,8 @@ class Quorum:
 
         The node continues to vote and to lead.
 
-        Return the damage, also what the start or a transfer of a snapshot has found since the last
-        call.
+        Return the damaged files. They include those that the start or a snapshot transfer has found
+        since the last call.
         """
         async with self._scrubbing:
             if not self._is_open:
@@ -283,13 +304,16 @@ class Quorum:
                     files, self._directory, self._voter, side_files=side_files, now_ms=now_ms
                 ).run()
                 found += await self._replace_damaged_snapshots()
+                # The voter may have stopped during the awaits above.
                 if self._is_open:
                     self.heal_bootstrap()
+                # The kept files may be the only copy while the log is still being replicated.
                 if self._is_open and not self._identity.has_lost_log:
                     trusted_ms = self._environment.clock.trusted_wall_ms()
                     kept_files.remove_expired(files, self._directory, now_ms=trusted_ms)
             except StorageError as error:
                 found.append(DamagedFile(self._directory, str(error)))
+
             earlier = self._unreported
             self._unreported = []
             has_log = not self._identity.has_lost_log
@@ -299,6 +323,7 @@ class Quorum:
             ]
 
     async def _replace_damaged_snapshots(self) -> list[DamagedFile]:
+        """Wait a limited time for a new snapshot, and return the damaged ones."""
         store = self._voter.snapshots
         for _ in range(SNAPSHOT_POLLS_MAX):
             if not self._is_open or not store.is_latest_damaged:
@@ -333,15 +358,12 @@ class Quorum:
         try:
             await self._voter.journal.mark.sync_later()
         except StorageError as error:
-            # Another attempt would prove nothing: the system may have dropped the unwritten page.
+            # A retry would prove nothing: the operating system may have dropped the unwritten page.
             if self._is_open:
                 self._fail(error)
 
     async def _look_after_voters(self) -> None:
-        """Search for missing voters and report them.
-
-        The leader writes to the log what has changed about the voters.
-        """
+        """Do the periodic work: sync the mark, refresh the voters and report missing ones."""
         await self._sync_mark()
         if not self._is_open:
             return
@@ -351,21 +373,22 @@ class Quorum:
             await self._links.search(
                 Address(listener, *place) for place in self._settings.controller_bootstrap_addresses
             )
-        silent = (
-            {}
-            if self.leadership.leader_id != NO_NODE and not self._identity.has_lost_log
-            else await self._links.missing()
-        )
+        await self._report_missing_voters()
+
+    async def _report_missing_voters(self) -> None:
+        """Report the voters that are not connected, or that have lost their logs."""
+        silent: dict[NodeId, str] = {}
+        if self.leadership.leader_id == NO_NODE or self._identity.has_lost_log:
+            silent = await self._links.missing()
+
         node_id = self._settings.node_id
         voters = self.voters.ids
-        # In a new cluster all voters wait for each other.
+        # In a new cluster all voters wait for each other, although none has lost its log.
         is_new = self._voter.journal.end_offset == 0 and not self._identity.has_lost_log
-        empty = (
-            set()
-            if is_new
-            else self._voter.members.returning
-            | ({node_id} if self._identity.has_lost_log else set())
-        )
+        empty = set() if is_new else set(self._voter.members.returning)
+        if self._identity.has_lost_log:
+            empty.add(node_id)
+
         now_ms = self._environment.clock.machine_ms()  # A tool on this machine reads the report.
         missing = Missing(
             node_id=node_id,
@@ -387,7 +410,7 @@ class Quorum:
 
     @property
     def log_status(self) -> MetadataLogStatus | None:
-        """How far this node's log goes. None while it is being read."""
+        """The end and the state of this node's log. None while the log is being loaded."""
         if not self._is_loaded:
             return None
         journal = self._voter.journal
@@ -397,7 +420,7 @@ class Quorum:
         return MetadataLogStatus(
             self._settings.node_id,
             self.leadership.leader_id,
-            journal.entries[-1][2],
+            journal.last_term,
             journal.end_offset,
             may_lack_log,
         )
@@ -418,9 +441,9 @@ class Quorum:
 
         When it is applied on this node, the future gets its end offset.
 
-        Fails with RecordListTooLarge, or with NotController if this node does not lead in `epoch`
-        or loses leadership. The records may still be committed then. A leader without a majority
-        steps down, so the future is always done at some time.
+        The future fails with RecordListTooLarge, or with NotController if this node does not lead
+        in `epoch` or loses leadership. After a loss of leadership the records may still be
+        committed. A leader without a majority steps down, so the future always completes.
         """
         future: asyncio.Future[Offset] = asyncio.get_running_loop().create_future()
 
@@ -449,9 +472,9 @@ class Quorum:
         self._use_voter(resign)
 
     def read(self, offset: Offset, *, size_bytes_max: int) -> bytes:
-        """Return committed batches, beginning with the one that contains `offset`; at least one if
-        there is any.
+        """Return committed batches, beginning with the one that contains `offset`.
 
+        The first batch is returned even if it is larger than `size_bytes_max`.
         Raises OffsetOutOfRange below the log start or above the high watermark.
         """
         if not self.log_start_offset <= offset <= self.high_watermark:
@@ -463,9 +486,7 @@ class Quorum:
         )
 
     def end_offset_for_epoch(self, epoch: LeaderEpoch) -> tuple[LeaderEpoch, Offset]:
-        """Return the largest epoch up to `epoch` and the offset after its last record, (-1, -1) if
-        there is none.
-        """
+        """Return the largest epoch up to `epoch` and its end offset, (-1, -1) if there is none."""
         return self._voter.journal.end_offset_for_epoch(epoch)
 
     def latest_snapshot(self) -> SnapshotId | None:
@@ -484,6 +505,7 @@ class Quorum:
                 snapshot_id, position=position, size_bytes_max=size_bytes_max
             )
         finally:
+            # The read may have found damage. The next turn begins to replace the snapshot.
             if self._voter.snapshots.is_latest_damaged:
                 self._turn_soon()
 
@@ -492,7 +514,7 @@ class Quorum:
         return self._voter.describe(self._voter.journal.voters.in_force.ids)
 
     def describe_others(self) -> Sequence[VoterProgress]:
-        """Return the progress of the connected controllers that are no voters."""
+        """Return the progress of the connected controllers that are not voters."""
         return self._voter.describe(
             self._voter.raft.connected.keys() - self._voter.journal.voters.in_force.ids
         )
@@ -510,14 +532,14 @@ class Quorum:
 
     @property
     def awaited(self) -> tuple[Member, ...]:
-        """The voters before a recovery that have no vote yet.
+        """The voters from before a recovery that have not been added back yet.
 
         Only the recovered node knows them.
         """
         return self._voter.members.awaited
 
     def member(self, node_id: NodeId) -> Member | None:
-        """Return what a connected controller has said of itself."""
+        """Return a connected controller as it has described itself, or None."""
         return self._voter.members.known.get(node_id)
 
     def on_voters(self, callback: Callable[[VoterSet], None]) -> None:
@@ -532,11 +554,12 @@ class Quorum:
         timeout_ms: int,
         is_awaited: bool = True,
     ) -> None:
-        """Propose the voters that `decide` returns, as soon as it does not raise NotReady any more,
-        and wait until they are committed.
+        """Propose the voters that `decide` returns, and wait until they are committed.
 
-        Raises NotController, RequestTimedOut, and what `decide` raises. `what` describes the
-        change, for those who ask for another one.
+        `decide` is called again while it raises NotReady. `what` describes the change in logs and
+        errors. If `is_awaited` is False, the call returns as soon as the change is proposed.
+
+        Raises NotController, RequestTimedOut, and any error of `decide`.
         """
         if self._changing:
             raise RequestTimedOut(f"another change of the voters is under way: {self._changing}")
@@ -587,7 +610,7 @@ class Quorum:
         """Return a future that is done when the voters are committed."""
         while True:
             future: asyncio.Future[Offset] = self._loop.create_future()
-            # Marks an error as seen.
+            # Retrieve the exception, so that asyncio does not log it if nobody awaits the future.
             future.add_done_callback(lambda done: done.cancelled() or done.exception())
             if not self._is_open:
                 raise NotController("this node is stopping")
@@ -603,7 +626,9 @@ class Quorum:
             return future
 
     async def _refresh_voters(self) -> None:
-        """Write the new address or directory of one voter to the log, or a voter from before a
+        """On the leader, propose at most one automatic change of the voters.
+
+        It either updates the address or directory id of a voter, or adds back a voter from before a
         recovery.
         """
         self._recovered.follow(self._voter.journal)
@@ -613,33 +638,34 @@ class Quorum:
         unreachable = await self.addresses.unreachable(
             known, self._voter.journal.voters.in_force, awaited=self._voter.members.awaited
         )
-        if self._is_open and not self._changing and known == self._voter.members.known:
-            voters = self._voter.changes.refreshed(
-                unreachable=unreachable
-            ) or self._voter.changes.restored(unreachable=unreachable)
-            if voters is not None:
-                self._voter.change_voters(lambda changes: voters, answer=lambda result: None)
-                self._turn_soon()
+        # The answers are outdated if the connected nodes have changed during the await.
+        if not self._is_open or self._changing or known != self._voter.members.known:
+            return
+        voters = self._voter.changes.refreshed(unreachable=unreachable)
+        if voters is None:
+            voters = self._voter.changes.restored(unreachable=unreachable)
+        if voters is not None:
+            self._voter.change_voters(lambda changes: voters, answer=lambda result: None)
+            self._turn_soon()
 
     @property
     def _has_met_all(self) -> bool:
         return self._identity.has_met(self.voters, self._settings.node_id)
 
     async def _find_voters(self) -> None:
-        """Ask the controllers in `controller.quorum.bootstrap.servers` for the leader, until this
-        node knows the voters.
+        """Ask the bootstrap controllers for the leader, until this node knows a voter.
+
+        Their addresses come from `controller.quorum.bootstrap.servers`.
         """
         listener = self._settings.controller_listener_names[0]
-        turn = 0
+        attempt = 0
         while not self.voters.members:
-            host, port = self._settings.controller_bootstrap_addresses[
-                turn % len(self._settings.controller_bootstrap_addresses)
-            ]
-            turn += 1
+            addresses = self._settings.controller_bootstrap_addresses
+            host, port = addresses[attempt % len(addresses)]
+            attempt += 1
             try:
-                leader = await find_leader(
-                    await self._links.connect(Address(listener, host, port)), self._cluster_id
-                )
+                connection = await self._links.connect(Address(listener, host, port))
+                leader = await find_leader(connection, self._cluster_id)
             except (RaftlogError, ApiError) as error:
                 if str(error) != self._reported:
                     self._reported = str(error)
@@ -651,23 +677,17 @@ class Quorum:
                     )
             else:
                 if leader is not None:
-                    self._voter.members.heard_of(
-                        VoterSet(
-                            (
-                                Member(
-                                    leader[0], NO_UUID, (Address(listener, leader[1], leader[2]),)
-                                ),
-                            ),
-                            1,
-                        )
-                    )
+                    address = Address(listener, leader.host, leader.port)
+                    member = Member(leader.node_id, NO_UUID, (address,))
+                    self._voter.members.heard_of(VoterSet((member,), kraft_version=1))
                     self._follow_voters()
                     return
             await asyncio.sleep(FIND_PAUSE_MS / 1000)
 
     def _follow_voters(self) -> None:
         """Connect to the voters, and tell the other parts of this node where they are."""
-        voters, _ = self._followed = (self.voters, self.contacts)
+        voters = self.voters
+        self._followed = (voters, self.contacts)
         self._links.follow()
         for callback in self._voters_changed:
             callback(voters)
@@ -675,7 +695,7 @@ class Quorum:
     async def committed_beyond(self, offset: Offset, *, timeout_ms: int) -> None:
         """Return when the high watermark is above `offset`, or after `timeout_ms`.
 
-        Does not wait if too many others do.
+        Returns at once if COMMIT_WAITERS_MAX callers are already waiting.
         """
         if (
             self.high_watermark > offset
@@ -694,8 +714,9 @@ class Quorum:
             self._commit_waiters.pop(waiter, None)
 
     def on_peer_closed(self, callback: Callable[[NodeId], None]) -> None:
-        """Call `callback` each time the connection to another voter is lost, for example because
-        its process died.
+        """Call `callback` each time the connection to another voter is lost.
+
+        That happens, for example, when the other voter's process dies.
         """
         self._peer_closed.append(callback)
 
@@ -723,6 +744,7 @@ class Quorum:
 
     def link_opened(self, peer: NodeId, *, version: int) -> None:
         def opened() -> None:
+            # An empty log is really new if no other voter knows an earlier directory of this node.
             if self._has_met_all and not self._identity.has_lost_log:
                 self._voter.engine.returning.end()
             self._voter.connected(peer, hasten_s=self._short_delay_s(), version=version)
@@ -763,8 +785,9 @@ class Quorum:
             self._fail(error)
 
     def _turn_soon(self) -> None:
-        """Run one turn, with one fsync, for everything that arrives in this iteration of the event
-        loop.
+        """Schedule a turn.
+
+        All events of one iteration of the event loop share that turn, and so share one fsync.
         """
         if self._turn_handle is None:
             self._turn_handle = self._loop.call_soon(self._turn)

@@ -2,6 +2,10 @@
 
 The voter has all entries, its vote and the state of its latest snapshot in memory. So it loses
 nothing, and continues to vote and to lead.
+
+The voter keeps running during a scrub, so a check is repeated if entries were deleted while it
+waited for the disk. A segment is repaired in three steps: keep a copy of the damaged file, write a
+draft from memory, and rename the draft over the segment.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ from raftlog.storage.side_files.file_damage import (
 )
 
 BATCHES_PER_SLICE: Final = 4000  # About 2 ms.
-ATTEMPTS_MAX: Final = 3  # A segment is read again if entries were deleted meanwhile.
+ATTEMPTS_MAX: Final = 3  # A file is checked again if the voter has changed it meanwhile.
 
 _log = logging.getLogger(__name__)
 
@@ -57,7 +61,7 @@ class Scrub:
         side_files: Mapping[str, Callable[[], bytes | None]],
         now_ms: int,
     ) -> None:
-        """`side_files` has the names of further files, each with what was last written to it."""
+        """`side_files` maps more file names to functions that return the last written content."""
         self._files = files
         self._directory = directory
         self._voter = voter
@@ -71,9 +75,10 @@ class Scrub:
         self._found: list[DamagedFile] = []
 
     async def run(self) -> list[DamagedFile]:
-        """Return the damage.
+        """Check and repair all files, and return the damaged ones.
 
-        That of snapshots is in the voter's store, which replaces them in its next turns.
+        Damaged snapshots are not returned. They are noted in the voter's snapshot store, and the
+        voter replaces them in its next turns.
         """
         for name, written in self._small_files.items():
             path = f"{self._directory}/{name}"
@@ -82,17 +87,16 @@ class Scrub:
         for segment in tuple(self._journal.segments):
             await self._attempt(segment.path, partial(self._check_segment, segment))
         latest = self._voter.snapshots.latest
-        known = {
-            *snapshot_ids(self._files, self._directory),
-            *([] if latest is None else [latest.id]),
-        }
+        known = set(snapshot_ids(self._files, self._directory))
+        if latest is not None:
+            known.add(latest.id)  # Its file may be missing.
         for snapshot_id in sorted(known):
             path = self._voter.snapshots.path_of(snapshot_id)
             await self._attempt(path, partial(self._check_snapshot, snapshot_id))
         return self._found
 
     async def _attempt(self, path: str, check: Callable[[], Awaitable[str | None]]) -> None:
-        """Run a check that repairs its file, and returns why it had to."""
+        """Run a check. It repairs its file and returns the reason, or None if there is no need."""
         for _ in range(ATTEMPTS_MAX):
             try:
                 self._require_running()
@@ -117,17 +121,19 @@ class Scrub:
             raise _Outdated
 
     async def _keep(self, path: str, found: Content) -> None:
+        """Keep a copy of a damaged file for the operator."""
         self._require_running()
         if found.problem != MISSING:
             folder = kept_files.folder_for_files(self._files, self._directory, now_ms=self._now_ms)
-            await self._files.replace_later(f"{folder}/{path.rpartition('/')[2]}", found.data)
+            _, _, name = path.rpartition("/")
+            await self._files.replace_later(f"{folder}/{name}", found.data)
             self._require_running()
 
     async def _check_small_file(self, path: str, written: Callable[[], bytes | None]) -> str | None:
         reason = await compare_later(self._files, path, written)
         if reason is not None:
             await self._keep(path, await read_content_later(self._files, path))
-            # Not in a thread, where it could overwrite a later vote.
+            # Write on the event loop. A write in a thread could overwrite a later vote.
             self._files.replace(path, written() or b"")
         return reason
 
@@ -141,17 +147,16 @@ class Scrub:
 
     async def _check_segment(self, segment: Segment) -> str | None:
         if all(segment is not each for each in self._journal.segments):
-            return None
+            return None  # The segment was deleted after the scrub began.
         deletions = self._journal.deletions
         size_bytes = segment.size_bytes
         found = await read_content_later(self._files, segment.path)
         written = await self._written_to(segment, deletions)
-        if (
-            found.problem is None
-            and len(found.data) >= size_bytes
-            and written.startswith(found.data)
-        ):
+        # The voter may have appended meanwhile, so the file only has to be a prefix of `written`.
+        is_prefix = len(found.data) >= size_bytes and written.startswith(found.data)
+        if found.problem is None and is_prefix:
             return None
+
         await self._keep(segment.path, found)
         draft_path = segment.path + DRAFT_SUFFIX
         await self._files.replace_later(draft_path, written)
@@ -163,6 +168,7 @@ class Scrub:
         return found.problem or CHANGED
 
     async def _written_to(self, segment: Segment, deletions: int) -> bytes:
+        """Return the bytes that a segment must have, from the entries in memory."""
         self._require_unchanged(deletions)
         content = bytearray()
         for count, batch in enumerate(self._journal.written_batches(segment, position=0), 1):

@@ -1,7 +1,8 @@
-"""Sends the latest snapshot to nodes that need entries from before the log start, and receives the
-leader's.
+"""Sends snapshots to followers, and receives them from the leader.
 
-A snapshot is sent in chunks. The next one is sent when the node has confirmed the one before.
+A follower gets the latest snapshot if it needs entries from before the leader's log start. The
+leader sends one chunk at a time, and waits for its acknowledgement. The follower writes the chunks
+to a temporary file, checks the file, syncs and renames it, and only then replaces its log.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ from raftlog.quorum.states import SnapshotId
 
 # A chunk without a response is sent again after this many heartbeats.
 CHUNK_RETRY_HEARTBEATS: Final = 10
+# The position in a progress message when the follower needs no more chunks.
+COMPLETE: Final = -1
 
 _log = logging.getLogger(__name__)
 
@@ -35,7 +38,7 @@ class _Transfer(Struct):
 
 
 class SnapshotTransfers:
-    """The snapshots that are under way. Messages wait in `outgoing` until the voter sends them."""
+    """The snapshot transfers in progress. Their messages wait in `outgoing` for the voter."""
 
     def __init__(
         self, raft: RaftState, engine: RaftEngine, store: SnapshotStore, *, chunk_bytes: int
@@ -47,7 +50,7 @@ class SnapshotTransfers:
         self._sent: dict[NodeId, _Transfer] = {}
         self._received: SnapshotWriter | None = None
         self._received_term = 0  # The term of the leader that sends `_received`.
-        # The last one that arrived damaged. It is logged once.
+        # The last snapshot that arrived damaged. It is remembered so that it is logged only once.
         self._refused: Snapshot | None = None
         self.outgoing: list[tuple[NodeId, Message]] = []
         engine.sending.on_snapshot_wanted = self._wanted
@@ -58,7 +61,7 @@ class SnapshotTransfers:
         return [transfer.snapshot.id for transfer in self._sent.values()]
 
     def forget(self, peer: NodeId) -> None:
-        """A connection was opened or closed."""
+        """Forget the transfer to a node, because its connection was opened or closed."""
         self._sent.pop(peer, None)
 
     def end_outdated(self) -> None:
@@ -74,15 +77,14 @@ class SnapshotTransfers:
     # --- the leader -------------------------------------------------------------------------------
 
     def _wanted(self, peer: NodeId) -> None:
+        """Start a transfer to a follower, or send its chunk again if there was no response."""
         transfer = self._sent.get(peer)
         latest = self._store.latest
         if transfer is None:
             assert latest is not None, "the log begins after offset 0 without a snapshot"
             transfer = self._sent[peer] = _Transfer(latest)
-        if (
-            self._raft.now_s() - transfer.sent_s
-            >= CHUNK_RETRY_HEARTBEATS * self._raft.timing.heartbeat_s
-        ):
+        waited_s = self._raft.now_s() - transfer.sent_s
+        if waited_s >= CHUNK_RETRY_HEARTBEATS * self._raft.timing.heartbeat_s:
             self._send_chunk(peer, transfer)
 
     def _send_chunk(self, peer: NodeId, transfer: _Transfer) -> None:
@@ -111,7 +113,7 @@ class SnapshotTransfers:
         self._engine.sending.part_sent(peer, snapshot.index, len(data))
 
     def receive_progress(self, peer: NodeId, message: Message) -> None:
-        """A node has received a chunk. Send the next one."""
+        """Handle the acknowledgement of a chunk, and send the next one."""
         transfer = self._sent.get(peer)
         if (
             transfer is None
@@ -136,14 +138,16 @@ class SnapshotTransfers:
         guards = self._raft.guards
         if term < self._raft.term:
             return  # It does not come from the current leader.
+        # A chunk also counts as a heartbeat, so that a long transfer causes no election.
         self._engine.receive(peer, heartbeat(term))
         if self._received_term != term:
             self._drop_received()
             self._received_term = term
+
         snapshot = Snapshot(SnapshotId(message["end_offset"], message["epoch"]), message["index"])
         if snapshot.index <= self._raft.commit_index and guards.snapshot_newer_only:
-            self._drop_received()  # The log has its entries.
-            position = -1
+            self._drop_received()  # This node already has all entries of the snapshot.
+            position = COMPLETE
         else:
             position = self._write_chunk(snapshot, message)
         progress = {
@@ -153,6 +157,7 @@ class SnapshotTransfers:
             "position": position,
         }
         self.outgoing.append((peer, progress))
+
         if position < 0:
             commit_index = (
                 snapshot.index if guards.snapshot_commit_clamped else self._raft.journal.last_index
@@ -168,7 +173,7 @@ class SnapshotTransfers:
             )
 
     def _write_chunk(self, snapshot: Snapshot, message: Message) -> int:
-        """Return the position of the next chunk, -1 if this was the last one."""
+        """Write a chunk. Return the position of the next one, or COMPLETE after the last one."""
         writer = self._received
         if writer is None or writer.snapshot != snapshot or message["position"] == 0:
             self._drop_received()
@@ -177,8 +182,10 @@ class SnapshotTransfers:
             writer.write(message["data"])
         if writer.position < message["total_bytes"]:
             return writer.position
+
         # Leaders of earlier releases send their files unchecked.
-        if (problem := writer.problem()) is not None:
+        problem = writer.problem()
+        if problem is not None:
             if snapshot != self._refused:
                 _log.error(
                     "the leader has sent a damaged snapshot %s (%s); asking for it again",
@@ -190,7 +197,7 @@ class SnapshotTransfers:
             return 0
         writer.finish(durable=self._raft.guards.snapshot_durable_first)
         self._received = None
-        return -1
+        return COMPLETE
 
     def _drop_received(self) -> None:
         if self._received is not None:

@@ -59,7 +59,7 @@ class VoterProgress(Struct, frozen=True):
 class MetadataLogStatus(Struct, frozen=True):
     """What a controller says about its metadata log.
 
-    `end_offset` is -1 if its release does not tell.
+    `end_offset` is -1 if the controller runs an older release that does not report it.
     """
 
     node_id: NodeId
@@ -79,7 +79,7 @@ class StateMachine(Protocol):
     def apply(self, batch: CommittedBatch) -> Iterator[None] | None:
         """Apply the next entry.
 
-        A long one may be applied in slices: then nothing else is called before the last of them.
+        A long entry may be applied in slices. No other method is called before the last slice.
         """
 
     def load_snapshot(

@@ -1,9 +1,15 @@
 """One voter without sockets or tasks.
 
-It writes to disk, sends messages and applies entries in a safe order.
+The owner (`quorum.py` or a simulation) passes in connections, messages and proposals, and then
+calls `turn`. A turn has four steps:
 
-The owner passes in connections, messages and proposals, and then calls `turn`. The owner is
-`quorum.py` or a simulation.
+1. The engine decides. New entries and outgoing messages are only in memory.
+2. The journal writes and syncs the term, the vote and the new entries.
+3. The messages are sent.
+4. The committed entries are applied, and their proposals are answered.
+
+So no vote and no acknowledgement leaves this node before it is on disk, and a crash can't take back
+what another node or a proposer has seen.
 """
 
 from __future__ import annotations
@@ -61,10 +67,11 @@ class Voter:
         on_returned: Callable[[], None] = lambda: None,
         on_joining: Callable[[], None] = lambda: None,
     ) -> None:
-        """`voters` are those of the settings, which are in force until there are some in the log.
+        """Create the parts of the voter. No file is read before `open`.
 
-        `on_returned` is called when this voter has its lost log again and may vote. `on_joining`:
-        see members.py.
+        `voters` come from the settings. They are in force until the log has a voter set.
+        `on_returned` is called when this voter has replicated its lost log and may vote again.
+        `on_joining` is called when it must treat its log as lost. See members.py and outdated.py.
         """
         node_id = own.node_id
         guards = guards or Guards()
@@ -116,8 +123,11 @@ class Voter:
             bytes_between=sizes.snapshot_bytes,
             wall_ms=wall_ms,
         )
-        self._left_s: float | None = None  # When this leader noticed that it is no voter any more.
-        self._has_open_change = False  # A proposal enters the log in the next turn only.
+        # When this leader noticed that it is no longer a voter.
+        self._left_s: float | None = None
+        # True from the proposal of a voter change until its answer. The log alone can't show this,
+        # because a proposal enters the log only in the next turn.
+        self._has_open_change = False
         self._caught_up_ms: dict[NodeId, int] = {}
 
     def open(self) -> Generator[None]:
@@ -139,9 +149,7 @@ class Voter:
 
     @property
     def has_more_to_do(self) -> bool:
-        """True if another turn should follow soon: entries are to be applied, or a snapshot is
-        being written.
-        """
+        """True if entries wait to be applied, or a snapshot is being written."""
         return self._own_snapshots.is_writing or bool(self.applier.ready)
 
     def describe(self, nodes: Iterable[NodeId]) -> list[VoterProgress]:
@@ -157,23 +165,20 @@ class Voter:
             else:
                 index = self.raft.match_index(node_id)
                 heard_s = self.raft.last_heard_s.get(node_id)
-                end_offset = (
-                    self.journal.bounds(index)[1] if index >= self.journal.first_index else -1
-                )
-                heard_ms = (
-                    NO_TIMESTAMP if heard_s is None else now_ms - int((now_s - heard_s) * 1000)
-                )
-                progress.append(
-                    VoterProgress(
-                        node_id, end_offset, heard_ms, self._caught_up_ms.get(node_id, NO_TIMESTAMP)
-                    )
-                )
+                end_offset = -1
+                if index >= self.journal.first_index:
+                    _, end_offset = self.journal.bounds(index)
+                heard_ms = NO_TIMESTAMP
+                if heard_s is not None:
+                    heard_ms = now_ms - int((now_s - heard_s) * 1000)
+                caught_up_ms = self._caught_up_ms.get(node_id, NO_TIMESTAMP)
+                progress.append(VoterProgress(node_id, end_offset, heard_ms, caught_up_ms))
         return progress
 
     # --- connections and messages -----------------------------------------------------------------
 
     def connected(self, peer: NodeId, *, hasten_s: float | None, version: int = VERSION) -> None:
-        """A connection was opened. `version` is that of its messages.
+        """Handle a new connection. `version` is the version of its messages.
 
         If all voters are connected and there is no leader, an election starts within `hasten_s`.
         """
@@ -186,7 +191,7 @@ class Voter:
             self.raft.hasten_election(delay_s=hasten_s)
 
     def disconnected(self, peer: NodeId, *, hasten_s: float | None) -> None:
-        """A connection was closed.
+        """Handle a closed connection.
 
         If it was the leader's, an election starts within `hasten_s` (None: at the normal time).
         """
@@ -202,7 +207,7 @@ class Voter:
         """Handle a message. Raises MalformedMessage. Any other exception is fatal."""
         kind = message["type"]
         if peer in self._outdated.rivals:
-            return
+            return  # That node was recovered separately, and belongs to another quorum.
         if kind == "recovered":
             self._outdated.receive(peer, message)
         elif kind == "snapshot_chunk":
@@ -218,7 +223,7 @@ class Voter:
                 if self.raft.match_index(peer) == self.journal.last_index:
                     self._caught_up_ms[peer] = self._wall_ms()
 
-    # --- the leader's owner -----------------------------------------------------------------------
+    # --- proposals and resignation ----------------------------------------------------------------
 
     def propose(self, records: Sequence[bytes], *, epoch: ControllerEpoch, answer: Answer) -> None:
         """Propose records in the next turn.
@@ -287,15 +292,20 @@ class Voter:
             self.engine.tick()
             if self._guards.sync_first:
                 self.journal.sync()
+            # This follows the sync: the replicated log must be on disk before this node votes.
             if self.engine.returning.is_complete:
                 self._on_returned()
                 self.engine.returning.end()
             self._flush()
             self.applier.show_ready()
+            # Only tests sync this late, to show that the guard is needed.
             if not self._guards.sync_first:
                 self.journal.sync()
+            # A single voter commits in the next tick, so it loops. If the applier has items left,
+            # the event loop runs first, and the next turn continues with them.
             if self.applier.ready or not self.engine.has_more_to_do:
-                break  # What is ready has its next slice in the next turn.
+                break
+
         self._transfers.end_outdated()
         self._own_snapshots.write_some(in_use=self._transfers.in_use)
 
@@ -322,7 +332,8 @@ class Voter:
             self._send(peer, message)
 
     def _install_snapshot(self, snapshot: Snapshot) -> None:
-        """Continue after a snapshot that the leader has sent."""
+        """Replace the log by a snapshot from the leader. Its file is already on disk."""
+        # Load it first. If it can't be decoded, the old log must still exist.
         content = self.snapshots.load(snapshot)
         self._own_snapshots.abandon()
         self.journal.reset(snapshot, content.voters)

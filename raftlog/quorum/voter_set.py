@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -109,65 +109,75 @@ class VoterSet(Struct, frozen=True):
         return ", ".join(str(member.node_id) for member in self.members)
 
 
+class _Change(NamedTuple):
+    """A voter set, and the index of the entry from which it is in force."""
+
+    since_index: int
+    voters: VoterSet
+
+
 class VoterHistory:
     """The voter sets in one log, with the indices of their entries. `in_force` is the last one.
 
-    Earlier ones come into force again after a truncation, and are those of snapshots.
+    Earlier sets are kept for two reasons: one is in force again after a truncation, and a snapshot
+    needs the set that was in force at its last entry.
     """
 
     def __init__(self, of_settings: VoterSet) -> None:
         self._of_settings = of_settings
-        self._sets: list[tuple[int, VoterSet]] = [(0, of_settings)]
+        self._sets = [_Change(0, of_settings)]
         self.on_change: Callable[[], None] = lambda: None
 
     @property
     def in_force(self) -> VoterSet:
-        return self._sets[-1][1]
+        return self._sets[-1].voters
 
     @property
     def index(self) -> int:
         """The index of the entry with the set in force, or of the snapshot that has it."""
-        return self._sets[-1][0]
+        return self._sets[-1].since_index
 
     @property
     def is_first(self) -> bool:
-        """True if the set in force is that of the settings or of a snapshot.
+        """True if the set in force comes from the settings or from a snapshot.
 
-        It can't be truncated.
+        Such a set can't be truncated.
         """
         return len(self._sets) == 1
 
     @property
     def before(self) -> VoterSet:
-        """The set before the one in force, or the same if it is not known any more."""
-        return self._sets[-2 if len(self._sets) > 1 else -1][1]
+        """The set before the one in force, or the one in force if no earlier set is known."""
+        return self.in_force if self.is_first else self._sets[-2].voters
 
     def at(self, index: int) -> VoterSet:
-        """Return the set that is in force up to the entry `index`."""
+        """Return the set that is in force at the entry `index`, or else the oldest known set."""
+        oldest_index = self._sets[0].since_index
         return next(
             voters
-            for since, voters in reversed(self._sets)
-            if since <= index or since == self._sets[0][0]
+            for since_index, voters in reversed(self._sets)
+            if since_index <= index or since_index == oldest_index
         )
 
     def add(self, index: int, voters: VoterSet) -> None:
-        self._sets.append((index, voters))
+        self._sets.append(_Change(index, voters))
         self.on_change()
 
     def truncate(self, last_index: int) -> None:
         """Forget the sets after the entry `last_index`."""
         if self.index > last_index and len(self._sets) > 1:
-            self._sets = self._sets[:1] + [each for each in self._sets[1:] if each[0] <= last_index]
+            oldest, *later = self._sets
+            self._sets = [oldest, *(each for each in later if each.since_index <= last_index)]
             self.on_change()
 
     def forget_before(self, index: int) -> None:
         """Forget the sets that were replaced before the entry `index`."""
-        while len(self._sets) > 1 and self._sets[1][0] <= index:
+        while len(self._sets) > 1 and self._sets[1].since_index <= index:
             del self._sets[0]
 
     def restart(self, index: int, voters: VoterSet | None) -> None:
         """Begin with the voters in a snapshot. It has none with `kraft.version` 0."""
-        self._sets = [(index, voters or self._of_settings)]
+        self._sets = [_Change(index, voters or self._of_settings)]
         self.on_change()
 
 
@@ -182,14 +192,10 @@ def voters_of_settings(voters: Iterable[Voter], listener: str) -> VoterSet:
 
 def member_of_settings(settings: Settings, directory_id: uuid.UUID) -> Member:
     """Return a controller as it describes itself. Raises ConfigError."""
-    listed = voters_of_settings(settings.voters, settings.controller_listener_names[0]).get(
-        settings.node_id
-    )
-    return Member(
-        settings.node_id,
-        directory_id,
-        listed.addresses if listed else (Address(*settings.controller_endpoint),),
-    )
+    voters = voters_of_settings(settings.voters, settings.controller_listener_names[0])
+    listed = voters.get(settings.node_id)
+    addresses = listed.addresses if listed else (Address(*settings.controller_endpoint),)
+    return Member(settings.node_id, directory_id, addresses)
 
 
 def addresses_of_settings(settings: Settings) -> list[Address]:
@@ -217,7 +223,7 @@ def encode_members(members: Iterable[Member]) -> bytes:
 
 
 def decode_members(content: bytes) -> tuple[Member, ...]:
-    """Raises CorruptMessage."""
+    """Return the members that `encode_members` has encoded. Raises CorruptMessage."""
     voters = voters_of([(ControlType.KRAFT_VOTERS, content)])
     assert voters is not None
     return voters.members
@@ -240,9 +246,11 @@ def voters_of(records: Iterable[tuple[int, bytes]]) -> VoterSet | None:
     try:
         for kind, value in records:
             if kind == ControlType.KRAFT_VERSION:
-                kraft_version = _KRAFT_VERSION.read(value, 0)[0].kraft_version
+                version_record, _ = _KRAFT_VERSION.read(value, 0)
+                kraft_version = version_record.kraft_version
             elif kind == ControlType.KRAFT_VOTERS:
-                members = _VOTERS.read(value, 0)[0].voters
+                voters_record, _ = _VOTERS.read(value, 0)
+                members = voters_record.voters
     except UNREADABLE as error:
         raise CorruptMessage(f"the record of the voters is damaged: {error}") from None
     if members is not None and not all(member.addresses for member in members):

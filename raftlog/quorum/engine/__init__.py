@@ -1,12 +1,15 @@
-"""The Raft engine: pysyncobj, and what makes it safe.
+"""The Raft engine: the library pysyncobj, and the rules that make it safe.
 
-raft.py        the engine: start here. guards.py has its rules, raft_state.py its state
-syncobj.py     creates pysyncobj's SyncObj; standins.py has what it uses in place of disk and
-               network
-no_cipher.py   keeps pysyncobj from loading a cipher that raftlog does not use
-elections.py   when an election may begin; returning.py: when a voter that lost its disk may vote
-               again
-following.py   what a follower does with the leader's entries
-sending.py     what a leader sends when; pacing.py: how much at once; parts.py: large entries in
-               parts
+raft.py        The engine: its inputs and outputs. Start here.
+guards.py      The list of safety rules.
+raft_state.py  The Raft state of one node, under readable names.
+elections.py   Decides when an election may begin (pre-vote).
+returning.py   Decides when a voter that lost its log may vote again.
+following.py   Checks the leader's entries before a follower appends them.
+sending.py     Decides what a leader sends to each follower, and when.
+pacing.py      Flow control: limits the bytes in flight to one follower.
+parts.py       Splits large entries into parts, and joins them again.
+syncobj.py     Creates pysyncobj's SyncObj.
+standins.py    The objects that pysyncobj gets in place of its disk and network code.
+no_cipher.py   Keeps pysyncobj from loading a cipher that raftlog does not use.
 """

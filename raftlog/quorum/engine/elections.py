@@ -1,5 +1,9 @@
-"""Decides when a voter may start an election, so that it does not depose a leader that the others
-still follow.
+"""Decides when a voter may start an election.
+
+A voter must not depose a leader that the others still follow. So when its election timeout ends, it
+first asks the others whether they would vote for it (pre-vote). It raises its term only after a
+majority has agreed. A voter agrees only if the candidate's log is at least as complete as its own,
+and if it has not heard from a leader recently.
 """
 
 from __future__ import annotations
@@ -11,7 +15,7 @@ from raftlog.quorum.engine.raft_state import RaftState
 from raftlog.quorum.engine.returning import Returning
 from raftlog.quorum.messages import VERSION_PRE_VOTE, Message
 
-# A voter that has heard of the leader within this many intervals wants no other one.
+# A voter refuses a pre-vote if it has heard from the leader within this many heartbeat intervals.
 LEADER_SILENT_HEARTBEATS: Final = 4
 
 
@@ -21,15 +25,16 @@ class Elections:
     def __init__(self, state: RaftState, returning: Returning) -> None:
         self._state = state
         self._returning = returning
-        self._put_off_until_s = 0.0  # The deadline of the last election that was put off.
+        self._put_off_until_s = 0.0  # The deadline of the last election that was postponed.
         # Voters that would vote for this one. None if it has not asked them.
         self._supporters: set[NodeId] | None = None
 
     def spare_the_leader(self) -> None:
         """After a pause of this process, wait for one more election timeout before an election.
 
-        The messages of the leader may still be unread, here and, if the whole machine was
-        suspended, at the other voters. The same holds for a voter that had no connections.
+        The leader's messages may still be unread on this node. If the whole machine was suspended,
+        they may be unread on the other voters, too. The same holds for a voter that had no
+        connections. An election is postponed only once in a row.
         """
         state = self._state
         deadline_s = self._state.election_deadline_s
@@ -43,8 +48,7 @@ class Elections:
             self._supporters = None
 
     def ask_before(self) -> None:
-        """Let an election that is due begin only after a majority has said that it would vote for
-        this voter (PreVote).
+        """If an election is due, delay it until a majority has granted a pre-vote.
 
         Otherwise a voter that can't win, or can't hear the leader, would depose it again and again.
         A connected voter of an older release can't be asked. It counts as a supporter, so that
@@ -61,37 +65,38 @@ class Elections:
         if self._has_majority():
             self._supporters = None
             return  # The engine starts the election now.
+
+        # Moving the deadline keeps pysyncobj from starting the election in this tick.
         state.forget_leader()
         state.delay_election()
-        last = state.journal.entries[-1]
         for peer in asked:
             state.send(
                 peer,
                 {
                     "type": "pre_vote",
                     "term": state.term,
-                    "last_log_index": last[1],
-                    "last_log_term": last[2],
+                    "last_log_index": state.journal.last_index,
+                    "last_log_term": state.journal.last_term,
                 },
             )
 
     def other_candidate_seen(self) -> None:
-        """There is a leader, or another candidate: the answers so far do not count any more."""
+        """Discard the pre-votes so far, because there is a leader or another candidate."""
         self._supporters = None
 
     def answer(self, peer: NodeId, message: Message) -> None:
-        """Say whether this voter would vote for another one."""
+        """Answer a pre-vote request."""
         state = self._state
         if message["term"] > state.term and state.is_leader:
             # That voter can't follow an older term any more. Only a new election helps.
             state.enter_term(message["term"])
-        last = state.journal.entries[-1]
-        has_all = (message["last_log_term"], message["last_log_index"]) >= (last[2], last[1])
-        granted = has_all and self._returning.is_counted and not self._hears_leader()
+        candidate_end = (message["last_log_term"], message["last_log_index"])
+        is_up_to_date = candidate_end >= (state.journal.last_term, state.journal.last_index)
+        granted = is_up_to_date and self._returning.is_counted and not self._hears_leader()
         state.send(peer, {"type": "pre_vote_answer", "term": state.term, "granted": granted})
 
     def answered(self, peer: NodeId, message: Message) -> None:
-        """Another voter has said whether it would vote for this one."""
+        """Count the answer to a pre-vote request."""
         if self._supporters is None or not message["granted"]:
             return
         self._supporters.add(peer)
@@ -102,9 +107,8 @@ class Elections:
             self._state.election_deadline_s = self._state.now_s() - 0.001
 
     def _has_majority(self) -> bool:
-        return self._supporters is not None and self._state.journal.voters.in_force.is_majority(
-            self._supporters
-        )
+        voters = self._state.journal.voters.in_force
+        return self._supporters is not None and voters.is_majority(self._supporters)
 
     def _hears_leader(self) -> bool:
         state = self._state

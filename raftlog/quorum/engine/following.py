@@ -1,9 +1,12 @@
-"""What a follower does with the entries and snapshots of the leader, before pysyncobj adds them to
-the log.
+"""Checks the leader's entries and snapshots on a follower, before pysyncobj handles them.
 
-pysyncobj truncates the log at each message and commits what the leader has committed. A message
-that is late, repeated or about a snapshot would so remove acknowledged entries, or commit others
-than the leader's.
+pysyncobj truncates the log at each message, and takes over the leader's commit index. A late or
+repeated message, or a snapshot, could then remove acknowledged entries, or commit entries that the
+leader does not have. This module rewrites each message so that three rules hold:
+
+1. An entry is truncated only if it conflicts with the leader's entry at the same index.
+2. The commit index rises only as far as the message proves that both logs are equal.
+3. The response acknowledges no more than that.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ class Following:
     def __init__(self, state: RaftState) -> None:
         self._state = state
         self._parts = PartsReceived()
-        # The entry up to which the response to the current message may confirm.
+        # The last index at which the current message proves that both logs are equal.
         self._verified_index: int | None = None
 
     def receive_append(self, peer: NodeId, message: Message) -> None:
@@ -44,7 +47,7 @@ class Following:
         self._verified_index = None
 
     def receive_part(self, peer: NodeId, message: Message) -> None:
-        """Handle a part of an entry. The last one makes it whole."""
+        """Handle a part of an entry. The last part is handled as an append of the whole entry."""
         term = message["term"]
         if term < self._state.term:
             return
@@ -52,6 +55,7 @@ class Following:
         if position == message["total_bytes"]:
             self.receive_append(peer, self._parts.take(message))
             return
+        # A part also counts as a heartbeat, so that a long transfer causes no election.
         self.receive_append(peer, heartbeat(term))
         self._state.send(
             peer,
@@ -64,7 +68,7 @@ class Following:
         )
 
     def complete_answer(self, answer: Message) -> None:
-        """Say in an answer to the leader what was verified, or where to continue after a conflict."""
+        """Set the term and the next index in pysyncobj's response to the leader."""
         state = self._state
         answer["term"] = state.term
         if self._verified_index is not None and answer["success"]:
@@ -74,6 +78,7 @@ class Following:
             and answer["reset"]
             and answer["next_node_idx"] <= state.journal.last_index
         ):
+            # Committed entries are equal on all nodes, so the leader can continue after them.
             answer["next_node_idx"] = state.commit_index + 1
 
     def _limit_snapshot(self, message: Message) -> Message:
@@ -86,7 +91,7 @@ class Following:
             self._verified_index = max(snapshot.index, journal.first_index)
             place = {
                 "prevLogIdx": journal.last_index,
-                "prevLogTerm": journal.entries[-1][2],
+                "prevLogTerm": journal.last_term,
                 "entries": [],
             }
             return {**message, **place, "commit_index": self._verified_index}
@@ -105,8 +110,9 @@ class Following:
         )
 
     def _sanitize(self, message: Message) -> Message:
-        """Remove the entries that the log already has, so that pysyncobj truncates only conflicting
-        ones.
+        """Remove the entries that the log already has from an append.
+
+        pysyncobj then truncates only entries that conflict.
         """
         journal = self._state.journal
         previous: int = message["prevLogIdx"]
@@ -121,6 +127,7 @@ class Following:
             previous = first
         elif previous > last or self._conflicts(previous, previous_term):
             return message  # pysyncobj refuses it, and asks for what is missing.
+
         matching = 0
         for _, index, term in entries:
             if index > last or self._conflicts(index, term):
@@ -133,6 +140,7 @@ class Following:
         else:
             previous = previous + matching
             entries = entries[matching:]
+
         self._verified_index = verified
         place = {
             "prevLogIdx": previous,
@@ -142,9 +150,9 @@ class Following:
         return {**message, **place, "commit_index": min(message["commit_index"], verified)}
 
     def _conflicts(self, index: int, term: int) -> bool:
-        """True if the leader has another entry than the log.
+        """True if the leader's entry at `index` has another term than this node's entry.
 
-        Raises LogContradiction if that one is committed.
+        Raises LogContradiction if this node's entry is committed.
         """
         own_term = self._state.journal.term_at(index)
         if own_term != term and index <= self._state.commit_index:

@@ -1,9 +1,6 @@
-"""Rules that keep pysyncobj from losing acknowledged entries, and the quorum from losing its
-leader.
+"""The rules that keep pysyncobj from losing acknowledged entries or a healthy leader.
 
-They are always on.
-
-Tests switch off one at a time, to show that it is needed.
+They are always on in a real node. Tests switch off one at a time, to show that it is needed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """How much bulk data, entries and parts of snapshots, is sent to a voter before it responds.
 
 A heartbeat waits behind everything that was sent before it on the same connection. If it comes too
-late, the voter takes the leader for dead. So the amount under way is adapted to what the link takes
-in a small part of the election timeout.
+late, the voter assumes that the leader is dead. So the bytes in flight are limited by a window. It
+adapts to what the link can carry in a small part of the election timeout.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ SMALL_BYTES: Final = 1024
 class _Sent(Struct, frozen=True):
     index: int
     size_bytes: int
-    under_way_bytes: int  # When this message was sent, including it.
+    in_flight_bytes: int  # All bytes in flight when this message was sent, including its own.
     at_s: float
 
 
 class Pace:
-    """The bulk data under way to one voter.
+    """The flow control window for one voter, and the bulk data in flight to it.
 
     The index of a message is that of the last entry in it.
     """
@@ -36,7 +36,7 @@ class Pace:
     def __init__(self, *, delay_s_max: float) -> None:
         self._delay_s_max = delay_s_max
         self._sent: deque[_Sent] = deque()
-        self._under_way_bytes = 0
+        self._in_flight_bytes = 0
         self._latency_s: float | None = None
         self.window_bytes = WINDOW_BYTES_FIRST
 
@@ -47,37 +47,41 @@ class Pace:
     @property
     def room_bytes(self) -> int:
         """The number of bytes that may be sent now."""
-        return max(self.window_bytes - self._under_way_bytes, 0)
+        return max(self.window_bytes - self._in_flight_bytes, 0)
 
     def sent(self, index: int, size_bytes: int, now_s: float) -> None:
-        self._under_way_bytes += size_bytes
-        self._sent.append(_Sent(index, size_bytes, self._under_way_bytes, now_s))
+        self._in_flight_bytes += size_bytes
+        self._sent.append(_Sent(index, size_bytes, self._in_flight_bytes, now_s))
 
     def answered(self, index: int, now_s: float) -> None:
-        """The voter has received everything up to `index`."""
+        """Note that the voter has received everything up to `index`."""
         if not self._sent or self._sent[0].index > index:
             return
         first = self._sent[0]
         while self._sent and self._sent[0].index <= index:
-            self._under_way_bytes -= self._sent.popleft().size_bytes
+            self._in_flight_bytes -= self._sent.popleft().size_bytes
         self._adapt(first, now_s - first.at_s)
 
     def forget(self) -> None:
-        """Forget what is under way: the voter will not respond to it."""
+        """Forget the data in flight, because the voter will not respond to it."""
         self._sent.clear()
-        self._under_way_bytes = 0
+        self._in_flight_bytes = 0
 
     def _adapt(self, sent: _Sent, taken_s: float) -> None:
-        if sent.under_way_bytes <= SMALL_BYTES:
-            # Rises slowly, since some of them wait behind other data.
+        """Update the latency estimate or the window from the round-trip time of one message."""
+        if sent.in_flight_bytes <= SMALL_BYTES:
+            # The estimate falls at once but rises slowly: a small message may wait behind others.
             before_s = taken_s if self._latency_s is None else self._latency_s
             self._latency_s = min(
                 taken_s, before_s + (taken_s - before_s) / 8, 2 * self._delay_s_max
             )
             return
+
+        # Shrink the window if the data took too long. Double it if the data was fast, and filled at
+        # least half of the window.
         delay_s = taken_s - (self._latency_s or 0.0)
         if delay_s > self._delay_s_max:
-            fitting_bytes = int(sent.under_way_bytes * self._delay_s_max / delay_s)
+            fitting_bytes = int(sent.in_flight_bytes * self._delay_s_max / delay_s)
             self.window_bytes = min(self.window_bytes, max(fitting_bytes, WINDOW_BYTES_MIN))
-        elif delay_s < self._delay_s_max / 2 and 2 * sent.under_way_bytes >= self.window_bytes:
+        elif delay_s < self._delay_s_max / 2 and 2 * sent.in_flight_bytes >= self.window_bytes:
             self.window_bytes = min(2 * self.window_bytes, WINDOW_BYTES_MAX)

@@ -1,8 +1,7 @@
-"""Entries that are too large for the link to a voter are sent in parts, so that heartbeats can go
-between them.
+"""Large entries are sent in parts, so that heartbeats can be sent between the parts.
 
-The next part is sent when the voter has confirmed the one before. The last part makes the entry
-whole; it is then handled and answered like an append.
+The next part is sent when the voter has acknowledged the previous one. After the last part, the
+whole entry is handled and answered like an append.
 """
 
 from __future__ import annotations
@@ -41,7 +40,8 @@ class PartsReceived:
     def take(self, part: Message) -> Message:
         """Return the append with the whole entry, whose last part is `part`."""
         command = bytes(self._command)
-        self._entry, self._command = (0, 0, 0), bytearray()
+        self._entry = (0, 0, 0)
+        self._command = bytearray()
         return {
             "type": "append_entries",
             "term": part["term"],

@@ -74,7 +74,7 @@ class RaftEngine:
 
     @property
     def has_more_to_do(self) -> bool:
-        """True if another tick would commit entries at once, as those of a single voter."""
+        """True if another tick would commit entries at once. That happens on a single voter."""
         state = self._state
         return state.is_alone and state.is_leader and state.last_applied < state.journal.last_index
 
@@ -87,6 +87,7 @@ class RaftEngine:
 
     def tick(self) -> None:
         state = self._state
+        # A node that may not be elected keeps moving its deadline, so it never starts an election.
         if (self.returning.is_under_way or not state.may_be_elected) and not state.is_leader:
             state.delay_election()
         self._elections.spare_the_leader()
@@ -102,7 +103,7 @@ class RaftEngine:
         self._syncobj._applyCommand(command, answered)
 
     def connect(self, peer: NodeId, *, version: int = VERSION) -> None:
-        """A connection was opened. `version` is that of its messages."""
+        """Handle a new connection. `version` is the version of its messages."""
         if not self._state.connected:
             self._elections.spare_the_leader()
         self.sending.forget(peer)
@@ -123,25 +124,25 @@ class RaftEngine:
             kind not in self._handlers or "transmission" in message
         ):
             raise MalformedMessage(f"a message of type {kind!r} is not accepted")
+
         state.last_heard_s[peer] = state.now_s()
         if kind in ("request_vote", "pre_vote") and peer == state.leader_id:
-            state.forget_leader()  # It has stepped down.
-        if (
-            kind in ("request_vote", "append_entries", "entry_part")
-            and message["term"] >= state.term
-        ):
+            state.forget_leader()  # A leader that asks for votes has stepped down.
+        is_from_leader_or_candidate = kind in ("request_vote", "append_entries", "entry_part")
+        if is_from_leader_or_candidate and message["term"] >= state.term:
             self._elections.other_candidate_seen()
-        if (kind == "request_vote" and not self.returning.is_counted) or (
-            kind == "response_vote" and peer not in state.other_voters
-        ):
-            return
+
+        if kind == "request_vote" and not self.returning.is_counted:
+            return  # This node has lost its log, and may already have voted in this term.
+        if kind == "response_vote" and peer not in state.other_voters:
+            return  # Only the votes of voters count.
         self._handlers.get(kind, state.handle)(peer, message)
 
     # --- called by pysyncobj ----------------------------------------------------------------------
 
     def _send(self, peer: NodeId, message: Message) -> None:
         if peer == NO_NODE:
-            return  # It only makes up for this node, see `RaftState._use_voters`.
+            return  # NO_NODE is only a placeholder. See `RaftState._use_voters`.
         if message["type"] == "next_node_idx":
             self._following.complete_answer(message)
             self.returning.complete_answer(message)
@@ -159,7 +160,8 @@ class RaftEngine:
         term = journal.term_at(index)
         assert term is not None
         if kind == KIND_VOTERS:
-            journal.voters_committed(journal.bounds(index)[1])
+            _, end_offset = journal.bounds(index)
+            journal.voters_committed(end_offset)
         self._entry_committed((command, index, term))
         return None if kind == KIND_NO_OP else index
 

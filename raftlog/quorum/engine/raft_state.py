@@ -1,8 +1,7 @@
-"""What a node knows in the Raft protocol: the term, the leader, the entries that are committed, the
-connected nodes.
+"""The Raft state of one node: its term, leader, commit index and connected nodes.
 
-pysyncobj keeps most of this in private attributes. All parts of the engine use it here, under plain
-names.
+pysyncobj keeps most of this in private attributes. This module gives them readable names, and the
+other parts of the engine use them through it.
 """
 
 from __future__ import annotations
@@ -79,14 +78,15 @@ class RaftState:
         self.now_s = now_s
         self.timing = timing
         self.guards = guards
-        # The version of the messages that each of them understands.
+        # The connected nodes, each with the message version of its connection.
         self.connected: dict[NodeId, int] = {}
         self.last_heard_s: dict[NodeId, float] = {}
         self._rng = rng
         self._voters = journal.voters
         self._outbox: list[tuple[NodeId, Message]] = []
         self._syncobj: Any
-        self._nodes: dict[NodeId, Any] = {}  # Those that were voters or connected since the start.
+        # pysyncobj's objects for all nodes that have been voters or connected since the start.
+        self._nodes: dict[NodeId, Any] = {}
 
     def begin(self, syncobj: Any, snapshot: Snapshot | None) -> None:
         """Use a new SyncObj. Journal and snapshot must be consistent."""
@@ -98,6 +98,7 @@ class RaftState:
         self._voters.on_change = self._use_voters
         self._use_voters()
         if self.is_alone:
+            # The only voter has nobody to wait for, so it elects itself in its first tick.
             self.election_deadline_s = self.now_s() - 1
 
     # --- voters -----------------------------------------------------------------------------------
@@ -105,10 +106,10 @@ class RaftState:
     def _use_voters(self) -> None:
         """Let pysyncobj count majorities of the voters in force.
 
-        Called as soon as their entry is in the log, or was truncated.
+        This is called as soon as a voter set is appended to the log, or truncated from it.
 
-        pysyncobj always counts itself. If this node is not a voter, a node that never responds
-        makes up for it.
+        pysyncobj always counts its own node. If this node is not a voter, a placeholder that never
+        responds is added to compensate for that.
         """
         others = self.other_voters
         voters = {self._node(peer) for peer in others}
@@ -120,10 +121,11 @@ class RaftState:
         }
 
     def _node(self, peer: NodeId) -> Any:
-        """Return pysyncobj's object for another node. A leader begins with its last entry."""
+        """Return pysyncobj's object for another node, and create it if necessary."""
         node = self._nodes.get(peer)
         if node is None:
             node = self._nodes[peer] = self._syncobj.new_node(peer)
+        # A leader begins at the end of its log, and goes back if the node refuses the append.
         self._syncobj._SyncObj__raftNextIndex.setdefault(node, self.journal.last_index + 1)
         self._syncobj._SyncObj__raftMatchIndex.setdefault(node, 0)
         self._syncobj._SyncObj__lastResponseTime.setdefault(node, self.now_s())
@@ -144,7 +146,7 @@ class RaftState:
 
     @property
     def has_left(self) -> bool:
-        """True if this node leads although it is committed that it is no voter any more.
+        """True if this node leads although its removal from the voters is committed.
 
         It must resign.
         """
@@ -152,10 +154,9 @@ class RaftState:
 
     @property
     def may_be_elected(self) -> bool:
-        """True for a voter.
+        """True if this node is a voter, or if its removal is not known to be committed.
 
-        Also for one that was removed by an entry that is not committed: maybe only this node has
-        that entry.
+        In the second case, this node may be the only one that has the entry with its removal.
         """
         return self.is_voter or (
             self.node_id in self._voters.before.ids and not self.journal.has_committed_voters
@@ -201,8 +202,9 @@ class RaftState:
         self.forget_leader()
 
     def enter_term(self, term: int) -> None:
-        """Leave an older term, without a vote."""
-        # A vote request that can't succeed: pysyncobj only follows its term.
+        """Move to a later term, without voting in it."""
+        # pysyncobj has no method for this. It gets a vote request that it must refuse, and only
+        # takes over the term.
         self._node(NO_NODE)
         self.handle(
             NO_NODE,
@@ -224,19 +226,21 @@ class RaftState:
 
     def match_index(self, peer: NodeId) -> int:
         """Return the last entry that a follower has confirmed."""
-        return (
-            self._syncobj._SyncObj__raftMatchIndex[self._nodes[peer]] if peer in self._nodes else 0
-        )
+        if peer not in self._nodes:
+            return 0
+        index: int = self._syncobj._SyncObj__raftMatchIndex[self._nodes[peer]]
+        return index
 
     def next_index(self, peer: NodeId) -> int:
         """Return the first entry that this leader has not sent to a follower."""
-        return self._syncobj._SyncObj__raftNextIndex[self._nodes[peer]]  # type: ignore[no-any-return]
+        index: int = self._syncobj._SyncObj__raftNextIndex[self._nodes[peer]]
+        return index
 
     def set_next_index(self, peer: NodeId, index: int) -> None:
         self._syncobj._SyncObj__raftNextIndex[self._nodes[peer]] = index
 
     def responded(self, peer: NodeId) -> None:
-        """A follower is alive. A leader without a majority of them steps down."""
+        """Note that a follower is alive. A leader steps down without a live majority."""
         self._syncobj._SyncObj__lastResponseTime[self._nodes[peer]] = self.now_s()
 
     # --- connections and messages -----------------------------------------------------------------
@@ -245,7 +249,7 @@ class RaftState:
         self.connected[peer] = version
         self._syncobj._SyncObj__connectedNodes.add(self._node(peer))
         self._use_voters()
-        # It confirms its entries again, since it may have lost its log.
+        # The node must acknowledge its entries again, because it may have lost its log.
         self._syncobj._SyncObj__raftMatchIndex[self._nodes[peer]] = 0
         if self.is_leader:
             self.appends_due_s = 0.0  # Send a heartbeat at once, so that it knows the leader.

@@ -1,30 +1,29 @@
 """Lets a voter vote again after its disk was lost, or its log was damaged.
 
-Such a voter has forgotten its votes and the entries that it acknowledged. If it took part at once,
-there could be two leaders in one term, and committed entries could be lost. So it first only copies
-the log: it does not vote, and its responses do not count for a commit. It takes part again when, in
-the leader's term:
+Such a voter is called returning. It has forgotten its votes and the entries that it acknowledged.
+If it took part at once, there could be two leaders in one term, and committed entries could be
+lost. So at first it only replicates the log: it does not vote, and its responses do not count for a
+commit. It takes part again when both of these hold in the leader's term:
 
-1. All other voters have confirmed this term. What this voter had voted for belongs to a term that
-   another voter knows, so it is not later than this one. Voters that have lost their disks confirm,
-   too: what they wanted to be elected for has no effect any more.
-2. It has all entries that the leader had when it confirmed. These include all that this voter had
-   acknowledged.
+1. All other voters have confirmed this term. Each forgotten vote belongs to a term that another
+   voter knows, so that term is not later than this one. Voters that have lost their disks confirm,
+   too: their own earlier candidacies have no effect any more.
+2. It has all entries that the leader had when the leader confirmed. These include all entries that
+   this voter had acknowledged.
 
-Until then the others need a majority without it. A quorum of two has none, but does not need these
-rules either: the other voter has all committed entries, and knows all votes that count. So there,
-this voter only does not start elections.
+Until then the others need a majority without it. A quorum of two has no such majority, but it does
+not need these rules either: the other voter has all committed entries, and knows all votes that
+count. So in a quorum of two, the only restriction is that a returning voter starts no election.
 
-An empty log may be new or lost. The other voters know which. So a voter with an empty log does not
-take part before it has met all
-others: a new cluster starts when all its controllers run.
+An empty log may be new or lost, and only the other voters know which. So a voter with an empty log
+does not take part before it has met all others. A new cluster starts when all its controllers run.
 
-A node that is not one of the voters, but may become one, needs less: a majority of them instead of
-all, so that it can replace a dead one. That it is no voter must be committed, and so must an entry
-of the leader's term. No candidate can then win any more with a forgotten vote: it would need a
-voter that has this entry.
+A node that is not a voter, but may become one, needs confirmations only from a majority. So it can
+replace a dead voter. The voter set without this node must be committed, and so must an entry of the
+leader's term. Then no candidate can win with a forgotten vote, because it would also need the vote
+of a voter that has this entry.
 
-An old copy of a directory is not noticed, because it has the same id: it must never be put back
+A stale clone of a directory is not detected, because it has the same id. It must never be put back
 while other voters have their logs.
 """
 
@@ -40,14 +39,14 @@ class Returning:
 
     def __init__(self, state: RaftState) -> None:
         self._state = state
-        # One item for each connected node, see `told`.
+        # What each connected node has reported: its `kraft.version` and `is_pair`. See `told`.
         self._told: dict[NodeId, tuple[int, bool]] = {}
         self.begin()
-        # True if this node had lost its log, or may have, and does not have it again.
+        # True while this node has lost its log, or may have lost it, and has not caught up.
         self.is_under_way = False
 
     def begin(self) -> None:
-        """This node has lost its log: do not vote until `is_complete`."""
+        """Stop voting until `is_complete`, because this node has lost its log."""
         self.is_under_way = True
         self._term = -1
         self._confirmed: set[NodeId] = set()
@@ -68,7 +67,8 @@ class Returning:
         if not self.is_under_way or not state.guards.return_confirmed:
             return self.is_under_way
         if state.term != self._term or not 0 < self._needed_index <= self._matched_index:
-            # The voters in a part of the log may be outdated: it may even name only this node.
+            # Do not look at the voters before the log has caught up. The voter set in a partial log
+            # may be outdated, and may even name only this node.
             return False
         if state.is_voter:
             return self._confirmed >= state.other_voters
@@ -86,7 +86,7 @@ class Returning:
     def _is_one_of_two(self) -> bool:
         """True if there is only one other voter.
 
-        Without its log, this node takes the word of the other one, whose set must be committed.
+        This node has no log to check, so it relies on the other node's report. See `Members.tell`.
         """
         node_id = self._state.node_id
         voters = self._state.journal.voters.in_force
@@ -98,9 +98,9 @@ class Returning:
         return self._state.is_voter and len(voters.members) == 2
 
     def told(self, peer: NodeId, *, kraft_version: int, is_pair: bool) -> None:
-        """Another node has said who the voters are.
+        """Store what another node has reported about the voters.
 
-        `is_pair` is True if only that node and this one are.
+        `is_pair` is True if that node and this one are the only voters.
         """
         self._told[peer] = (kraft_version, is_pair)
 
@@ -108,15 +108,16 @@ class Returning:
         self._told.pop(peer, None)
 
     def complete_answer(self, answer: Message) -> None:
-        """This node confirms entries to the leader.
+        """While this node is returning, keep its acknowledgement from counting for a commit.
 
-        Do not let it count, and ask all voters that have not confirmed the term yet.
+        Also ask all voters that have not confirmed the term yet.
         """
         state = self._state
         if not self.is_under_way or not answer["success"]:
             return
         answer["success"] = self.is_counted
         if state.term != self._term:
+            # Confirmations are valid for one term only.
             self._term = state.term
             self._needed_index = 0
             self._confirmed.clear()
@@ -142,7 +143,7 @@ class Returning:
             )
 
     def confirmed(self, peer: NodeId, message: Message) -> None:
-        """Another voter is in this term. `last_index` is its last entry if it leads, else 0."""
+        """Count a confirmation of the term. `last_index` is 0 unless the leader sent it."""
         if message["term"] == self._term:
             self._confirmed.add(peer)
             self._needed_index = max(self._needed_index, message["last_index"])

@@ -1,7 +1,8 @@
-"""What a leader sends to each node, and when: new entries, heartbeats, and parts of what is too
-large for the link.
+"""Decides what a leader sends to each node, and when: entries, heartbeats and parts of entries.
 
-Bulk data must not delay the heartbeats. See pacing.py.
+Normally appends are pipelined: the leader sends the next one without waiting for a response. After
+a conflict the node is probed, and gets one append at a time until it accepts one. Bulk data must
+not delay the heartbeats. See pacing.py.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ from raftlog.quorum.engine.raft_state import RaftState
 from raftlog.quorum.messages import (
     APPEND_BYTES_MAX,
     ENTRIES_PER_MESSAGE_MAX,
+    ENTRY_COMMAND,
+    ENTRY_INDEX,
     VERSION_ENTRY_PARTS,
     Entry,
     Message,
@@ -28,7 +31,7 @@ APPENDS_PER_TICK_MAX: Final = 8  # Messages to one node. More are sent after its
 
 
 class Sending:
-    """What is under way from this node to the others."""
+    """The leader's replication to the other nodes."""
 
     def __init__(self, state: RaftState, *, append_bytes: int) -> None:
         self._state = state
@@ -44,7 +47,7 @@ class Sending:
         self._probed: set[NodeId] = set()  # Nodes after a conflict. They get one message at a time.
 
     def forget(self, peer: NodeId) -> None:
-        """Forget what is under way to a node: it will not respond, or it has refused it."""
+        """Forget the data in flight to a node, which has refused it or will not respond."""
         self._paces[peer].forget()
         self._parts.pop(peer, None)
 
@@ -55,13 +58,14 @@ class Sending:
     # --- entries and heartbeats -------------------------------------------------------------------
 
     def send_appends(self) -> None:
-        """Send to each node what it lacks, as far as its link takes it now, or a heartbeat."""
+        """Send each node the entries that it lacks and that fit its window, or a heartbeat."""
         state = self._state
         state.appends_due_s = state.now_s() + state.timing.heartbeat_s
         for peer in sorted(state.connected):
             if state.next_index(peer) > self._journal.first_index:
                 self._send_entries(peer)
                 continue
+            # The node needs entries that were deleted, so it gets a snapshot.
             if self._is_heartbeat_due(peer, has_all=False):
                 state.send(
                     peer,
@@ -83,13 +87,15 @@ class Sending:
             if not entries:
                 break
             self._send_append(peer, next_index, entries)
-            self.part_sent(peer, entries[-1][1], sum(len(command) for command, _, _ in entries))
+            size_bytes = sum(len(command) for command, _, _ in entries)
+            self.part_sent(peer, entries[-1][ENTRY_INDEX], size_bytes)
             next_index += len(entries)
+
+        # The next index of a probed node moves only when the node responds.
         if next_index > first and not is_probed:
             state.set_next_index(peer, next_index)
-        if next_index == first and self._is_heartbeat_due(
-            peer, has_all=next_index > self._journal.last_index
-        ):
+        has_all = next_index > self._journal.last_index
+        if next_index == first and self._is_heartbeat_due(peer, has_all=has_all):
             self._send_append(peer, next_index, [])
         if self._needs_parts(peer, next_index):
             self._send_first_part(peer, next_index)
@@ -109,8 +115,8 @@ class Sending:
     def _is_heartbeat_due(self, peer: NodeId, *, has_all: bool) -> bool:
         """Return True if a heartbeat must be sent now.
 
-        A node that has all entries gets the new commit index at once. Others get a heartbeat only
-        once in a while: each of their responses leads to this question again.
+        A node that has all entries gets the new commit index at once. For other nodes heartbeats
+        are rate-limited, because each of their responses would cause another heartbeat.
         """
         now_s = self._state.now_s()
         if not has_all and now_s < self._heartbeats_due_s.get(peer, now_s):
@@ -119,50 +125,45 @@ class Sending:
         return True
 
     def _next_entries(self, peer: NodeId, next_index: int, *, is_probed: bool) -> list[Entry]:
-        """Return the entries for one message, none if the node must respond first.
-
-        A probed one gets one message at a time.
-        """
+        """Return the entries for one message, or none if the node must respond first."""
         journal = self._journal
         pace = self._paces[peer]
         position = next_index - journal.first_index
-        if (
-            position >= len(journal.entries)
-            or peer in self._parts
-            or (is_probed and not pace.is_idle)
-        ):
+        must_respond_first = peer in self._parts or (is_probed and not pace.is_idle)
+        if position >= len(journal.entries) or must_respond_first:
             return []
-        room_bytes = (
-            min(self._append_bytes, pace.room_bytes) if self._is_paced else self._append_bytes
-        )
-        if (
-            self._is_paced
-            and len(journal.entries[position][0]) > pace.room_bytes
-            and (not pace.is_idle or self._needs_parts(peer, next_index))
-        ):
-            return []
+
+        room_bytes = self._append_bytes
+        if self._is_paced:
+            room_bytes = min(room_bytes, pace.room_bytes)
+            # An entry that exceeds the window is sent whole only if the link is idle, and the node
+            # can't receive parts.
+            is_too_large = len(journal.entries[position][ENTRY_COMMAND]) > pace.room_bytes
+            if is_too_large and (not pace.is_idle or self._needs_parts(peer, next_index)):
+                return []
+
         entries: list[Entry] = []
         size_bytes = 0
         for entry in journal.entries[position : position + ENTRIES_PER_MESSAGE_MAX]:
-            size_bytes += len(entry[0])
+            size_bytes += len(entry[ENTRY_COMMAND])
             if entries and size_bytes > room_bytes:
                 break
             entries.append(entry)
         return entries
 
     def answered(self, peer: NodeId, message: Message) -> None:
-        """A node has said which entry it needs next, after new ones or after a conflict."""
+        """Handle the response to an append, which names the next entry that the node needs."""
         state = self._state
         guards = self._state.guards
         last_index = self._journal.last_index
         if not state.is_leader or (guards.answers_carry_term and message["term"] != state.term):
             return
-        next_index, before, was_probed = (
-            message["next_node_idx"],
-            state.next_index(peer),
-            peer in self._probed,
-        )
+
+        next_index = message["next_node_idx"]
+        next_index_before = state.next_index(peer)
+        was_probed = peer in self._probed
         if message["reset"]:
+            # The node has refused the append, and will refuse those in flight behind it.
             self.forget(peer)
             if guards.conflict_backoff:
                 next_index = min(max(next_index, state.match_index(peer) + 1), last_index + 1)
@@ -175,35 +176,36 @@ class Sending:
             if message["success"]:
                 state.handle(peer, message)
             else:
-                # This node has lost its log. It copies the entries, but does not count.
+                # The node has lost its log. It replicates, but does not count for a commit.
                 state.set_next_index(peer, next_index)
             self._probed.discard(peer)
             if guards.append_sanitized and not was_probed:
-                # Responses to earlier messages must not move it back.
-                state.set_next_index(peer, max(state.next_index(peer), before))
+                # A response to an earlier message must not move the next index back.
+                state.set_next_index(peer, max(state.next_index(peer), next_index_before))
+
         if state.next_index(peer) <= last_index and not (message["reset"] and was_probed):
             # Send more entries in the next tick. After a conflict this is done once, then with the
             # heartbeats: the node will refuse all messages that are still in flight, and resending
             # after each of them would never end.
             state.appends_due_s = 0.0
 
-    # --- parts of something large -----------------------------------------------------------------
+    # --- parts of entries and snapshots -----------------------------------------------------------
 
     def part_bytes(self, peer: NodeId) -> int:
         """Return how much of an entry or a snapshot may be sent at once."""
         return self._paces[peer].window_bytes if self._is_paced else APPEND_BYTES_MAX
 
     def part_sent(self, peer: NodeId, index: int, size_bytes: int) -> None:
-        """Entries, or a part of an entry or a snapshot, were sent.
+        """Note that entries, or a part of an entry or a snapshot, were sent.
 
-        `index` is that of the last entry.
+        `index` is the index of the last entry.
         """
         self._paces[peer].sent(index, size_bytes, self._state.now_s())
 
     def part_received(self, peer: NodeId, index: int) -> None:
-        """A node has received a part of something large.
+        """Note that a node has received a part of an entry or a snapshot.
 
-        Until it has the whole, this is its only sign of life.
+        Until the node has all parts, this is the only sign that it is alive.
         """
         self._paces[peer].answered(index, self._state.now_s())
         self._state.responded(peer)
@@ -211,7 +213,7 @@ class Sending:
     def _needs_parts(self, peer: NodeId, index: int) -> bool:
         """True if an entry is too large for one message to this node.
 
-        An older release takes only whole entries.
+        A node of an older release accepts only whole entries.
         """
         position = index - self._journal.first_index
         if (
@@ -220,7 +222,8 @@ class Sending:
             or self._state.connected[peer] < VERSION_ENTRY_PARTS
         ):
             return False
-        return len(self._journal.entries[position][0]) > self._paces[peer].window_bytes
+        command = self._journal.entries[position][ENTRY_COMMAND]
+        return len(command) > self._paces[peer].window_bytes
 
     def _send_first_part(self, peer: NodeId, index: int) -> None:
         """Begin to send an entry in parts, unless the node must respond first."""
@@ -230,10 +233,7 @@ class Sending:
             self._send_next_part(peer)
 
     def part_answered(self, peer: NodeId, message: Message) -> None:
-        """A node has an entry up to a position.
-
-        Send the next part, unless the entry is not being sent any more.
-        """
+        """Handle the acknowledgement of a part, and send the next part if there is one."""
         if not self._state.is_leader or message["term"] != self._state.term:
             return
         self.part_received(peer, message["index"])
@@ -249,7 +249,7 @@ class Sending:
         if journal.term_at(sent.index) != sent.term or previous_term is None:
             del self._parts[peer]  # The entry is no longer in the log.
             return
-        command = journal.entries[sent.index - journal.first_index][0]
+        command = journal.entries[sent.index - journal.first_index][ENTRY_COMMAND]
         data = command[sent.position : sent.position + self.part_bytes(peer)]
         self.part_sent(peer, sent.index, len(data))
         message = {

@@ -1,8 +1,7 @@
-"""Replacements for pysyncobj's journal, transport, serializer and poller, with the method names
-that pysyncobj calls.
+"""Replacements for pysyncobj's journal, transport, serializer and poller.
 
-None of them does I/O. Entries go to the journal, which the voter syncs, and messages to the
-engine's outbox.
+They have the method names that pysyncobj calls. Entries go to the journal, which the voter syncs.
+Messages go to the engine's outbox.
 """
 
 from __future__ import annotations
@@ -59,14 +58,17 @@ class EngineTransport:
         self._send = send
 
     def _ignore(self, *callback: object) -> None:
-        """The state calls pysyncobj itself. Utility messages would change voters and versions."""
+        """Ignore a callback.
 
-    setOnNodeConnectedCallback = setOnNodeDisconnectedCallback = setOnMessageReceivedCallback = (
-        _ignore
-    )
-    setOnReadonlyNodeConnectedCallback = setOnReadonlyNodeDisconnectedCallback = (
-        setOnUtilityMessageCallback
-    ) = _ignore
+        RaftState calls pysyncobj directly. Utility messages would change voters and versions.
+        """
+
+    setOnNodeConnectedCallback = _ignore
+    setOnNodeDisconnectedCallback = _ignore
+    setOnMessageReceivedCallback = _ignore
+    setOnReadonlyNodeConnectedCallback = _ignore
+    setOnReadonlyNodeDisconnectedCallback = _ignore
+    setOnUtilityMessageCallback = _ignore
 
     def send(self, node: Any, message: Message) -> bool:
         self._send(node.id, message)

@@ -88,9 +88,7 @@ def own_copy() -> Any:
 
 
 def check(module: Any) -> None:
-    """Raises EngineMismatch if pysyncobj has another version or lacks a private name that the
-    engine uses.
-    """
+    """Check pysyncobj's version, and the private names that are used. Raises EngineMismatch."""
     if module.VERSION != PYSYNCOBJ_VERSION:
         raise EngineMismatch(
             f"pysyncobj {PYSYNCOBJ_VERSION} is needed, {module.VERSION} is installed"
@@ -119,7 +117,7 @@ def create(
 ) -> Any:
     """Return a SyncObj without threads, disk and network.
 
-    It calls the other arguments instead of its own methods.
+    The SyncObj calls the given functions instead of its own methods.
     """
     module = _prepared_copy(state, install_snapshot)
     stock: Any = module.SyncObj
@@ -164,8 +162,16 @@ def create(
                     return
                 answered(None, -1)
 
+    settings = _settings(module, state, role_changed)
+    syncobj = Engine(module.Node(state.node_id), [], settings, transport=EngineTransport(send))
+    check_attributes(syncobj)
+    return syncobj
+
+
+def _settings(module: Any, state: RaftState, role_changed: Callable[[int, int], None]) -> Any:
+    """Return pysyncobj's configuration: no thread, no batching and no membership changes."""
     timing = state.timing
-    settings = module.SyncObjConf(
+    return module.SyncObjConf(
         autoTick=False,
         appendEntriesUseBatch=False,
         appendEntriesPeriod=timing.heartbeat_s,
@@ -177,9 +183,6 @@ def create(
         dynamicMembershipChange=False,
         onStateChanged=role_changed,
     )
-    syncobj = Engine(module.Node(state.node_id), [], settings, transport=EngineTransport(send))
-    check_attributes(syncobj)
-    return syncobj
 
 
 def _prepared_copy(state: RaftState, install_snapshot: Callable[[Snapshot], None]) -> Any:

@@ -1,8 +1,9 @@
 """Who the voters are, and how that changes.
 
-voter_changes.py   when the voters may change, and how: start here
-voter_checks.py    checks the address of a voter before it is stored
-members.py         what the nodes tell each other about themselves and the voters
-controllers.py     where brokers find the controllers
-identity.py        notices a lost directory; missing.py says which voters are missing
+voter_changes.py  Decides whether the leader may add, remove or update a voter. Start here.
+voter_checks.py   Checks the address of a voter before it is written to the log.
+members.py        What connected nodes tell each other about themselves and the voters.
+controllers.py    The addresses at which a node looks for the controllers.
+identity.py       Detects that a voter has lost its log directory.
+missing.py        Reports the missing voters while there is no leader.
 """

@@ -1,5 +1,6 @@
-"""Where a node finds the controllers: the voters that it knows, and the addresses in its settings
-to begin with.
+"""The addresses at which a node looks for the controllers.
+
+A node begins with the addresses in its settings. Later it also uses the voters that it learns.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.quorum.voter_set import Address, VoterSet, voters_of_settings
 
 FIND_TIMEOUT_MS: Final = 2000
-# Nodes of which only the address is known have the ids from here down.
+# Controllers that are known only by their address get ids from this one downwards.
 FIRST_UNKNOWN_ID: Final = -2
 
 
@@ -23,6 +24,10 @@ class Controller(NamedTuple):
     node_id: NodeId
     host: str
     port: int
+
+    @property
+    def endpoint(self) -> tuple[str, int]:
+        return self.host, self.port
 
 
 class Controllers:
@@ -38,7 +43,8 @@ class Controllers:
             Controller(FIRST_UNKNOWN_ID - number, host, port)
             for number, (host, port) in enumerate(listed)
         )
-        self._leaders: dict[NodeId, Controller] = {}  # Named by other nodes.
+        # The last leader that a response has named, if it is not one of the known voters.
+        self._leaders: dict[NodeId, Controller] = {}
 
     def use(self, voters: VoterSet) -> None:
         if voters.members:
@@ -46,7 +52,7 @@ class Controllers:
             self._leaders.clear()
 
     def learn(self, endpoints: Iterable[Any]) -> None:
-        """Take over the address of the leader from a response."""
+        """Remember the address of the leader that a response names."""
         for leader in endpoints:
             if self.voters.get(leader.node_id) is None:
                 self._leaders = {
@@ -56,27 +62,26 @@ class Controllers:
     def get(self, node_id: NodeId) -> Controller | None:
         """Return the address of a controller, None if it is not known."""
         voter = self.voters.get(node_id)
-        return (
-            self._leaders.get(node_id)
-            if voter is None
-            else _controller(node_id, voter.addresses[0])
-        )
+        if voter is None:
+            return self._leaders.get(node_id)
+        return _controller(node_id, voter.addresses[0])
 
     def is_configured(self, controller: Controller) -> bool:
         """True if the settings have this address.
 
-        One from the log may be outdated, and another cluster may be there now.
+        An address from the log may be outdated, and may belong to another cluster by now.
         """
-        return any(each[1:] == controller[1:] for each in self.bootstrap)
+        return any(each.endpoint == controller.endpoint for each in self.bootstrap)
 
     def choose(self, wanted: NodeId, turn: int) -> Controller:
-        """Return the controller `wanted`, or if it is not known, another one in each turn."""
+        """Return the controller `wanted`. If it is unknown, `turn` chooses one round-robin."""
         found = self.get(wanted)
         if found is not None:
             return found
         voters = [_controller(voter.node_id, voter.addresses[0]) for voter in self.voters.members]
-        places = {voter[1:] for voter in voters}
-        candidates = [*voters, *(each for each in self.bootstrap if each[1:] not in places)]
+        endpoints = {voter.endpoint for voter in voters}
+        others = [each for each in self.bootstrap if each.endpoint not in endpoints]
+        candidates = [*voters, *others]
         return candidates[turn % len(candidates)]
 
 
@@ -84,15 +89,13 @@ def _controller(node_id: NodeId, address: Address) -> Controller:
     return Controller(node_id, address.host, address.port)
 
 
-async def find_leader(
-    connection: PeerConnection, cluster_id: str
-) -> tuple[NodeId, str, int] | None:
+async def find_leader(connection: PeerConnection, cluster_id: str) -> Controller | None:
     """Ask a controller for the id and the address of the leader, and close the connection.
 
-    Return None if it knows none.
+    The request is a Fetch of the metadata log, because any controller names the leader in its
+    response. Return None if the controller knows no leader.
 
-    Raises PeerUnreachable; InconsistentClusterId. Any controller names the leader when it is asked
-    for the metadata log.
+    Raises PeerUnreachable, InconsistentClusterId.
     """
     try:
         asked = {
@@ -115,8 +118,7 @@ async def find_leader(
             raise InconsistentClusterId(
                 f"the controller at {connection.peer} does not belong to cluster {cluster_id}"
             )
-        return next(
-            ((leader.node_id, leader.host, leader.port) for leader in response.node_endpoints), None
-        )
+        leaders = response.node_endpoints
+        return next((Controller(each.node_id, each.host, each.port) for each in leaders), None)
     finally:
         connection.close()

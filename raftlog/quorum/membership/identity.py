@@ -4,9 +4,12 @@ Each directory has a random id. Voters exchange these ids when they connect. A v
 changed learns it from the others before it takes part. returning.py says what it must do before it
 votes again.
 
-An id that another one has replaced is refused from then on. Its log lacks the votes and entries of
-its successor. Voters tell each other these ids, so a voter with a new directory knows them before
-it votes again.
+Once an id has been replaced, it is refused: the log with that id lacks the votes and entries of its
+successor. Voters tell each other the replaced ids, so a voter with a new directory knows them
+before it votes again.
+
+Each change is written to disk before it takes effect in memory. So a voter never tells the others
+something that it would forget in a restart.
 """
 
 from __future__ import annotations
@@ -52,7 +55,7 @@ class StoredIdentity(NamedTuple):
 
     @staticmethod
     def parse(content: bytes) -> StoredIdentity:
-        """Raises ValueError. Its text has no bytes of the file."""
+        """Parse the file. Raises ValueError, whose message never quotes the file."""
         content = verified(content)
         try:
             fields = json.loads(content)
@@ -68,9 +71,7 @@ class StoredIdentity(NamedTuple):
 
 
 class VoterIdentity:
-    """The id of this voter's directory and those of the other voters, stored in a file of the
-    directory.
-    """
+    """The directory ids of this voter and of the others. They are stored in FILE."""
 
     def __init__(self, files: Files, directory: str) -> None:
         self._files = files
@@ -80,7 +81,7 @@ class VoterIdentity:
         self.content: bytes | None = None  # The file, as last read or written.
         self.own = NO_UUID
         self.has_lost_log = False
-        # It had lost its log, and votes again. Others may know only its earlier id.
+        # True if this voter had lost its log and votes again. Others may know only its earlier id.
         self.has_returned = False
 
     def open(self, rng: random.Random) -> None:
@@ -99,7 +100,7 @@ class VoterIdentity:
         self.has_returned = stored.has_returned
         self._known = dict(stored.known)
         self.replaced = stored.replaced
-        # An earlier release has written it, without a checksum.
+        # Earlier releases wrote the file without a checksum. Write it again with one.
         if self.content != stored.encode():
             self._save()
 
@@ -108,23 +109,23 @@ class VoterIdentity:
         return self._known.get(node_id, NO_UUID)
 
     def has_met(self, voters: VoterSet, node_id: NodeId) -> bool:
-        """True if `node_id`, this node, is a voter, and each other voter has been connected to it
-        since its directory exists.
+        """True if this node, `node_id`, is a voter and has met all other voters.
+
+        Only connections since the creation of its directory count.
         """
-        return node_id in voters.ids and all(
-            voter == node_id or voter in self._known for voter in voters.ids
-        )
+        others = voters.ids - {node_id}
+        return node_id in voters.ids and all(voter in self._known for voter in others)
 
     def joins(self) -> None:
-        """The log is empty, and the other nodes have one.
+        """Store that the log is lost, because the other nodes have a log that this one lacks.
 
-        This node may have been a voter before, so it takes its log for lost.
+        The node may be new, but it may also have been a voter before.
         """
         if not self.has_lost_log:
             self._save(has_lost_log=True)
 
     def lost(self) -> None:
-        """Another voter knows this one by another id: this voter has lost its log."""
+        """Store that the log is lost, because another voter knows this one by another id."""
         self._save(has_lost_log=True)
         directory = self._path.rpartition("/")[0]
         _log.warning(
@@ -134,29 +135,30 @@ class VoterIdentity:
         )
 
     def returned(self) -> None:
-        """This voter has what it had lost, and votes again."""
+        """Store that this voter has replicated its lost log, and votes again."""
         self._save(has_lost_log=False, has_returned=True)
         _log.info("this node has copied the metadata log, and votes again")
 
     def recovered(self) -> None:
-        """The quorum was recovered on this node.
+        """Store that the quorum was recovered on this node.
 
-        Its log is the cluster's now, whatever it had lost. Others may know its earlier id.
+        Its log is the cluster's log, even if it had lost entries. Others may know its earlier id.
         """
         self._save(has_lost_log=False, has_returned=True, known={}, replaced=())
 
     def admit(self, node_id: NodeId, log_id: uuid.UUID, *, has_lost_log: bool) -> bool:
-        """Store another voter's id. Return False if it has lost its log and does not know it."""
+        """Store another voter's id.
+
+        Return False if the id has changed, but that voter does not know yet that it lost its log.
+        """
         known = self._known.get(node_id)
         if known == log_id:
             return True
         if known is not None and not has_lost_log:
             return False
-        replaced = (
-            None
-            if known is None or known in self.replaced
-            else (*self.replaced, known)[-REPLACED_MAX:]
-        )
+        replaced = None
+        if known is not None and known not in self.replaced:
+            replaced = (*self.replaced, known)[-REPLACED_MAX:]
         self._save(known={**self._known, node_id: log_id}, replaced=replaced)
         if known is not None:
             _log.warning(
@@ -168,10 +170,9 @@ class VoterIdentity:
 
     def learn_replaced(self, log_ids: Iterable[uuid.UUID]) -> None:
         """Store the ids that another voter knows as replaced. Raises StorageError."""
-        news = dict.fromkeys(
-            log_id for log_id in log_ids if log_id not in (*self.replaced, self.own, NO_UUID)
-        )
-        replaced = (*news, *self.replaced)[-REPLACED_MAX:]
+        excluded = (*self.replaced, self.own, NO_UUID)
+        new_ids = dict.fromkeys(log_id for log_id in log_ids if log_id not in excluded)
+        replaced = (*new_ids, *self.replaced)[-REPLACED_MAX:]
         if replaced != self.replaced:
             self._save(replaced=replaced)
 
@@ -193,10 +194,9 @@ class VoterIdentity:
         replaced = self.replaced if replaced is None else replaced
         content = StoredIdentity(self.own, has_lost_log, has_returned, known, replaced).encode()
         self._files.replace(self._path, content)
+
         self.content = content
-        self.has_lost_log, self.has_returned, self._known, self.replaced = (
-            has_lost_log,
-            has_returned,
-            known,
-            replaced,
-        )
+        self.has_lost_log = has_lost_log
+        self.has_returned = has_returned
+        self._known = known
+        self.replaced = replaced

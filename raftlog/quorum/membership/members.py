@@ -21,20 +21,21 @@ class Members:
     def __init__(
         self, own: Member, raft: RaftState, returning: Returning, *, on_joining: Callable[[], None]
     ) -> None:
-        """`on_joining` is called if this node has an empty log and the others have voters in
-        theirs.
+        """Begin with this node, `own`, as the only known member.
 
-        Its log may be new or lost.
+        `on_joining` is called if this node has an empty log, and another node's log has a voter
+        set. The empty log may then be new or lost.
         """
         self.own = own
-        # What each of them has said of itself.
+        # This node and the connected nodes, as each has described itself.
         self.known: dict[NodeId, Member] = {own.node_id: own}
-        self.returning: set[NodeId] = set()  # Those that still copy a log that they had lost.
-        self.awaited: tuple[Member, ...] = ()  # The voters before a recovery that have no vote yet.
+        self.returning: set[NodeId] = set()  # The nodes that are still replicating a lost log.
+        # The voters from before a recovery that have not been added back yet.
+        self.awaited: tuple[Member, ...] = ()
         self._raft = raft
         self._own_return = returning
         self._on_joining = on_joining
-        # The voters that each connected node has named, or the last one.
+        # The voters that each connected node has named. The last item stays after a disconnect.
         self._heard: dict[NodeId, VoterSet] = {}
         self._told: tuple[VoterSet, bool] | None = None  # What this node has told the others.
 
@@ -42,21 +43,21 @@ class Members:
     def voters(self) -> VoterSet:
         """The voters in the log, or if it has none, those that another node has named."""
         in_force = self._raft.journal.voters.in_force
-        return (
-            in_force if in_force.kraft_version else next(reversed(self._heard.values()), in_force)
-        )
+        if in_force.kraft_version:
+            return in_force
+        return next(reversed(self._heard.values()), in_force)
 
     @property
     def contacts(self) -> dict[NodeId, Member]:
         """All voters that this node or a connected one knows.
 
-        Any of them may have missed the last change, or know one that had no effect.
+        Any node may have missed the last change, or may know a change that was never committed.
         """
         sets = (VoterSet(self.awaited), *self._heard.values(), self._raft.journal.voters.in_force)
         return {voter.node_id: voter for voters in sets for voter in voters.members}
 
     def heard_of(self, voters: VoterSet) -> None:
-        """Another node has named voters. They matter only as long as this one knows none."""
+        """Note voters that a bootstrap controller has named, unless a node has named some."""
         if not self._heard:
             self._heard[NO_NODE] = voters
 
@@ -75,21 +76,17 @@ class Members:
                 self.tell(peer)
 
     def tell(self, peer: NodeId) -> None:
-        """Say who this node is, and who the voters are. An older release does not understand it."""
+        """Tell a node who this node is, and who the voters are. Older releases are skipped."""
         if self._raft.connected[peer] < VERSION_VOTERS:
             return
         own = self.own
         history = self._raft.journal.voters
         voters = history.in_force
-        # If a third one is being removed, it may still have entries that are committed.
-        is_pair = voters.ids == {own.node_id, peer} and (
-            self._raft.journal.has_committed_voters or history.before.ids <= voters.ids
-        )
-        members = (
-            encode_members((own, *voters.members))
-            if voters.kraft_version
-            else encode_members((own,))
-        )
+        is_pair = False
+        if voters.ids == {own.node_id, peer}:
+            # While a third voter is being removed, it may have committed entries that these lack.
+            is_pair = self._raft.journal.has_committed_voters or history.before.ids <= voters.ids
+        members = encode_members((own, *voters.members) if voters.kraft_version else (own,))
         message = {
             "type": "member",
             "kraft_version": voters.kraft_version,
@@ -99,25 +96,28 @@ class Members:
         self._raft.send(peer, {**message, "members": members})
 
     def receive(self, peer: NodeId, message: Message) -> None:
-        """Another node has said who it is. Raises MalformedMessage."""
+        """Handle a message that another node has sent with `tell`. Raises MalformedMessage."""
         try:
             member, *voters = decode_members(message["members"])
         except (CorruptMessage, ValueError) as error:
             raise MalformedMessage(f"node {peer} does not say who it is: {error}") from None
         if member.node_id != peer:
             raise MalformedMessage(f"node {peer} says that it is node {member.node_id}")
+
         self.known[peer] = member
-        (self.returning.add if message["is_returning"] else self.returning.discard)(peer)
+        if message["is_returning"]:
+            self.returning.add(peer)
+        else:
+            self.returning.discard(peer)
         if voters:
             self._heard.pop(NO_NODE, None)
             self._heard[peer] = VoterSet(tuple(voters), message["kraft_version"])
         self._own_return.told(
             peer, kraft_version=message["kraft_version"], is_pair=message["is_pair"]
         )
-        if (
-            message["kraft_version"]
-            and self._raft.journal.end_offset == 0
-            and not self._raft.is_voter
-        ):
+
+        # This node may have been a voter before it lost its disk, so it must catch up first.
+        has_empty_log = self._raft.journal.end_offset == 0
+        if message["kraft_version"] and has_empty_log and not self._raft.is_voter:
             self._own_return.begin()
             self._on_joining()

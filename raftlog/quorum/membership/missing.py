@@ -1,5 +1,6 @@
-"""Says which voters are missing while there is no leader: in the node's log, and in a file that
-`raftlog doctor` reads.
+"""Reports which voters are missing while there is no leader.
+
+The report goes to the node's log, and to a file that `raftlog doctor` reads.
 """
 
 from __future__ import annotations
@@ -18,8 +19,9 @@ from raftlog.ids import NodeId
 from raftlog.storage.side_files.checkpoints import replace_unsynced
 
 FILE: Final = "raftlog-missing.json"
-# The log gets a line if the reasons have changed, or after this many looks.
+# A line is logged when the reasons change, and again after this many reports with the same reasons.
 REPORTS_SKIPPED_MAX: Final = 30
+# After this many reports in a row, the file stays when the node stops.
 LASTING_REPORTS: Final = 3
 OTHER_CLUSTER: Final = "belongs to cluster"
 LOGS_LOST: Final = (
@@ -51,7 +53,7 @@ class Missing(Struct, frozen=True, kw_only=True):
 
     @property
     def is_lost(self) -> bool:
-        """True if the silent voters would not help: too many have lost their logs.
+        """True if so many voters have lost their logs that the silent ones would not help.
 
         Of two voters, one log is enough.
         """
@@ -59,7 +61,7 @@ class Missing(Struct, frozen=True, kw_only=True):
 
     @staticmethod
     def parse(content: bytes) -> Missing | None:
-        """Return None if the file is damaged. It is not synced."""
+        """Parse the file. Return None if it is damaged, which can happen as it is not synced."""
         try:
             return msgspec.json.decode(content, type=Missing)
         except msgspec.DecodeError:
@@ -79,7 +81,11 @@ class MissingReports:
         self._is_lasting = False
 
     def report(self, missing: Missing, *, is_led: bool, is_new: bool = False) -> None:
-        """`is_new` is True if the metadata log of this node is empty, and was not lost."""
+        """Log the missing voters, and write the file if they leave no majority.
+
+        `is_led` is True if there is a leader. `is_new` is True if the metadata log of this node is
+        empty, and was not lost.
+        """
         reasons = ", ".join(
             f"node {node_id} ({reason})" for node_id, reason in missing.silent.items()
         )
@@ -94,7 +100,9 @@ class MissingReports:
                 reasons,
             )
             self._skipped = 0
-        self._reported, self._skipped = reasons, self._skipped + 1
+        self._reported = reasons
+        self._skipped += 1
+
         if is_led or missing.has_majority:
             self.withdraw()
             return
@@ -117,7 +125,7 @@ class MissingReports:
             self.withdraw()
 
     def withdraw(self) -> None:
-        """There is a leader, or there can be one."""
+        """Remove the file, because there is a leader or a majority that can elect one."""
         self._count = 0
         if self._may_exist:
             self._may_exist = False

@@ -2,7 +2,7 @@
 
 Only one voter changes at a time, and only when the last change and an entry of the leader's own
 term are committed. So the majorities of all voter sets that any node may still use overlap. A node
-is added when it has caught up, as otherwise no entry could be committed until it has.
+is added only when it has caught up, because otherwise commits could stall until it has.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ ROUNDS_FORGOTTEN_AFTER: Final = 4  # Election timeouts since the last completed 
 
 
 class NotReady(RequestTimedOut):
-    """The new voter can't be added yet. It may be a moment later."""
+    """The new voter can't be added yet. A retry may succeed a moment later."""
 
     code = RequestTimedOut.code
 
 
 class _Round(Struct):
-    """A node copies the entries that the leader had when the round began."""
+    """One catch-up round: a node replicates the entries that the leader had when it began."""
 
     term: int
     last_index: int
@@ -49,9 +49,7 @@ class _Round(Struct):
 
 
 class VoterChanges:
-    """What the leader knows of the progress of the others, and the voter sets that are possible
-    now.
-    """
+    """Tracks which nodes have caught up, and computes the next voter set on the leader."""
 
     def __init__(self, raft: RaftState, members: Members) -> None:
         self._raft = raft
@@ -63,7 +61,7 @@ class VoterChanges:
         self._rounds.pop(peer, None)
 
     def responded(self, peer: NodeId) -> None:
-        """A follower has confirmed entries to this leader."""
+        """Note a follower's response. If it completes a round, begin the next one."""
         raft = self._raft
         now_s = self._raft.now_s()
         last = self._rounds.get(peer)
@@ -76,7 +74,7 @@ class VoterChanges:
             last.began_s = now_s
 
     def has_caught_up(self, peer: NodeId) -> bool:
-        """True if the node has copied the log and follows the leader within an election timeout."""
+        """True if the node has recently completed a round within an election timeout."""
         last = self._rounds.get(peer)
         recent_s = self._raft.now_s() - ROUNDS_FORGOTTEN_AFTER * self._raft.timing.election_s_max
         return last is not None and last.term == self._raft.term and last.caught_up_s >= recent_s
@@ -104,7 +102,10 @@ class VoterChanges:
         )
 
     def added(self, member: Member) -> VoterSet:
-        """Raises DuplicateVoter, InvalidRequest, RequestTimedOut, UnsupportedVersion."""
+        """Return the voters with a new member.
+
+        Raises DuplicateVoter, InvalidRequest, RequestTimedOut, UnsupportedVersion.
+        """
         voters = self._changeable("adding")
         if member.node_id in voters.ids:
             raise DuplicateVoter(
@@ -127,7 +128,10 @@ class VoterChanges:
         return self._checked(voters.with_member(member))
 
     def removed(self, node_id: NodeId, directory_id: uuid.UUID) -> VoterSet:
-        """Raises VoterNotFound, InvalidRequest, RequestTimedOut, UnsupportedVersion."""
+        """Return the voters without one member.
+
+        Raises VoterNotFound, InvalidRequest, RequestTimedOut, UnsupportedVersion.
+        """
         voters = self._changeable("removing")
         self._check_known(voters, node_id, directory_id)
         if len(voters.members) == 1:
@@ -137,47 +141,41 @@ class VoterChanges:
         return self._checked(voters.without(node_id))
 
     def updated(self, member: Member) -> VoterSet:
-        """Return the voters with other addresses of one.
+        """Return the voters with the new addresses of one member.
 
         Raises VoterNotFound, InvalidRequest, RequestTimedOut, UnsupportedVersion.
         """
         voters = self._changeable("updating")
         self._check_known(voters, member.node_id, member.directory_id)
-        if (
-            not member.kraft_versions.lowest
-            <= voters.kraft_version
-            <= member.kraft_versions.highest
-        ):
+        supported = member.kraft_versions
+        if not supported.lowest <= voters.kraft_version <= supported.highest:
             raise InvalidRequest(
                 f"voter {member.node_id} does not support kraft.version {voters.kraft_version}"
             )
         return voters.with_member(member)
 
     def refreshed(self, *, unreachable: Container[Member] = ()) -> VoterSet | None:
-        """Return the voters with the new address or directory of one of them, None if all are as
-        the log says.
+        """Return the voters with one changed address or directory id, or None if none has changed.
 
-        The leader comes first, because the brokers need its address. Those that are `unreachable`
-        keep the addresses in the log.
+        The leader is updated first, because the brokers need its address. Voters that are
+        `unreachable` keep the addresses that the log has.
         """
         voters = self._journal.voters.in_force
-        if voters.kraft_version and self._raft.is_active and self._journal.has_committed_voters:
-            for voter in sorted(
-                voters.members, key=lambda each: each.node_id != self._raft.node_id
-            ):
-                found = self._members.known.get(voter.node_id, voter)
-                if found in unreachable:
-                    found = replace(found, addresses=voter.addresses)
-                if found != voter and (
-                    voter.node_id == self._raft.node_id or self.has_caught_up(voter.node_id)
-                ):
-                    return voters.with_member(found)
+        own_id = self._raft.node_id
+        if not (
+            voters.kraft_version and self._raft.is_active and self._journal.has_committed_voters
+        ):
+            return None
+        for voter in sorted(voters.members, key=lambda each: each.node_id != own_id):
+            found = self._members.known.get(voter.node_id, voter)
+            if found in unreachable:
+                found = replace(found, addresses=voter.addresses)
+            if found != voter and (voter.node_id == own_id or self.has_caught_up(voter.node_id)):
+                return voters.with_member(found)
         return None
 
     def restored(self, *, unreachable: Container[Member] = ()) -> VoterSet | None:
-        """Return the voters with one more of those before a recovery, None if none of them is
-        ready.
-        """
+        """Return the voters with one added back from before a recovery. None if none is ready."""
         for former in self._members.awaited:
             found = self._members.known.get(former.node_id)
             if (
@@ -200,6 +198,7 @@ class VoterChanges:
         return voters
 
     def _check_settled(self) -> None:
+        """Raise RequestTimedOut unless the leader's no-op and the last change are committed."""
         if not self._raft.is_active:
             raise RequestTimedOut(
                 "the active controller has just been elected, and has not committed an entry yet"
@@ -221,16 +220,10 @@ class VoterChanges:
             )
 
     def _checked(self, voters: VoterSet) -> VoterSet:
-        """Check that a majority of the new voters takes part now."""
+        """Return `voters`. Raises InvalidRequest unless a majority of them is replicating."""
         raft = self._raft
-        live = {
-            raft.node_id,
-            *(
-                peer
-                for peer in raft.connected.keys() - self._members.returning
-                if raft.match_index(peer) > 0
-            ),
-        }
+        counted = raft.connected.keys() - self._members.returning
+        live = {raft.node_id, *(peer for peer in counted if raft.match_index(peer) > 0)}
         if not voters.is_majority(live):
             silent = ", ".join(map(str, sorted(voters.ids - live)))
             raise InvalidRequest(

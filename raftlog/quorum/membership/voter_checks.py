@@ -39,38 +39,41 @@ class AddressChecks:
         *,
         awaited: Iterable[Member] = (),
     ) -> list[Member]:
-        """Return the connected voters that advertise another address than the log has, and do not
-        answer there.
-        """
+        """Return the connected voters that advertise a new address, and do not answer there."""
         found = []
-        for stored in (*voters.members, *awaited) if voters.kraft_version else ():
+        stored_members = (*voters.members, *awaited) if voters.kraft_version else ()
+        for stored in stored_members:
             member = connected.get(stored.node_id, stored)
-            problem = (
-                None if member.addresses[0] == stored.addresses[0] else await self._problem(member)
-            )
-            # Behind NAT, a node may not reach its own address.
-            if problem is None or (
-                member.node_id == self._node_id and await self._problem(stored) is not None
-            ):
+            stored_address = stored.addresses[0]
+            if member.addresses[0] == stored_address:
+                continue
+            problem = await self._problem(member)
+            if problem is None:
+                continue
+            # Behind NAT, a node may not reach its own address. So the failure proves nothing if
+            # the stored address fails, too.
+            if member.node_id == self._node_id and await self._problem(stored) is not None:
                 continue
             found.append(member)
             if member not in self._reported:
                 _log.warning(
                     "controller %d can't be reached at the address that it advertises (%s). "
                     "The cluster keeps %s:%d; correct its settings",
-                    *(member.node_id, problem, stored.addresses[0].host, stored.addresses[0].port),
+                    member.node_id,
+                    problem,
+                    stored_address.host,
+                    stored_address.port,
                 )
         self._reported = found
         return found
 
     async def _problem(self, member: Member) -> str | None:
+        """Return why the member does not answer at its address, or None if it does."""
         address = member.addresses[0]
         try:
             node_id = (await self._ask(address)).node_id
         except (RaftlogError, ApiError) as error:
             return str(error)
-        return (
-            None
-            if node_id == member.node_id
-            else f"{address.host}:{address.port} is the address of node {node_id}"
-        )
+        if node_id != member.node_id:
+            return f"{address.host}:{address.port} is the address of node {node_id}"
+        return None

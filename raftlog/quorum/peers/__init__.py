@@ -1,5 +1,5 @@
 """Connections between voters.
 
-transport.py   opens and keeps them: start here
-handshake.py   how two voters introduce themselves, and agree on a version of the messages
+transport.py  Opens the connections, keeps them alive, and reconnects. Start here.
+handshake.py  The first exchange on a connection: directory ids and the message version.
 """

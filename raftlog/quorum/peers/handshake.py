@@ -1,13 +1,16 @@
-"""How two voters introduce themselves on a new connection, as bytes.
+"""The handshake of two voters on a new connection.
 
-The connecting voter sends a hello, the other one a welcome. Both have the ids of the directories,
-so that a voter learns from the others if its log was lost. They also agree on a version of the
-messages, see messages.py. A release of version 0 says nothing of versions, ignores what follows the
-directory in a welcome, and accepts no longer hello. So the welcome has the version of the accepting
-voter, and only if there is one does the other voter answer with its own, in its first frame.
+The connecting voter sends a hello, and the accepting voter sends a welcome. Both messages have
+directory ids, so a voter learns that it has lost its log before any Raft message is exchanged.
 
-A hello that looks for no node is a question: the answer says which controller is there, and how far
-its log goes. Older releases refuse it, and name their id in the reason.
+The voters also agree on a message version, see messages.py. A release of version 0 sends no
+version, ignores extra bytes in a welcome, and refuses a hello with extra bytes. So the hello can't
+carry a version. The welcome has the version of the accepting voter. Only if it is there does the
+connecting voter send its own version, in its first frame.
+
+A hello that is addressed to no node is a status request, called a question. The answer says which
+controller is there, and where its log ends. Older releases refuse it, and name their id in the
+reason.
 """
 
 from __future__ import annotations
@@ -43,9 +46,8 @@ _ACCEPTED: Final = 0
 _REFUSED: Final = 1
 _NOT_READY: Final = 2
 _LOG_LOST: Final = 3  # The connecting voter has lost its log and does not know it.
-_ANSWERED: Final = 4  # A question. The fields of Standing follow.
-# Another directory has taken the place of the connecting voter's. Older releases take this for any
-# refusal.
+_ANSWERED: Final = 4  # The answer to a question. The fields of MetadataLogStatus follow.
+# The directory of the connecting voter was replaced. Older releases treat this as a plain refusal.
 _REPLACED: Final = 5
 _LOG_STATUS: Final = struct.Struct(">iiiq?")
 _OTHER_NODE: Final = re.compile(r"at the address of node (\d+)$")
@@ -112,7 +114,10 @@ class Handshake:
         )
 
     def check_hello(self, body: bytes) -> Hello:
-        """Raises VoterRefused. Call `admit` before the connection is used."""
+        """Check the cluster id and the node ids in a hello. Raises VoterRefused.
+
+        Call `admit` before the connection is used.
+        """
         try:
             peer, wanted, generation, _, _, _, length = _HELLO.unpack_from(body)
         except struct.error:
@@ -129,7 +134,8 @@ class Handshake:
                 ),
             )
         if wanted == NO_NODE:
-            return Hello(peer, generation)
+            return Hello(peer, generation)  # Any node of the cluster may ask a question.
+
         if wanted != self._node_id:
             raise VoterRefused(
                 f"node {peer} looks for node {wanted} at the address of node {self._node_id}"
@@ -137,13 +143,10 @@ class Handshake:
         voters = self._voters()
         if peer == self._node_id:
             raise VoterRefused(f"there are two nodes with the id {peer}")
-        # The lost log may have had other voters than the settings.
-        if (
-            voters.members
-            and not voters.kraft_version
-            and peer not in voters.ids
-            and not self._identity.has_lost_log
-        ):
+        # With `kraft.version` 0 only the voters of the settings may connect. A node that has lost
+        # its log can't be sure of that version: the lost log may have had other voters.
+        has_static_voters = bool(voters.members) and not voters.kraft_version
+        if has_static_voters and peer not in voters.ids and not self._identity.has_lost_log:
             raise VoterRefused(
                 f"node {peer} is not one of the voters {sorted(voters.ids)}. To add it, "
                 "raise kraft.version to 1 first"
@@ -161,6 +164,7 @@ class Handshake:
         if peer_id in self._identity.replaced:
             raise PeerReplaced(peer)
         if own_id not in (NO_UUID, self._identity.own):
+            # The other voter knows this one by an earlier directory.
             self._note_loss()
         if is_connected and self._identity.known(peer) != peer_id:
             raise VoterRefused(
@@ -176,10 +180,8 @@ class Handshake:
         return self._welcome(_ANSWERED) + _LOG_STATUS.pack(*astuple(log_status))
 
     def refusal(self, reason: VoterRefused) -> bytes:
-        return (
-            self._welcome(_REPLACED if isinstance(reason, PeerReplaced) else _REFUSED)
-            + str(reason).encode()
-        )
+        status = _REPLACED if isinstance(reason, PeerReplaced) else _REFUSED
+        return self._welcome(status) + str(reason).encode()
 
     def not_ready(self, reason: str) -> bytes:
         """Return a welcome after which the other voter tries again."""
@@ -209,19 +211,22 @@ class Handshake:
             raise VoterRefused(f"node {peer} refuses the connection: {reason}")
         if not self._identity.admit(peer, uuid.UUID(bytes=log_id), has_lost_log=has_lost_log):
             raise PeerUnreachable(f"node {peer} has lost its log")
-        return min(_VERSION.unpack_from(rest)[0], VERSION) if len(rest) >= _VERSION.size else 0
+        if len(rest) < _VERSION.size:
+            return 0
+        version: int = _VERSION.unpack_from(rest)[0]
+        return min(version, VERSION)
 
     @property
     def _has_new_log(self) -> bool:
         """True if this node knows that others may know it by an earlier directory.
 
-        They take over the new id.
+        The other voters accept a new id only if this flag is set.
         """
         return self._identity.has_lost_log or self._identity.has_returned
 
     def _note_loss(self) -> None:
         if not self._has_new_log:
-            # Before the loss is stored: this voter must not vote, even if the write fails.
+            # Stop voting before the loss is stored, because the write may fail.
             self._on_loss()
             self._identity.lost()
 
@@ -248,21 +253,23 @@ async def ask_log_status(
         connection.close()
     if len(answer) < WELCOME.size:
         raise VoterRefused(f"{connection.peer} is not a controller of this cluster")
-    status = WELCOME.unpack_from(answer)[0]
+    status, _, _ = WELCOME.unpack_from(answer)
     rest = answer[WELCOME.size :]
     if status == _ANSWERED and len(rest) >= _LOG_STATUS.size:
         return MetadataLogStatus(*_LOG_STATUS.unpack_from(rest))
     reason = rest.decode(errors="replace")
-    if found := _OTHER_NODE.search(reason):
-        return MetadataLogStatus(int(found[1]))
-    raise (PeerUnreachable if status == _NOT_READY else VoterRefused)(
-        f"{connection.peer}: {reason}"
-    )
+    # An older release refuses the question, but names its id in the reason.
+    found = _OTHER_NODE.search(reason)
+    if found:
+        return MetadataLogStatus(int(found.group(1)))
+    error_type = PeerUnreachable if status == _NOT_READY else VoterRefused
+    raise error_type(f"{connection.peer}: {reason}")
 
 
 def is_question(hello: bytes) -> bool:
-    """True if a valid hello looks for no node."""
-    return bool(_HELLO.unpack_from(hello)[1] == NO_NODE)
+    """True if a valid hello is addressed to no node."""
+    _, wanted, *_ = _HELLO.unpack_from(hello)
+    return bool(wanted == NO_NODE)
 
 
 def first_message(version: int) -> Message:

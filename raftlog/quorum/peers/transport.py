@@ -2,9 +2,9 @@
 
 Each pair of voters has one, on the controller listener. It is opened again when it is lost.
 
-Of two voters, the one with the larger id connects. Controllers that are no voters connect to all
+Of two voters, the one with the larger id connects. Controllers that are not voters connect to all
 voters. A voter that has missed a change of the voters may wait for the wrong side, so after a while
-both of them try.
+both sides try.
 
 The node that connects sends a request with a private API key, see handshake.py; after the response,
 the connection carries only Raft frames. Each connection has a random generation, and its frames are
@@ -88,23 +88,23 @@ class LinksOwner(Protocol):
 
     @property
     def contacts(self) -> Mapping[NodeId, Member]:
-        """The voters to connect to. Some may be no voters any more."""
+        """The voters to connect to. Some may have been removed already."""
 
     @property
     def log_status(self) -> MetadataLogStatus | None:
-        """How far the log goes. None while it is being read."""
+        """The end and the state of the log. None while the log is being loaded."""
 
     def log_lost(self) -> None:
-        """Another voter knows that this one has lost its log.
+        """Stop voting, because another voter knows that this one has lost its log.
 
-        Called before they exchange messages.
+        This is called before the two exchange Raft messages.
         """
 
     def replaced(self, sign: str) -> None:
-        """Another voter knows a successor of this one. This voter must stop."""
+        """Stop this voter, because its directory was replaced. `sign` says who reported that."""
 
     def link_opened(self, peer: NodeId, *, version: int) -> None:
-        """Another voter is connected. `version` is that of the messages that both have."""
+        """Handle a new connection. `version` is the highest message version that both have."""
 
     def link_closed(self, peer: NodeId) -> None: ...
 
@@ -144,7 +144,8 @@ class Links:
     ) -> None:
         """`listed` are the voters of the settings.
 
-        After all controllers have moved, only their addresses there are right.
+        Their addresses are tried after those in the log, which are outdated if all controllers have
+        moved.
         """
         self._listed = {voter.node_id: voter.addresses[0] for voter in listed.members}
         self._cluster_id = cluster_id
@@ -186,7 +187,7 @@ class Links:
     def follow(self) -> None:
         """Connect to the voters, which may have changed.
 
-        Connections to others stay until they are lost.
+        Existing connections to former voters stay until they are lost.
         """
         voters = self._owner.voters
         others = self._owner.contacts.keys() - {self._node_id}
@@ -215,7 +216,7 @@ class Links:
         self._dialling.clear()
 
     async def missing(self) -> dict[NodeId, str]:
-        """The voters without a connection, and why there is none."""
+        """Return the voters without a connection, each with the reason."""
         missing = sorted(self._owner.voters.ids - self._links.keys() - {self._node_id})
         return {peer: self._problems.get(peer) or await self._reason(peer) for peer in missing}
 
@@ -229,15 +230,15 @@ class Links:
         return f"{address.host}:{address.port} answers, but has not connected to this node"
 
     def _addresses(self, peer: NodeId) -> list[Address]:
-        """Where a voter may be, at least one address. Raises PeerUnreachable."""
+        """Return the addresses to try for a voter, at least one. Raises PeerUnreachable."""
         voter = self._owner.contacts.get(peer)
         listed = self._listed.get(peer)
         if voter is None:
             raise PeerUnreachable(f"node {peer} is no voter any more")
-        return [
-            voter.addresses[0],
-            *([listed] if listed is not None and listed != voter.addresses[0] else ()),
-        ]
+        addresses = [voter.addresses[0]]
+        if listed is not None and listed not in addresses:
+            addresses.append(listed)
+        return addresses
 
     async def search(self, addresses: Iterable[Address]) -> None:
         """Ask who is at these addresses, and look for the missing voters there.
@@ -310,8 +311,8 @@ class Links:
             except (PeerUnreachable, ApiError) as error:
                 self._problems[peer] = str(error)
             except Exception as error:
-                # As a full disk, or a truststore that can't be read. It may be mended while this
-                # node runs.
+                # For example, the disk is full or the truststore can't be read. Keep trying: the
+                # operator may fix it while this node runs.
                 if self._problems.get(peer) != problem(error):
                     _log.error(
                         "can't connect to the controller on node %d: %s",
@@ -323,8 +324,10 @@ class Links:
             await asyncio.sleep(backoff.next_pause_ms() * self._rng.uniform(0.5, 1.0) / 1000)
 
     async def _until_missing(self, peer: NodeId) -> None:
-        """Wait until this node should connect to another one: at once if that is its part, or if
-        the other one has not done so for a while.
+        """Wait until this node should connect to `peer`.
+
+        If this node is the connecting side, that is as soon as there is no connection. Otherwise
+        `peer` gets PATIENCE_MS to connect first.
         """
         while True:
             link = self._links.get(peer)
@@ -338,7 +341,10 @@ class Links:
                     return
 
     async def _dial(self, peer: NodeId) -> _Link:
-        """Raises PeerUnreachable, PeerRefused, VoterRefused, StorageError."""
+        """Connect to a voter, trying each of its addresses.
+
+        Raises PeerUnreachable, PeerRefused, VoterRefused, StorageError.
+        """
         *others, last = self._addresses(peer)
         for address in others:
             with contextlib.suppress(PeerUnreachable, PeerRefused, VoterRefused):
@@ -378,8 +384,10 @@ class Links:
         hello = bytes(body)
         try:
             peer, generation = self._handshake.check_hello(hello)
-            if is_question(hello) and (log_status := self._owner.log_status) is not None:
-                return [correlation_id, self._handshake.answer(log_status)]
+            if is_question(hello):
+                log_status = self._owner.log_status
+                if log_status is not None:
+                    return [correlation_id, self._handshake.answer(log_status)]
             if is_question(hello) or not self._is_open:
                 return [
                     correlation_id,
@@ -393,6 +401,8 @@ class Links:
             return [correlation_id, self._handshake.refusal(refusal)]
         except StorageError as error:
             return [correlation_id, self._handshake.not_ready(str(error))]
+
+        # The link stays half-open until its first frame, which has the other voter's version.
         if is_accepted:
             link = _Link(peer, generation, in_order=True)
             link.abort = context.connection.abort
@@ -402,9 +412,10 @@ class Links:
             )
         return [correlation_id, welcome]
 
-    # --- both -------------------------------------------------------------------------------------
+    # --- open connections, on both sides ----------------------------------------------------------
 
     def _open(self, link: _Link, version: int) -> None:
+        """Begin to use a connection. It replaces an earlier connection to the same node."""
         old = self._links.pop(link.peer, None)
         if old is not None:
             old.abort()
@@ -420,7 +431,7 @@ class Links:
     def _tell_replaced(self) -> None:
         """Send the ids of replaced directories to the connected nodes that have not got them.
 
-        On a new connection they precede all of Raft.
+        On a new connection they are sent before any Raft message.
         """
         replaced = self._identity.replaced
         for link in tuple(self._links.values()):
@@ -455,6 +466,7 @@ class Links:
         self._lose(link)
 
     def _take(self, link: _Link, frame: bytes) -> None:
+        """Handle a frame. A malformed one closes the connection."""
         try:
             if len(frame) > FRAME_BYTES_MAX:
                 raise MalformedMessage(f"a frame of {len(frame)} bytes is too large")
