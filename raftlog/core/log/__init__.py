@@ -1,12 +1,12 @@
-"""Decisions about a partition's records.
+"""Decisions about the records of one partition, without I/O. `raftlog.storage` applies them.
 
-intake.py       what a topic's config asks of clients' batches
-producers.py    idempotent and transactional producers: duplicates, gaps, epochs
-transactions.py where open transactions begin, and the guard against late batches
-epochs.py       where each leader epoch begins
-compaction.py   which records of a compacted log stay
-latest_per_key.py       the newest record of each key, for coordinators that load their log
-same_key_batches.py      batches that have the same keys as an earlier one, which
-                         `latest_per_key.py` skips
-all_records.py        every record and marker, for coordinators that follow their log
+producers.py          idempotent producers: duplicates, sequence gaps, epochs. Start here
+unknown_producers.py  how a new leader handles a producer whose earlier batches it lacks
+transactions.py       open transactions, the last stable offset, and the guard against late batches
+intake.py             validation and recompression of clients' batches, by the topic's config
+epochs.py             the leader epoch cache
+compaction.py         which records of a compacted log are kept
+placeholders.py       empty batches that take the place of damaged records
+checkpoint_text.py    the format of Kafka's checkpoint files
+replay/               reads an internal topic into the state of a coordinator
 """

@@ -1,12 +1,14 @@
-"""Kafka's checkpoint files: the version, the number of entries, then one entry a line with spaces
-between its fields.
+"""The text format of Kafka's checkpoint files.
 
-A checkpoint on a node's disk also has a checksum: 32 blanks and tabs at the end of its first entry,
-for the bits of the CRC-32 of the text without them. Apache Kafka and earlier releases ignore white
-space there. When they write the file, they leave it out, so a checksum is never out of date.
+A file has the version, the number of entries, and then one line for each entry. Spaces separate the
+fields of an entry.
 
-In the same way, any entry may end with a tag, which says what topic it was written for. The
-checksum follows it.
+A checkpoint on a node's disk also has a checksum: the CRC-32 of the text, written as 32 spaces and
+tabs at the end of the first entry. Apache Kafka and earlier releases ignore white space there. They
+drop it when they rewrite the file, so a checksum is never out of date.
+
+Any entry may end with a tag in the same encoding. The tag identifies the topic that the entry was
+written for. In the first entry, the checksum follows the tag.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from zlib import crc32
 _BITS_AS_SPACE: Final = str.maketrans("01", " \t")
 _SPACE_AS_BITS: Final = str.maketrans(" \t", "01")
 _CHECKSUM_CHARACTERS: Final = 32
+_FIRST_ENTRY_LINE: Final = 2  # After the version and the number of entries.
 
 
 def format_checkpoint(entries: Iterable[tuple[object, ...]]) -> str:
@@ -25,7 +28,7 @@ def format_checkpoint(entries: Iterable[tuple[object, ...]]) -> str:
 
 
 def format_lines(lines: Sequence[str]) -> str:
-    """As `format_checkpoint`, for entries that are text."""
+    """Like `format_checkpoint`, for entries that are already formatted."""
     return "\n".join(("0", str(len(lines)), *lines, ""))
 
 
@@ -34,7 +37,7 @@ def with_checksum(text: str) -> str:
     parts = text.split("\n", 3)
     if len(parts) < 4:
         return text
-    parts[2] += as_white_space(crc32(text.encode()), bits=_CHECKSUM_CHARACTERS)
+    parts[_FIRST_ENTRY_LINE] += as_white_space(crc32(text.encode()), bits=_CHECKSUM_CHARACTERS)
     return "\n".join(parts)
 
 
@@ -61,9 +64,9 @@ def tags_in(lines: Sequence[str], *, bits: int) -> list[str]:
 def _require_checksum(text: str) -> None:
     """Raise ValueError if the text has a checksum, and it is wrong."""
     parts = text.split("\n", 3)
-    if len(parts) < 3 or not parts[2][-1:].isspace():
+    if len(parts) < 3 or not parts[_FIRST_ENTRY_LINE][-1:].isspace():
         return
-    parts[2] = parts[2][:-_CHECKSUM_CHARACTERS]
+    parts[_FIRST_ENTRY_LINE] = parts[_FIRST_ENTRY_LINE][:-_CHECKSUM_CHARACTERS]
     if with_checksum("\n".join(parts)) != text:
         raise ValueError("its checksum does not match")
 
@@ -80,11 +83,13 @@ def entry_lines(text: str) -> list[str]:
     """
     if not text:
         return []
-    # Only Kafka's line breaks count. One flipped bit can make another one that `splitlines` knows,
-    # or that `int` ignores, and the checksum would be sought in the wrong place.
+    # Accept only Kafka's line breaks. One flipped bit can produce a character that `splitlines`
+    # splits at, or that `int` ignores. The checksum would then be read from the wrong place.
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     lines = text.removesuffix("\n").split("\n")
-    if len(lines) < 2 or lines[0] != "0" or lines[1].strip(" \t") != str(len(lines) - 2):
+    has_version_0 = len(lines) >= 2 and lines[0] == "0"
+    is_complete = has_version_0 and lines[1].strip(" \t") == str(len(lines) - _FIRST_ENTRY_LINE)
+    if not is_complete:
         raise ValueError("it is not a complete checkpoint of version 0")
     if not text.endswith("\n") and len(lines) > 2:
         raise ValueError("its last entry is cut off")

@@ -1,12 +1,15 @@
-"""Which records of a compacted log stay: the last one of each key.
+"""Decides which records of a compacted log are kept: the last record of each key.
 
-There are two passes. `KeyOffsets` remembers the last offset of each key, then `CompactionFilter`
-decides for each batch, from the log's start, which records stay. Both are generators that yield
-about every millisecond, so that other tasks can run.
+Compaction makes two passes. First, `KeyOffsets` (Kafka's offset map) collects the last offset of
+each key. Then `CompactionFilter` goes through the batches from the start of the log, and drops the
+superseded records and those of aborted transactions. Both passes are generators that yield about
+every millisecond, so that other tasks can run.
 
-Records of aborted transactions are removed. An end marker stays as long as its transaction has a
-batch, and then as long as a tombstone. Source: https://kafka.apache.org/documentation/#compaction,
-KIP-534 (how long tombstones and markers stay).
+A tombstone is removed in two steps. One compaction sets the delete horizon of its batch, and a
+compaction after that time removes it. A transaction marker is kept while its transaction still has
+a batch. After that, it is removed like a tombstone.
+
+Source: https://kafka.apache.org/documentation/#compaction, KIP-534 (delete horizons).
 """
 
 from __future__ import annotations
@@ -45,7 +48,8 @@ Slices: TypeAlias = Generator[None, None, Buffer | None]
 class KeyOffsets:
     """The last offset of each key from `start_offset` to `end_offset`.
 
-    Once the keys take `size_bytes_max`, it is full and ends before the record that did not fit.
+    When the keys fill `size_bytes_max`, the map is full and ends before the record that did not
+    fit.
     """
 
     def __init__(
@@ -55,9 +59,7 @@ class KeyOffsets:
         size_bytes_max: int,
         content_bytes_max: int = STORED_CONTENT_BYTES_MAX,
     ) -> None:
-        """A batch of more than `content_bytes_max` when decompressed is not read, and is kept as it
-        is.
-        """
+        """A batch that decompresses to more than `content_bytes_max` is kept without being read."""
         self.content_bytes_max = content_bytes_max
         self.start_offset = start_offset
         self.end_offset = start_offset
@@ -90,6 +92,7 @@ class KeyOffsets:
                     and record.offset >= self.start_offset
                     and not self._put(record.key, record.offset)
                 ):
+                    # The map is full, so it ends before this record.
                     self.end_offset = record.offset
                     return
                 if count % RECORDS_PER_SLICE == 0:
@@ -97,7 +100,7 @@ class KeyOffsets:
         self.end_offset = header.end_offset
 
     def reach(self, end_offset: Offset) -> None:
-        """Set the end to `end_offset`: there are no records between the last batch and it."""
+        """Extend the map to `end_offset`. No records may lie between the last batch and there."""
         if not self.is_full:
             self.end_offset = max(self.end_offset, end_offset)
 
@@ -121,9 +124,9 @@ def _stored(key: bytes) -> bytes:
 
 
 class TransactionTracker:
-    """Knows which transactions were aborted, and which have a batch left.
+    """Tracks which transactions were aborted, and which still have a batch in the log.
 
-    It gets the transactional batches in order.
+    The caller passes the transactional batches in offset order.
     """
 
     def __init__(self) -> None:
@@ -163,10 +166,10 @@ class TransactionTracker:
 
 
 class CompactionFilter:
-    """One compaction of one log. It gets all batches in order from the log's start.
+    """One compaction of one log. The caller passes all batches in order, from the log's start.
 
-    `aborted` has the aborted transactions that still have a batch, in the order of their markers.
-    The caller empties it.
+    `aborted` collects the aborted transactions that still have a batch, in the order of their
+    markers. The caller empties it.
     """
 
     def __init__(
@@ -180,10 +183,11 @@ class CompactionFilter:
     ) -> None:
         """`is_last_of_producer` is `ProducerStates.is_last`. `now_ms` is wall time.
 
-        Without `may_purge`, tombstones and markers stay even if their time is over, because another
-        replica may still need them.
+        Without `may_purge`, tombstones and markers are kept even after their delete horizon,
+        because another replica may still need them.
         """
-        self.has_postponed = False  # A batch whose time is over was met without `may_purge`.
+        # True if a delete horizon has passed, but `may_purge` did not allow the removal.
+        self.has_postponed = False
         self._may_purge = may_purge
         self.transactions = TransactionTracker()
         self.aborted: list[AbortedTransaction] = []
@@ -191,21 +195,26 @@ class CompactionFilter:
         self._is_last_of_producer = is_last_of_producer
         self._now_ms = now_ms
         self._delete_retention_ms = delete_retention_ms
-        # An unreadable batch stays. Without the tombstones after it, its keys would come back.
+        # An unreadable batch is kept. So the tombstones after it must be kept, too: without them,
+        # its deleted keys would come back.
         self._has_unknown_keys = False
         self._leader_epoch: LeaderEpoch = NO_LEADER_EPOCH
 
     def filter(self, header: BatchHeader, batch: Buffer, *, is_last: bool) -> Slices:
-        """Return the batch with the records that stay, the same object if all do, or None if
-        nothing is left.
+        """Return the batch with only the records that are kept, or None to drop it.
 
-        Without records, a batch stays as an empty one if it has the last sequence of a known
-        producer, or begins a leader epoch, which followers learn from the log, or is the last of
-        its segment, so that there is no gap to the next.
+        If all records are kept unchanged, the result is the same object.
+
+        A batch that loses all its records remains as an empty batch in three cases:
+
+        - It has the last sequence of a known producer.
+        - It begins a leader epoch. Followers learn the epochs from the log.
+        - It is the last batch of its segment, so that there is no gap before the next segment.
         """
         is_last_of_producer = header.producer_id >= 0 and self._is_last_of_producer(header)
         must_stay = is_last or header.leader_epoch != self._leader_epoch or is_last_of_producer
         self._leader_epoch = header.leader_epoch
+
         is_aborted = is_needed = False
         if header.is_control:
             is_needed, aborted = self.transactions.end(header)
@@ -213,48 +222,54 @@ class CompactionFilter:
                 self.aborted.append(aborted)
         elif header.is_transactional:
             is_aborted = self.transactions.is_aborted(header)
+
+        # Keep what lies beyond the offset map, and a marker whose transaction still has a batch.
         if header.base_offset >= self._keys.end_offset or is_needed:
             return batch
         if header.record_count == 0:
             if not must_stay:
                 return None
-            return (
-                without_records(header) if header.is_control and not is_last_of_producer else batch
-            )
+            if header.is_control and not is_last_of_producer:
+                return without_records(header)
+            return batch
         if is_aborted:
             return without_records(header) if must_stay else None
         if header.is_control:
             return self._unneeded_marker(
                 header, batch, is_last_of_producer=is_last_of_producer, must_stay=must_stay
             )
+
         try:
             content = content_of(header, batch, size_bytes_max=self._keys.content_bytes_max)
             kept = yield from self._kept(header, content)
-        except (CorruptMessage, MessageTooLarge):  # Unreadable, but not for the cleaner to delete.
+        except (CorruptMessage, MessageTooLarge):
+            # Compaction must not delete what it can't read.
             self._has_unknown_keys = True
             return batch
         if not kept:
             return without_records(header) if must_stay else None
-        horizon_ms = None
-        # Else the value that a tombstone deletes may still be there.
-        is_known = header.end_offset <= self._keys.end_offset
-        if (
-            is_known
-            and header.delete_horizon_ms is None
-            and not all(record.has_value for record in kept)
-        ):
-            horizon_ms = self._now_ms + self._delete_retention_ms
+
+        horizon_ms = self._new_delete_horizon_ms(header, kept)
         if len(kept) == header.record_count and horizon_ms is None:
             return batch
         return with_records(header, content, kept, delete_horizon_ms=horizon_ms)
+
+    def _new_delete_horizon_ms(self, header: BatchHeader, kept: list[PlacedRecord]) -> int | None:
+        """Return the delete horizon to set in a batch with tombstones, or None to set none."""
+        # Beyond the offset map, the value that a tombstone deletes may still be in the log.
+        if header.end_offset > self._keys.end_offset:
+            return None
+        if header.delete_horizon_ms is not None or all(record.has_value for record in kept):
+            return None
+        return self._now_ms + self._delete_retention_ms
 
     def _unneeded_marker(
         self, header: BatchHeader, batch: Buffer, *, is_last_of_producer: bool, must_stay: bool
     ) -> Buffer | None:
         """Return what is left of a marker whose transaction has no batch any more.
 
-        It stays for a while, for consumers that have read records of the transaction, and longer if
-        it has the producer's epoch.
+        The marker is kept until its delete horizon, for consumers that have read records of the
+        transaction. It is kept longer if it is the only source of the producer's epoch.
         """
         horizon_ms = header.delete_horizon_ms
         if not is_last_of_producer and self._purges(horizon_ms):
@@ -270,9 +285,7 @@ class CompactionFilter:
         )
 
     def _purges(self, horizon_ms: int | None) -> bool:
-        """Return whether the tombstones or the marker of a batch with this delete horizon are
-        removed now.
-        """
+        """Return True if tombstones and markers with this delete horizon are to be removed."""
         if horizon_ms is None or self._now_ms < horizon_ms:
             return False
         self.has_postponed = not self._may_purge
@@ -298,11 +311,10 @@ class CompactionFilter:
 
 
 class Joining:
-    """Copies compacted segments into one.
+    """Filters the batches of compacted segments that are joined into one segment.
 
-    It gets their batches in order, and can be used where a `CompactionFilter` is.
-
-    Only batches without records go, where the joined segment does not need them.
+    It has the interface of `CompactionFilter`, but drops only the empty batches that the joined
+    segment does not need.
     """
 
     def __init__(self, *, is_last_of_producer: Callable[[BatchHeader], bool]) -> None:
@@ -316,6 +328,7 @@ class Joining:
 
         See `CompactionFilter.filter`.
         """
+        # The caller expects a generator.
         yield from ()
         must_stay = (
             is_last

@@ -15,7 +15,7 @@ NO_OFFSET: Final[Offset] = -1
 
 
 class EpochCache:
-    """The leader epochs of a log with their first offsets. Both grow from entry to entry."""
+    """The leader epochs of a log with their start offsets. Both increase from entry to entry."""
 
     __slots__ = ("_epochs", "_starts")
 
@@ -40,7 +40,7 @@ class EpochCache:
         return self._starts[0] if self._starts else None
 
     def assign(self, epoch: LeaderEpoch, start_offset: Offset) -> None:
-        """Add that `epoch` begins at `start_offset`, and remove entries that contradict it."""
+        """Record that `epoch` begins at `start_offset`, and remove entries that contradict it."""
         assert epoch >= 0 and start_offset >= 0
         if self._epochs and self._epochs[-1] == epoch and self._starts[-1] <= start_offset:
             return
@@ -53,10 +53,10 @@ class EpochCache:
     def end_offset_for(
         self, epoch: LeaderEpoch, log_end_offset: Offset
     ) -> tuple[LeaderEpoch, Offset]:
-        """Return the largest epoch at or below `epoch` and where it ends, or (-1, -1) if `epoch` is
-        not known yet.
+        """Return the largest epoch at or below `epoch`, and its end offset.
 
-        If `epoch` is older than the log, return it with the log's first offset.
+        Return (-1, -1) if `epoch` is not known yet. If it is older than the log, return `epoch`
+        itself with the log's first offset.
         """
         if epoch == NO_LEADER_EPOCH or not self._epochs:
             return NO_LEADER_EPOCH, NO_OFFSET
@@ -70,17 +70,15 @@ class EpochCache:
         return self._epochs[after - 1], self._starts[after]
 
     def epoch_at(self, offset: Offset) -> LeaderEpoch:
-        """Return the epoch of the record at `offset`, or NO_LEADER_EPOCH before the first known
-        one.
-        """
+        """Return the epoch of the record at `offset`, or NO_LEADER_EPOCH if it is unknown."""
         after = bisect_right(self._starts, offset)
         return self._epochs[after - 1] if after else NO_LEADER_EPOCH
 
     def starts_between(self, start_offset: Offset, end_offset: Offset) -> list[Offset]:
         """Return where epochs begin after `start_offset` and before `end_offset`."""
-        return self._starts[
-            bisect_right(self._starts, start_offset) : bisect_left(self._starts, end_offset)
-        ]
+        first = bisect_right(self._starts, start_offset)
+        end = bisect_left(self._starts, end_offset)
+        return self._starts[first:end]
 
     def truncate_from_end(self, end_offset: Offset) -> None:
         """Remove the epochs that begin at or after `end_offset`."""
@@ -90,7 +88,7 @@ class EpochCache:
     def truncate_from_start(self, start_offset: Offset) -> None:
         """Remove the epochs that end at or before `start_offset`.
 
-        The one that holds it begins there now.
+        The epoch that contains `start_offset` then begins there.
         """
         after = bisect_right(self._starts, start_offset)
         if after:
@@ -98,9 +96,7 @@ class EpochCache:
             self._starts[0] = start_offset
 
     def known_below(self, end_offset: Offset) -> EpochCache:
-        """Return a copy for `epoch_at`, in which the offsets from `end_offset` on have
-        NO_LEADER_EPOCH.
-        """
+        """Return a copy in which `epoch_at` returns NO_LEADER_EPOCH from `end_offset` on."""
         known = EpochCache()
         keep = bisect_left(self._starts, end_offset)
         known._epochs = [*self._epochs[:keep], NO_LEADER_EPOCH]

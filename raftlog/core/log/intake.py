@@ -1,9 +1,13 @@
-"""The rules of a topic's config for the batches of clients: their compression, and their records'
-timestamps and keys.
+"""Applies a topic's config to the batches of clients: compression, timestamps and keys.
 
-The broker opens a batch only if it must: if the topic has another compression, if the largest
-timestamp is out of bounds (to say which records are) or before the first record's (to correct it),
-and always if the topic is compacted or limits old timestamps.
+To *open* a batch means to decompress it and check each record. That is expensive, so the broker
+opens a batch only in these cases:
+
+- The topic has another compression than the batch.
+- The batch's largest timestamp is out of bounds. The error must name the records.
+- The batch's largest timestamp is before that of its first record. The header must be corrected.
+- The topic is compacted, or limits how old timestamps may be.
+
 Source: KIP-280 (keys), KIP-32, KIP-937 (timestamps), KIP-390 (levels), KIP-467 (errors of single
 records).
 """
@@ -34,26 +38,26 @@ from raftlog.protocol.partial_batches import (
     without_key,
 )
 
+# The largest size of a decompressed batch, as a multiple of `max.message.bytes`. This protects
+# against decompression bombs.
 DECOMPRESSED_TO_MESSAGE_MAX: Final = 32
-"""The largest size of a decompressed batch, as a multiple of `max.message.bytes`: a limit against
-decompression bombs.
-"""
-# A stored batch may have this much in any case: the setting may have been lowered since.
+# A stored batch may always decompress to this size, because the setting may have been lowered.
 STORED_CONTENT_BYTES_MAX: Final = 32 * 1024 * 1024
 
-# What may be opened on the event loop, as it came and decompressed: gzip, the slowest by default,
-# takes 0.7 ms for it.
+# The largest batch that is opened on the event loop, as received and decompressed. gzip, the
+# slowest codec at its default level, takes 0.7 ms for it.
 OPENED_INLINE_BYTES_MAX: Final = 4 * 1024
 OPENED_INLINE_CONTENT_BYTES_MAX: Final = 8 * 1024
 
-INT64_MAX: Final = 2**63 - 1  # As a limit: none.
-ALWAYS: Final = -(2**65)  # As a limit of how far a timestamp may be ahead: every batch is opened.
+INT64_MAX: Final = 2**63 - 1  # As a limit, this means "unlimited".
+# A limit for future timestamps that no batch can meet, so that every batch is opened.
+ALWAYS: Final = -(2**65)
 # In the response for one batch, which must not be larger than the request.
 RECORD_ERRORS_MAX: Final = 1000
 
 # Kafka's default level means the fast compressor, every other one the thorough.
 _LZ4_FASTEST_LEVEL: Final = 9
-_LZ4_THOROUGH_LEVELS: Final = (3, 12)  # What the library has.
+_LZ4_THOROUGH_LEVELS: Final = (3, 12)  # The lowest and the highest level of the library.
 _CODECS: Final[Mapping[str, Compression]] = {
     "uncompressed": Compression.NONE,
     "gzip": Compression.GZIP,
@@ -67,15 +71,15 @@ class Intake:
     """The rules of one topic configuration. Immutable."""
 
     def __init__(self, config: TopicConfig) -> None:
-        stamps = config.message_timestamp_type == "LogAppendTime"
-        # The largest batch that the log may append without a change. It gives stamped batches their
-        # time.
+        is_stamped = config.message_timestamp_type == "LogAppendTime"
+        # The largest batch that the log may append unchanged. With LogAppendTime there is none,
+        # because the log writes its own time into each batch.
         self.unchanged_bytes_max = (
-            0 if stamps else min(config.max_message_bytes, config.segment_bytes)
+            0 if is_stamped else min(config.max_message_bytes, config.segment_bytes)
         )
         self.segment_bytes = config.segment_bytes
-        self._before_ms_max = INT64_MAX if stamps else config.message_timestamp_before_max_ms
-        self._after_ms_max = INT64_MAX if stamps else config.message_timestamp_after_max_ms
+        self._before_ms_max = INT64_MAX if is_stamped else config.message_timestamp_before_max_ms
+        self._after_ms_max = INT64_MAX if is_stamped else config.message_timestamp_after_max_ms
         # None: as the producer sent it.
         self._codec: Compression | None = _CODECS.get(config.compression_type)
         self._level = _level(self._codec, config)
@@ -95,9 +99,7 @@ class Intake:
     def is_closed(
         self, attributes: int, base_timestamp_ms: int, max_timestamp_ms: int, now_ms: int
     ) -> bool:
-        """Return whether a batch with these fields in its header can be appended without being
-        opened.
-        """
+        """Return True if a batch with these header fields can be appended without being opened."""
         if max_timestamp_ms < base_timestamp_ms:  # sarama left the field at -1 until 2025.
             return False
         return (
@@ -106,9 +108,10 @@ class Intake:
         )
 
     def admit(self, records: Buffer, now_ms: int) -> Buffer | UnopenedBatch:
-        """Return what a client sent as it is to be appended.
+        """Return a client's records in the form in which they are to be appended.
 
-        Nearly always, its header shows that nothing must be done.
+        Nearly always, the header shows that they can stay as they are. A batch that is too large to
+        open on the event loop is returned as an `UnopenedBatch`.
 
         `now_ms` is wall time. Raises as `validate` and `open`.
         """
@@ -127,6 +130,8 @@ class Intake:
                     content_bytes_max=OPENED_INLINE_CONTENT_BYTES_MAX,
                 )
             except MessageTooLarge:
+                # Perhaps only the limit for the event loop was exceeded. `UnopenedBatch.open`
+                # applies the topic's limit.
                 pass
         return UnopenedBatch(self, bytes(records), headers[0], now_ms)
 
@@ -140,12 +145,13 @@ class Intake:
     ) -> Buffer:
         """Check the records of a batch.
 
-        Return it in the topic's compression, with their largest timestamp in its header.
+        Return the batch in the topic's compression, with the correct largest timestamp in its
+        header. Offsets, producer and sequence do not change. `content_bytes_max` limits the size of
+        the decompressed records.
 
-        Offsets, producer and sequence stay.
-        `content_bytes_max` limits the decompressed records. Raises InvalidTimestamp and
-        InvalidRecord, with the errors of single records, and MessageTooLarge, also if the batch is
-        too large only after the conversion.
+        Raises:
+            InvalidTimestamp, InvalidRecord: With the errors of single records.
+            MessageTooLarge: Also if the batch is too large only after its conversion.
         """
         if header.attributes & LOG_APPEND_TIME:
             raise InvalidTimestamp("Producer should not set timestamp type to LogAppendTime.")
@@ -159,6 +165,7 @@ class Intake:
             # Not retriable: the CRC was right, so the producer wrote it like this.
             raise InvalidRecord(str(error)) from None
         self._check_records(records, now_ms)
+
         corrected = header._replace(max_timestamp_ms=largest_timestamp_ms(records))
         if self._codec is None or header.compression == self._codec:
             if corrected.max_timestamp_ms == header.max_timestamp_ms:
@@ -177,10 +184,8 @@ class Intake:
         return converted
 
     def _check_records(self, records: Sequence[RecordSummary], now_ms: int) -> None:
-        oldest_ms, newest_ms = (
-            now_ms - self._before_ms_max,
-            min(now_ms + self._after_ms_max, INT64_MAX),
-        )
+        oldest_ms = now_ms - self._before_ms_max
+        newest_ms = min(now_ms + self._after_ms_max, INT64_MAX)
         if self._is_compacted:
             keyless = without_key(records)
             if keyless:
@@ -209,11 +214,10 @@ class Intake:
 
 
 class UnopenedBatch(NamedTuple):
-    """A client's batch whose records must be checked or converted, and that is too large for the
-    event loop.
-    """
+    """A client's batch that must be opened, but is too large to open on the event loop."""
 
-    intake: Intake  # Compiled, this line crashes unless that class is defined before.
+    # `Intake` must be defined above this class, or the compiled module crashes here.
+    intake: Intake
     batch: bytes
     header: BatchHeader
     now_ms: int
@@ -227,7 +231,7 @@ class UnopenedBatch(NamedTuple):
 
 
 def _level(codec: Compression | None, config: TopicConfig) -> int | None:
-    """Return the configured level, as the codec's library counts."""
+    """Return the configured compression level, on the scale of the codec's library."""
     match codec:
         case Compression.GZIP:
             return config.compression_gzip_level

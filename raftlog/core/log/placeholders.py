@@ -1,7 +1,7 @@
-"""Placeholders: batches without records that stand for records which damage has destroyed.
+"""Placeholders: empty batches that take the place of records which damage has destroyed.
 
-A placeholder keeps the offsets of a log dense, so the log stays valid for Apache Kafka. Its base
-timestamp, which a batch without records does not use, says whether the records are still sought.
+A placeholder keeps the offsets of a log contiguous, so the log stays valid for Apache Kafka. An
+empty batch does not use its base timestamp, so that field holds the kind of the placeholder.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Placeholder(IntEnum):
     """What a batch without records stands for. The value is its base timestamp."""
 
     COMPACTED = NO_TIMESTAMP  # Nothing is missing: compaction has removed the records.
-    MISSING = -2  # The replica looks for another copy. Readers stop here.
+    MISSING = -2  # The broker still tries to get the records from elsewhere. Readers stop here.
     LOST = -3  # The operator has accepted the loss. Readers pass it.
 
 
@@ -35,7 +35,7 @@ def is_missing(header: BatchHeader) -> bool:
 
 
 def stands_for_damage(header: BatchHeader) -> bool:
-    """True if the batch is no copy of the records that had its offsets."""
+    """True if the batch is a placeholder for missing or lost records."""
     kinds = (Placeholder.MISSING, Placeholder.LOST)
     return header.record_count == 0 and header.base_timestamp_ms in kinds
 

@@ -1,7 +1,9 @@
-"""What a partition remembers of each idempotent producer: its epoch, its last batches and its open
-transaction.
+"""The producer state of a partition: each producer's epoch, last batches and open transaction.
 
-The log calls `check` before it writes and `update` afterwards.
+The log calls `check` before it writes a batch, and `update` afterwards. `check` rejects fenced
+producers and sequence gaps, and recognizes retries. `update` never refuses anything, so followers
+can call it for whatever the leader has written. After a truncation, `truncate` rolls the state
+back, or reports that the state must be rebuilt from the log.
 
 Snapshots are Kafka's producer snapshots, version 1. Kafka writes one entry for each producer, with
 its last batch. raftlog writes one for each batch that it remembers, the oldest first, so that a
@@ -53,6 +55,9 @@ CHANGES_MAX: Final = 1000
 PRODUCER_EPOCH_MAX: Final = 2**15 - 1
 PRODUCERS_PER_SLICE: Final = 1000  # Between two yields: less than a millisecond.
 
+# Positions in a `BatchHeader`. On the path of a request, an index is faster than an attribute.
+_ATTRIBUTES: Final = 5
+
 _SNAPSHOT_VERSION: Final = 1
 # Version, CRC of what follows it, number of entries.
 _SNAPSHOT_HEADER: Final = struct.Struct(">hIi")
@@ -92,7 +97,7 @@ class ProducerState:
     transaction_start: Offset | None = None
     batches: list[AppendedBatch] = field(default_factory=list)
     seen_ms: int = 0  # When it last appended, monotonic. A batch's own timestamp may be anything.
-    whole: bool = True  # `batches` is everything that this producer has ever appended here.
+    whole: bool = True  # True if `batches` has all batches that this producer ever appended here.
 
     def copy(self) -> ProducerState:
         state = self.epoch, self.coordinator_epoch, self.last_timestamp_ms, self.transaction_start
@@ -108,21 +113,18 @@ class ProducerState:
             return None
         first = header.base_sequence
         last = header.last_sequence
-        return next(
-            (
-                batch
-                for batch in self.batches
-                if batch.first_sequence == first and batch.last_sequence == last
-            ),
-            None,
-        )
+        for batch in self.batches:
+            if batch.first_sequence == first and batch.last_sequence == last:
+                return batch
+        return None
 
 
 class ProducerStates:
     """The producers of one partition by id.
 
-    While a snapshot is made, the states of that moment are in `_frozen` and do not change. If a
-    producer appends, a copy of its state goes to `_states` and replaces the frozen one.
+    Snapshots use copy-on-write. While a snapshot is being made, its states are in `_frozen` and do
+    not change. If a producer appends meanwhile, a copy of its state goes to `_states` and hides the
+    frozen one.
     """
 
     __slots__ = (
@@ -139,29 +141,28 @@ class ProducerStates:
         self._frozen: dict[ProducerId, ProducerState] = {}
         self.transactions = OpenTransactions()
         self._verifications: dict[ProducerId, Verification] = {}
-        # For each transactional batch above the high watermark: its offset, its producer and the
-        # producer's state before it.
+        # The undo log for `truncate`. For each transactional batch above the high watermark, it has
+        # the offset, the producer, and the producer's state before the batch.
         self.changes: deque[tuple[Offset, ProducerId, ProducerState | None]] = deque()
-        self._changes_start: Offset = 0  # They are complete from here on.
+        self._changes_start: Offset = 0  # `changes` is complete from this offset on.
 
     def __len__(self) -> int:
         return len(self._merged())
 
     def is_last(self, header: BatchHeader) -> bool:
-        """Return whether a restarted broker learns its producer's last sequence from this batch, or
-        the epoch from this marker.
+        """Return True if this batch is needed to rebuild its producer's state from the log.
 
+        That is the producer's last batch or, if its epoch has no batch, a marker of that epoch.
         Any thread may call this.
         """
         state = self.get(header.producer_id)
         if state is None:
             return False
+        # Take a slice, because the event loop may clear the list at any moment.
         last = state.batches[-1:]
-        return (
-            last[0].last_offset == header.last_offset
-            if last
-            else header.is_control and header.producer_epoch == state.epoch
-        )
+        if last:
+            return last[0].last_offset == header.last_offset
+        return header.is_control and header.producer_epoch == state.epoch
 
     def get(self, producer_id: ProducerId) -> ProducerState | None:
         return self._states.get(producer_id) or self._frozen.get(producer_id)
@@ -174,14 +175,14 @@ class ProducerStates:
         return self._frozen | self._states if self._frozen else self._states
 
     def _unfreeze(self) -> None:
-        """Make all states changeable again. A snapshot that is being made is given up."""
+        """Make all states mutable again. This abandons a snapshot that is being made."""
         self._states = self._merged()
         self._frozen = {}
 
     def next_batch(self, producer_id: ProducerId) -> NextBatch | None:
-        """Return what the next batch of a known producer is like.
+        """Return what is expected of the next batch of a known producer.
 
-        One that is different needs `check`, and so does every batch after None.
+        A batch that differs must go through `check`. So must any batch if the result is None.
         """
         state = self._states.get(producer_id)
         if state is None or not state.batches:
@@ -204,29 +205,36 @@ class ProducerStates:
     ) -> AppendedBatch | None:
         """Check whether a batch may be appended.
 
-        If it is a duplicate, return the batch that it repeats.
+        If the batch is a duplicate, return the earlier batch. An unknown producer may begin with
+        any sequence.
 
-        Without `sequences`, only the epoch and the transaction are checked. An unknown producer may
-        begin with any sequence. A new leader passes its `unknown_producers`, and may ask the
-        producer to repeat the batch. Raises InvalidProducerEpoch, OutOfOrderSequenceNumber,
-        InvalidTxnState, NotEnoughReplicas.
+        Args:
+            sequences: If False, check only the epoch and the transaction.
+            verification: The result of `begin_verification`, for the first batch of a transaction.
+            unknown_producers: Passed by a new leader, which may ask the producer to retry.
+
+        Raises:
+            InvalidProducerEpoch, OutOfOrderSequenceNumber, InvalidTxnState, NotEnoughReplicas.
         """
         producer_id, epoch, first = header[9:12]
         state = self._states.get(producer_id)
         if state is None:
             state = self._frozen.get(producer_id)
             if state is None:
-                if header[5] & TRANSACTIONAL:
+                if header[_ATTRIBUTES] & TRANSACTIONAL:
                     self._check_verified(header, verification, sequences=sequences)
                 if unknown_producers is not None and sequences:
                     unknown_producers.check(producer_id, epoch, first)
                 return None
+
         if epoch < state.epoch:
             raise InvalidProducerEpoch(
                 f"producer {producer_id} has epoch {state.epoch}; this batch has {epoch}"
             )
-        if header[5] & TRANSACTIONAL:
+
+        if header[_ATTRIBUTES] & TRANSACTIONAL:
             if state.transaction_start is None or epoch != state.epoch:
+                # The batch would begin a transaction, unless it is a retry of a written batch.
                 duplicate = state.find(header) if sequences else None
                 if duplicate is not None:
                     return duplicate
@@ -235,6 +243,7 @@ class ProducerStates:
             raise InvalidTxnState(
                 f"producer {producer_id} has an open transaction, but this batch belongs to none"
             )
+
         if not sequences:
             return None
         if epoch > state.epoch:
@@ -250,6 +259,8 @@ class ProducerStates:
             if (duplicate := state.find(header)) is not None:
                 return duplicate
             problem = f"sent sequence {first} where {expected} is next"
+
+        # The batch is out of order. A new leader asks for a retry before it refuses the batch.
         if unknown_producers is not None:
             unknown_producers.check(producer_id, epoch, first, expected)
         raise OutOfOrderSequenceNumber(f"producer {producer_id} {problem}")
@@ -262,21 +273,22 @@ class ProducerStates:
         verification: Verification | None = None,
         unknown_producers: UnknownProducers | None = None,
     ) -> AppendedBatch | None:
-        """As `check`, for batches that are appended together.
+        """Like `check`, for batches that are appended together.
 
         The first duplicate stands for all of them.
         """
+        # Each batch is checked against the state after the earlier ones. Work on copies, because
+        # nothing has been written yet.
         trial = ProducerStates()
         trial._verifications = self._verifications.copy()
         for header in headers:
             producer_id = header.producer_id
             if producer_id < 0:
                 continue
-            if (
-                trial._states.get(producer_id) is None
-                and (state := self.get(producer_id)) is not None
-            ):
-                trial._states[producer_id] = state.copy()
+            if trial._states.get(producer_id) is None:
+                state = self.get(producer_id)
+                if state is not None:
+                    trial._states[producer_id] = state.copy()
             duplicate = trial.check(
                 header,
                 sequences=sequences,
@@ -297,9 +309,9 @@ class ProducerStates:
         transaction_version: int,
         now_ms: int,
     ) -> Verification | None:
-        """Return what `check` needs to admit a transactional batch, or None if the producer has an
-        open transaction here.
+        """Return the guard that `check` needs to admit the first batch of a transaction.
 
+        Return None if the producer already has an open transaction here.
         Raises InvalidProducerEpoch.
         """
         state = self.get(producer_id)
@@ -325,8 +337,8 @@ class ProducerStates:
     ) -> None:
         """Check the first batch of a transaction. Raises InvalidTxnState, OutOfOrderSequenceNumber.
 
-        From version 2 on, each transaction has an epoch of its own. So an unknown producer has to
-        begin with sequence 0, as in Kafka.
+        From transaction version 2 on, each transaction has its own epoch. So an unknown producer
+        has to begin with sequence 0, as in Kafka.
         """
         if header.is_control:
             return
@@ -360,16 +372,18 @@ class ProducerStates:
     ) -> None:
         """Check whether a transaction coordinator may end a transaction.
 
-        Raises InvalidProducerEpoch, TransactionCoordinatorFenced.
+        From transaction version 2 on, the marker has the epoch of the next transaction. The same
+        marker may be repeated.
 
-        From version 2 on, the marker has the epoch of the next transaction. The same marker may be
-        repeated.
+        Raises InvalidProducerEpoch, TransactionCoordinatorFenced.
         """
         state = self.get(producer_id)
         if state is None:
             return
         is_old = epoch < state.epoch
         if transaction_version >= VERSION_2 and epoch == state.epoch:
+            # The marker must have a higher epoch than an open transaction. If it has the same, it
+            # belongs to the previous transaction, unless the epoch can't be raised any more.
             is_old = state.transaction_start is not None and epoch != PRODUCER_EPOCH_MAX
         if is_old:
             raise InvalidProducerEpoch(
@@ -404,6 +418,7 @@ class ProducerStates:
         if attributes & CONTROL and marker is None:
             # Compaction has removed the marker's record, after all records of its transaction.
             return None
+
         state = self._states.get(producer_id)
         if state is None:
             frozen = self._frozen.get(producer_id)
@@ -415,6 +430,7 @@ class ProducerStates:
             if verification is not None and (marker is None or not verification.outlives(epoch)):
                 del self._verifications[producer_id]
             self._remember(base_offset, producer_id, state)
+
         if state.epoch != epoch:
             state.epoch = epoch
             state.batches.clear()
@@ -423,12 +439,13 @@ class ProducerStates:
         state.last_timestamp_ms = max_timestamp_ms
         if marker is not None:
             return self._end(producer_id, state, marker, base_offset)
+
         batches = state.batches
         if len(batches) == BATCHES_KEPT:
             del batches[0]
             state.whole = False
         last = (first + last_delta) % SEQUENCE_END if first >= 0 else NO_SEQUENCE
-        # Saves 0.2 µs.
+        # Bypassing the constructor of the NamedTuple saves 0.2 µs.
         batches.append(
             tuple.__new__(
                 AppendedBatch,
@@ -441,11 +458,10 @@ class ProducerStates:
         return None
 
     def reopen(self, aborted: Iterable[AbortedTransaction]) -> None:
-        """Begin transactions whose first batches can't be read, before their markers are replayed."""
-        for each in aborted:
-            self._states.setdefault(
-                each.producer_id, ProducerState()
-            ).transaction_start = each.first_offset
+        """Begin transactions whose first batches can't be read, so their markers can end them."""
+        for transaction in aborted:
+            state = self._states.setdefault(transaction.producer_id, ProducerState())
+            state.transaction_start = transaction.first_offset
         self.transactions = OpenTransactions(_starts(self._states))
 
     def _end(
@@ -457,14 +473,12 @@ class ProducerStates:
         if start_offset is None:
             return None
         stable_offset = self.transactions.end(producer_id, offset)
-        return (
-            None
-            if marker.committed
-            else AbortedTransaction(producer_id, start_offset, offset, stable_offset)
-        )
+        if marker.committed:
+            return None
+        return AbortedTransaction(producer_id, start_offset, offset, stable_offset)
 
     def committed(self, high_watermark: Offset) -> None:
-        """Note the new high watermark: what is below will not be truncated."""
+        """Drop the undo information below the new high watermark."""
         self.transactions.committed(high_watermark)
         changes = self.changes
         while changes and changes[0][0] < high_watermark:
@@ -480,7 +494,7 @@ class ProducerStates:
     def truncate(self, end_offset: Offset) -> bool:
         """Forget the batches at or after `end_offset`.
 
-        Return False, without a change, if only the log knows what was before.
+        Return False, and change nothing, if the earlier state can only be rebuilt from the log.
         """
         self._unfreeze()
         if not self.can_truncate(end_offset):
@@ -506,6 +520,8 @@ class ProducerStates:
         )
 
     def _restored(self, end_offset: Offset) -> dict[ProducerId, ProducerState | None]:
+        """Return each producer's state before its first change at or after `end_offset`."""
+        # In reverse order, so that the earliest change of a producer wins.
         return {
             producer_id: before
             for offset, producer_id, before in reversed(self.changes)
@@ -520,6 +536,8 @@ class ProducerStates:
         )
         if is_transactional and end_offset < self._changes_start:
             return False
+        # If all remembered batches are truncated, the sequence before them is unknown, unless they
+        # are all that the producer has written.
         batches = state.batches
         return not batches or state.whole or batches[0].last_offset < end_offset
 
@@ -538,10 +556,9 @@ class ProducerStates:
         self.transactions = self.transactions.truncated(end_offset, _starts(self._states))
 
     def expire(self, now_ms: int, *, expiration_ms: int) -> Generator[None]:
-        """Forget the producers without an open transaction that have not appended for
-        `expiration_ms`.
+        """Forget the producers that have been idle for `expiration_ms`.
 
-        `now_ms` is monotonic.
+        A producer with an open transaction is kept. `now_ms` is monotonic.
         """
         yield from self.forget(lambda _, state: now_ms - state.seen_ms >= expiration_ms)
         for producer_id, verification in list(self._verifications.items()):
@@ -549,7 +566,10 @@ class ProducerStates:
                 del self._verifications[producer_id]
 
     def forget(self, is_gone: Callable[[ProducerId, ProducerState], bool]) -> Generator[None]:
-        """Forget some of the producers that have no open transaction. Works in slices."""
+        """Forget the producers that `is_gone` selects, unless they have an open transaction.
+
+        Works in slices.
+        """
         for count, producer_id in enumerate(list(self._merged()), 1):
             state = self.get(producer_id)
             if (
@@ -576,7 +596,8 @@ class ProducerStates:
         The work is done as the result is iterated, in slices between which producers may append.
         The content is None if something else has changed the producers meanwhile.
         """
-        self._states, self._frozen = {}, self._merged()
+        self._frozen = self._merged()
+        self._states = {}
         return self._pack(self._frozen)
 
     def _pack(
@@ -591,11 +612,14 @@ class ProducerStates:
                 if count % PRODUCERS_PER_SLICE == 0:
                     yield
         if self._frozen is not frozen:
+            # A truncation, an expiry or another snapshot has interfered.
             return None
+
+        # The CRC covers the number of entries, so that is written first.
         _SNAPSHOT_HEADER.pack_into(content, 0, _SNAPSHOT_VERSION, 0, count)
-        _SNAPSHOT_HEADER.pack_into(
-            content, 0, _SNAPSHOT_VERSION, crc32c(memoryview(content)[_SNAPSHOT_CRC_END:]), count
-        )
+        crc = crc32c(memoryview(content)[_SNAPSHOT_CRC_END:])
+        _SNAPSHOT_HEADER.pack_into(content, 0, _SNAPSHOT_VERSION, crc, count)
+
         frozen.update(self._states)
         self._states = frozen
         self._frozen = {}
@@ -605,12 +629,10 @@ class ProducerStates:
     def from_snapshot(
         cls, content: Buffer, *, end_offset: Offset, now_ms: int
     ) -> Generator[None, None, ProducerStates]:
-        """Return the producers of a snapshot as of `end_offset`, last heard of at `now_ms`,
-        monotonic.
+        """Read a snapshot that was taken at `end_offset`. Works in slices.
 
-        The work is done in slices.
-
-        Raises ValueError when the snapshot is damaged.
+        Its producers count as last seen at `now_ms`, which is monotonic.
+        Raises ValueError if the snapshot is damaged.
         """
         if len(content) < _SNAPSHOT_HEADER.size:
             raise ValueError("too short for a producer snapshot")
@@ -621,10 +643,10 @@ class ProducerStates:
             raise ValueError("the producer snapshot's size does not match its number of entries")
         if crc32c(memoryview(content)[_SNAPSHOT_CRC_END:]) != crc:
             raise ValueError("the producer snapshot's CRC does not match its content")
+
         states = cls()
-        for number, entry in enumerate(
-            _SNAPSHOT_ENTRY.iter_unpack(memoryview(content)[_SNAPSHOT_HEADER.size :]), 1
-        ):
+        entries = _SNAPSHOT_ENTRY.iter_unpack(memoryview(content)[_SNAPSHOT_HEADER.size :])
+        for number, entry in enumerate(entries, 1):
             (
                 producer_id,
                 epoch,

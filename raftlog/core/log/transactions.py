@@ -9,22 +9,23 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from raftlog.ids import Offset, ProducerEpoch, ProducerId
 from raftlog.protocol.batches import SEQUENCE_END
 
-STEPS_MAX: Final = 1000  # Markers above the high watermark whose effects are kept apart.
+STEPS_MAX: Final = 1000  # The limit of `OpenTransactions.steps`.
 VERSION_2: Final = 2  # In this version, each transaction has its own producer epoch (KIP-890).
 
 
 class Verification:
-    """Admits the first batch of a transaction once the coordinator has confirmed that the
-    transaction is open.
+    """The guard against late batches, like Kafka's VerificationGuard.
 
-    All requests of a producer that wait for the coordinator have the same one. It becomes invalid
-    with the producer's next transactional batch or end marker: the coordinator's answer may then be
-    about an earlier transaction. See `outlives`.
+    It admits the first batch of a transaction once the coordinator has confirmed that the
+    transaction is open. All requests of a producer that wait for the coordinator share one guard.
+    The guard becomes invalid with the producer's next transactional batch or end marker, because
+    the coordinator's answer may then be about an earlier transaction. See `outlives`.
     """
 
     __slots__ = ("began_ms", "epoch", "lowest_sequence", "transaction_version")
@@ -33,13 +34,13 @@ class Verification:
         self, epoch: ProducerEpoch, sequence: int, *, transaction_version: int, now_ms: int
     ) -> None:
         self.epoch = epoch
-        # A batch with a later one must wait until this one is written.
+        # A batch with a later sequence must wait until the batch with this one is written.
         self.lowest_sequence = sequence
         self.transaction_version = transaction_version
         self.began_ms = now_ms
 
     def note(self, epoch: ProducerEpoch, sequence: int) -> None:
-        """Another request of the producer waits for the coordinator."""
+        """Note that another request of the producer waits for the coordinator."""
         if epoch > self.epoch or (epoch == self.epoch and _follows(self.lowest_sequence, sequence)):
             self.epoch = epoch
             self.lowest_sequence = sequence
@@ -47,14 +48,14 @@ class Verification:
     def outlives(self, marker_epoch: ProducerEpoch) -> bool:
         """True if a marker ends an earlier transaction than the one that is to be confirmed.
 
-        From version 2 on, epochs tell.
+        Only from transaction version 2 on can the epochs show that.
         """
         return self.transaction_version >= VERSION_2 and self.epoch >= marker_epoch
 
     def must_wait(self, sequence: int) -> bool:
         """True if an earlier batch of the producer is not written yet.
 
-        It would be refused if this one came first.
+        That batch would be refused if the batch with `sequence` were written first.
         """
         return _follows(sequence, self.lowest_sequence)
 
@@ -82,11 +83,11 @@ class OpenTransactions:
     __slots__ = ("starts", "steps")
 
     def __init__(self, starts: Mapping[ProducerId, Offset] | None = None) -> None:
-        self.starts: dict[ProducerId, Offset] = dict(
-            sorted((starts or {}).items(), key=lambda item: item[1])
-        )
-        # For each marker at or above the high watermark that has ended the oldest transaction: the
-        # marker's offset, and where that transaction began.
+        by_offset = sorted((starts or {}).items(), key=itemgetter(1))
+        self.starts: dict[ProducerId, Offset] = dict(by_offset)
+        # The future steps of the last stable offset. There is one for each marker at or above the
+        # high watermark that has ended the oldest transaction. It has the marker's offset, and
+        # the start of that transaction.
         self.steps: deque[tuple[Offset, Offset]] = deque()
 
     @property
@@ -107,9 +108,9 @@ class OpenTransactions:
         del self.starts[producer_id]
         after = self.oldest_start
         if before is not None and before != after:
-            # The last stable offset then waits for the later marker.
             if len(self.steps) == STEPS_MAX:
-                before = self.steps.pop()[1]
+                # Merge with the last step. The last stable offset then waits for the later marker.
+                _, before = self.steps.pop()
             self.steps.append((marker_offset, before))
         return marker_offset + 1 if after is None else after
 

@@ -3,19 +3,20 @@
 There are two reasons for an unknown producer to begin with a sequence that is not 0:
 
 - The producer was forgotten. Its records were deleted, or it has paused for longer than its state
-  is kept. It may go on where it was.
+  is kept. It may continue where it was.
 - Its first batches are still in flight: the old leader has died without having replicated them.
   They will be repeated, and have to come first. If a later batch were accepted before them, they
   would be refused as out of order. Clients take that for a sign that they had been written, and
   report lost records as delivered.
 
-The log can't tell which it is. The producer can: after a retriable error, clients wait for all
-requests in flight and then repeat their batches in order. So the leader sends the first batch back
-once. The batch that comes next is the first one that the producer still needs to write.
+The log can't tell these cases apart, but the producer can. After a retriable error, clients wait
+for all requests in flight and then retry their batches in order. So the leader answers the first
+batch once with a retriable error. The batch that it gets next is the first one that the producer
+still needs to write.
 
-A batch of a known producer that is out of order is sent back in the same way, and refused only if
-it comes again. librdkafka may send it to the new leader before it repeats the earlier ones. After a
-refusal it would raise its epoch, and write unacknowledged batches a second time.
+An out-of-order batch of a known producer gets the same error, and is refused only if it comes
+again. librdkafka may send such a batch to the new leader before it retries the earlier ones. After
+a refusal it would bump its epoch, and write unacknowledged batches a second time.
 """
 
 from __future__ import annotations
@@ -38,13 +39,14 @@ class UnknownProducers:
     __slots__ = ("_refused",)
 
     def __init__(self) -> None:
-        # Each gap has its lowest sequence and its count.
+        # The key is the producer, its epoch and the expected sequence. The value is the lowest
+        # sequence that was refused, and the number of refusals.
         self._refused: dict[tuple[ProducerId, ProducerEpoch, int], tuple[int, int]] = {}
 
     def check(
         self, producer_id: ProducerId, epoch: ProducerEpoch, first_sequence: int, expected: int = 0
     ) -> None:
-        """Return if no earlier batch of the producer will follow.
+        """Let a batch pass only if no earlier batch of the producer will follow.
 
         Raises NotEnoughReplicas, which clients answer by repeating their batches.
         """

@@ -1,9 +1,11 @@
-"""Decisions about the replicas of one partition.
+"""Decisions about the replicas of one partition, without I/O.
 
-leader.py           the progress of each follower, the ISR and the high watermark: start here
-follower.py         where to truncate and where to fetch next; set_aside_rules.py: which records to
-                    set aside first
-fetch_sessions.py   incremental fetches
-readers.py          which replica a consumer reads from
-throttle.py         limits the rate of replication
+leader.py           the progress of each follower, the ISR and the high watermark. Start here
+follower.py         where a follower truncates its log, and where it fetches next
+set_aside_rules.py  when a replica must set records aside before it removes them
+fetch_sessions.py   incremental fetch sessions
+readers.py          which replica a consumer reads from (fetch from follower)
+throttle.py         replication quotas
+
+`raftlog.broker.replication` applies these decisions.
 """

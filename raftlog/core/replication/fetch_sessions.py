@@ -1,8 +1,8 @@
 """Incremental fetch sessions: requests and responses contain only the partitions that have changed.
 
-A session has all partitions of its client, and the offsets that were last sent for each. Partitions
-that may have news are `stale`. Only these are read for the next response, at most
-PARTITIONS_PER_FETCH_MAX. Source: KIP-227, KIP-516.
+A session holds all partitions of its client, and the offsets that were last sent for each.
+A partition that may have changed since then is *stale*. The next response reads only the stale
+partitions, at most PARTITIONS_PER_FETCH_MAX of them. Source: KIP-227, KIP-516.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from raftlog.ids import EPOCH_MAX, Offset, TopicId, TopicName
 NO_SESSION: Final = 0
 INITIAL_EPOCH: Final = 0  # A full fetch that opens a session.
 FINAL_EPOCH: Final = -1  # A full fetch without a session.
-# A session unused for longer can be replaced by any other, a younger one only by a follower's.
+# Any new session can evict one that has been unused for this long. See `_evictable`.
 EVICTION_MS: Final = 120_000
 NOT_SENT: Final[Offset] = -1
-# Named by a follower, or read by a leader, in one turn of the event loop. They take 5 ms on either
-# side.
+# The most partitions that a follower requests, or a leader reads, in one turn of the event loop.
+# They take 5 ms on either side.
 PARTITIONS_PER_FETCH_MAX: Final = 250
 
 Key: TypeAlias = tuple[TopicName | TopicId, int]
@@ -44,9 +44,7 @@ Target = TypeVar("Target", bound=RequestedPartition)
 
 
 class SessionPartition(Generic[Target]):
-    """One partition of a session: the client's last request for it, and the offsets that were last
-    sent.
-    """
+    """One partition of a session, with the client's last request and the offsets last sent."""
 
     __slots__ = ("high_watermark", "is_at_end", "key", "log_start_offset", "target", "watched")
 
@@ -71,10 +69,10 @@ class SessionPartition(Generic[Target]):
     ) -> bool:
         """Return True if this result must be in the response, and note it as sent.
 
-        `has_data`: records or a diverging epoch.
+        `has_data` is True if the result has records or a diverging epoch.
         """
         sent = (self.high_watermark, self.log_start_offset)
-        # So that the first good result after an error is sent.
+        # After an error, forget the high watermark, so that the next good result is sent.
         self.high_watermark = NOT_SENT if is_error else high_watermark
         self.log_start_offset = log_start_offset
         return is_error or has_data or sent != (high_watermark, log_start_offset)
@@ -142,27 +140,23 @@ class FetchSession(Generic[Target]):
     def take_stale(self) -> list[SessionPartition[Target]]:
         """Return the partitions to read now.
 
-        If some are still stale after that, the response must not wait for news.
+        If other partitions are still stale afterwards, the response must not wait for new records.
         """
         if not self.unsettled and len(self.stale) <= PARTITIONS_PER_FETCH_MAX:  # Nearly always.
             taken = list(self.stale)
             self.stale.clear()
             return taken
-        taken = list(
-            islice(
-                chain(self.stale, (place for place in self.unsettled if place not in self.stale)),
-                PARTITIONS_PER_FETCH_MAX,
-            )
-        )
+        unsettled = (partition for partition in self.unsettled if partition not in self.stale)
+        taken = list(islice(chain(self.stale, unsettled), PARTITIONS_PER_FETCH_MAX))
         for partition in taken:
             self.stale.pop(partition, None)
             self.unsettled.pop(partition, None)
         return taken
 
     def mark_stale(self, partition: SessionPartition[Target], *, has_news: bool = True) -> None:
-        """Read a partition again for the next response, after the others.
+        """Queue a partition for the next response, behind the others.
 
-        Without `has_news` only if there is room.
+        Without `has_news`, it is read only if the response has room for it.
         """
         if self.partitions.get(partition.key) is partition:
             if has_news:
@@ -194,7 +188,10 @@ class FetchSessions(Generic[Target]):
         return len(self._sessions)
 
     def find(self, session_id: int, *, epoch: int, by_topic_id: bool) -> FetchSession[Target]:
-        """Raises FetchSessionIdNotFound, InvalidFetchSessionEpoch, FetchSessionTopicIdError."""
+        """Return the session of an incremental fetch.
+
+        Raises FetchSessionIdNotFound, InvalidFetchSessionEpoch, FetchSessionTopicIdError.
+        """
         session = self._sessions.get(session_id)
         if session is None:
             raise FetchSessionIdNotFound(f"no fetch session {session_id}")
@@ -211,6 +208,7 @@ class FetchSessions(Generic[Target]):
 
     def used(self, session: FetchSession[Target], *, now_ms: int) -> None:
         """Note that a request of the session was accepted."""
+        # Insert it again, to keep the sessions in the order of their last use.
         del self._sessions[session.id]
         self._sessions[session.id] = session
         session.used_ms = now_ms
@@ -227,9 +225,8 @@ class FetchSessions(Generic[Target]):
     ) -> tuple[FetchSession[Target] | None, FetchSession[Target] | None]:
         """Open a session with the partitions of a full fetch.
 
-        Return it and the session that it replaces.
-
-        None if all slots are taken, and no session can be replaced.
+        Return the new session, and the session that it has evicted, if any. Both are None if all
+        slots are taken and no session can be evicted.
         """
         evicted = None
         if len(self._sessions) >= self._slots_max:
@@ -255,11 +252,14 @@ class FetchSessions(Generic[Target]):
     def _evictable(
         self, *, privileged: bool, size: int, now_ms: int
     ) -> FetchSession[Target] | None:
-        """Return a session that has been unused for long, else the smallest one that is smaller
-        than the new session.
+        """Return the session that a new one may evict, or None.
 
-        Followers' sessions are worth more than consumers'. Only they can replace a young session,
-        and only a consumer's. This takes 0.1 ms, and happens only if all slots are taken.
+        The first choice is a session that has been unused for EVICTION_MS. The second is the least
+        valuable session, if it is worth less than the new one. A follower's session is worth more
+        than a consumer's, and a larger one more than a smaller one. A session younger than
+        EVICTION_MS can be evicted only if it is a consumer's and the new one is a follower's.
+
+        This takes 0.1 ms, and happens only if all slots are taken.
         """
         if not self._slots_max:
             return None
@@ -277,8 +277,6 @@ class FetchSessions(Generic[Target]):
             key=lambda session: (session.privileged, session.size, session.id),
             default=None,
         )
-        return (
-            least
-            if least is not None and (least.privileged, least.size) < (privileged, size)
-            else None
-        )
+        if least is not None and (least.privileged, least.size) < (privileged, size):
+            return least
+        return None

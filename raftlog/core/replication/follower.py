@@ -1,8 +1,9 @@
-"""The decisions of a follower: where to truncate its log, where to fetch next, and how long to wait
-after an error.
+"""The decisions of a follower: where to truncate, where to fetch next, and how long to back off.
 
-A follower never truncates to its high watermark. That may be lower than the acknowledged records,
-which were lost in this way before KIP-101. It truncates only what differs from the leader's log.
+A follower truncates only the records that differ from the leader's log. It never truncates to its
+own high watermark, which may lag behind the acknowledged records. Before KIP-101, Kafka lost
+records in that way.
+
 Source: KIP-101, KIP-279, KIP-595.
 """
 
@@ -68,7 +69,7 @@ def repair_out_of_range(
 
 
 def backoff_ms(failures: int, *, wait_ms_max: int) -> int:
-    """Return the pause after this many failures in a row.
+    """Return the exponential backoff after this many failures in a row.
 
     It doubles from BACKOFF_FIRST_MS up to `wait_ms_max`.
     """
@@ -92,9 +93,9 @@ class FollowerState:
     def learn_high_watermark(
         self, leader_high_watermark: Offset, *, log_end_offset: Offset
     ) -> bool:
-        """Take over the leader's high watermark after an append.
+        """Adopt the leader's high watermark after an append. Return True if it has advanced.
 
-        A new leader's may be lower than the last one, which then stays.
+        A new leader's high watermark may be lower than this follower's, which then stays as it is.
         """
         mark = min(leader_high_watermark, log_end_offset)
         if mark <= self.high_watermark:

@@ -1,11 +1,20 @@
-"""The state of a partition on its leader: the progress of each follower, the ISR and the high
+"""The state of a partition on its leader: the followers' progress, the ISR and the high watermark.
+
+Invariant: every replica that the controller may elect from the ISR has all records below the high
 watermark.
 
-There are two ISRs. The *committed* one is in the metadata log. The *maximal* one has in addition
-the replicas that this leader has asked the controller to add: the controller may have added them
-already. Replicas that are to be removed stay in both until the removal is committed. The high
-watermark is the smallest log end in the maximal ISR, so every possible next leader has all records
-below it. Source: KIP-497, KIP-903, KIP-966.
+For that, the leader keeps two ISRs. The *committed* ISR is the one in the metadata log. The
+*maximal* ISR also has the replicas that this leader has asked the controller to add, because the
+controller may have added them already. A replica that is to be removed stays in both until the
+removal is committed. The high watermark never passes the smallest log end in the maximal ISR.
+
+An ISR change has three steps:
+
+1. `propose_expansion` or `propose_shrink` makes the change pending.
+2. The broker sends it to the controller.
+3. `change_committed`, `change_refused` or `apply_metadata` records the outcome.
+
+Source: KIP-497, KIP-903, KIP-966.
 """
 
 from __future__ import annotations
@@ -93,9 +102,9 @@ _METADATA_IS_COMING: Final = frozenset(
 
 
 def check_leader_epoch(requested: LeaderEpoch, current: LeaderEpoch) -> None:
-    """Raises FencedLeaderEpoch for an older epoch, UnknownLeaderEpoch for a newer one.
+    """Check the leader epoch of a request, unless it is -1. Source: KIP-320.
 
-    -1 is not checked. Source: KIP-320.
+    Raises FencedLeaderEpoch for an older epoch, and UnknownLeaderEpoch for a newer one.
     """
     if requested in (current, NO_LEADER_EPOCH):
         return
@@ -128,12 +137,13 @@ class LeaderState:
         adding: Collection[NodeId] = (),
         directories: Sequence[DirectoryId] = (),
     ) -> None:
-        """`epoch_start_offset` is the leader's log end at its election.
+        """Begin a leader epoch.
 
-        Members of `isr` have `lag_ms_max` from now to fetch.
-
-        `adding` are the replicas that a reassignment adds, `directories` the log directories of
-        `replicas`.
+        Args:
+            isr: The committed ISR. Its members have `lag_ms_max` from `now_ms` on to fetch.
+            epoch_start_offset: The leader's log end at its election.
+            adding: The replicas that a reassignment adds.
+            directories: The log directory of each of `replicas`.
         """
         assert high_watermark <= epoch_start_offset
         self.node_id = node_id
@@ -169,9 +179,10 @@ class LeaderState:
 
         Return True if its log end has moved.
 
-        Raises UnknownLeaderEpoch if it is not a replica (the metadata here may be old), and
-        NotLeaderOrFollower for an old broker
-        epoch: the follower has restarted since, and may have lost records. Source: KIP-903.
+        Raises:
+            UnknownLeaderEpoch: The node is not a replica. The leader's metadata may be out of date.
+            NotLeaderOrFollower: The fetch has an old broker epoch. The follower has restarted
+                since, and may have lost records (KIP-903).
         """
         progress = self.followers.get(follower)
         if progress is None:
@@ -185,11 +196,12 @@ class LeaderState:
                     f"broker epoch {broker_epoch} of node {follower} is over; "
                     f"the current one is {broker.epoch}"
                 )
+
         if fetch_offset >= leader_end_offset:
             progress.caught_up_ms = max(progress.caught_up_ms, now_ms)
         elif fetch_offset >= progress.leader_end_at_fetch:
-            # It has all records that there were at its last fetch. With steady writes it never
-            # reaches the current end.
+            # The follower has all records that existed at its previous fetch. That must be enough,
+            # because under steady writes it never reaches the current end.
             progress.caught_up_ms = max(progress.caught_up_ms, progress.fetched_ms)
         progress.leader_end_at_fetch = max(progress.leader_end_at_fetch, leader_end_offset)
         progress.fetched_ms = now_ms
@@ -207,9 +219,7 @@ class LeaderState:
         fetched_ms: int,
         leader_end_offset: Offset,
     ) -> None:
-        """Note a fetch at `fetched_ms` that left out this partition, because nothing had changed
-        for the follower.
-        """
+        """Note an incremental fetch at `fetched_ms` that left out this unchanged partition."""
         progress = self.followers.get(follower)
         if (
             progress is not None
@@ -232,20 +242,21 @@ class LeaderState:
     ) -> bool:
         """Move the high watermark as far as possible. Return True if it has moved.
 
-        The leader's own records count up to `settled_offset`, if given: those after it must be on
-        its disk first.
-
-        It also waits for followers that have caught up but are not in the ISR yet. Otherwise they
-        might never get into it. It does not move while the committed ISR is too small for acks=all:
-        records that consumers have read must survive an election (KIP-966). A replica that moves to
-        another broker of its machine counts only once for that.
+        If `settled_offset` is given, the leader's own records count only up to there. The later
+        ones must reach its disk first.
         """
+        # Do not advance while the committed ISR is too small for acks=all: records that consumers
+        # have read must survive an election (KIP-966).
         if len(self.isr) < min_insync_replicas and not self.has_enough_replicas(
             min_insync_replicas
         ):
             return False
+        # A replica that moves to another broker on the same machine counts only once for that.
         if self.adding and self._separate_copies(brokers) < self.min_isr(min_insync_replicas):
             return False
+
+        # Wait for the maximal ISR, and also for followers that have caught up but are not in it
+        # yet. Otherwise they might never reach the high watermark, and never join the ISR.
         mark = leader_end_offset if settled_offset is None else settled_offset
         maximal = self.maximal_isr
         for node_id, progress in self.followers.items():
@@ -267,14 +278,13 @@ class LeaderState:
         return True
 
     def _separate_copies(self, brokers: Brokers) -> int:
-        """Return the size of the committed ISR, without the new replicas on a machine that has
-        another member.
+        """Return the size of the committed ISR for the check of `min.insync.replicas`.
+
+        A replica that is being added does not count if its machine has another member.
         """
-        return (
-            len(self.isr)
-            if self.adding.isdisjoint(self.isr)
-            else separate_copies(self.isr, adding=self.adding, brokers=brokers)
-        )
+        if self.adding.isdisjoint(self.isr):
+            return len(self.isr)
+        return separate_copies(self.isr, adding=self.adding, brokers=brokers)
 
     def low_watermark(self, *, log_start_offset: Offset, brokers: Brokers) -> Offset:
         """Return the smallest log start of all live replicas, -1 if one of them is not known yet.
@@ -310,12 +320,12 @@ class LeaderState:
     ) -> IsrChange | None:
         """Return a change that adds the followers that have caught up, or None.
 
-        The change is pending from now on.
+        The change becomes the pending one. A follower must meet two conditions:
 
-        They must have reached the high watermark and the start of this leader epoch: this leader's
-        high watermark may be lower than the records that its predecessor acknowledged. Their logs
-        must not begin before `log_start_offset`. Otherwise deleted records would be back if such a
-        follower were elected. (Kafka adds them.)
+        - It has reached both the high watermark and the start of this leader epoch. This leader's
+          high watermark may still be below records that the previous leader acknowledged.
+        - Its log does not begin before `log_start_offset`. Otherwise deleted records would come
+          back if it were elected. Kafka does not have this condition.
         """
         if self.pending is not None:
             return None
@@ -333,10 +343,9 @@ class LeaderState:
     def propose_shrink(
         self, *, leader_end_offset: Offset, now_ms: int, own_broker_epoch: BrokerEpoch
     ) -> IsrChange | None:
-        """Return a change that removes the members that have not caught up for `lag_ms_max`, or
-        None.
+        """Return a change that removes the lagging members from the ISR, or None.
 
-        It is pending from now on.
+        A member lags if it has not caught up for `lag_ms_max`. The change becomes the pending one.
         """
         if self.pending is not None:
             return None
@@ -360,7 +369,7 @@ class LeaderState:
     ) -> bool:
         """Note that the controller has committed `change`.
 
-        Return False if newer metadata has arrived before.
+        Return False, and change nothing, if newer metadata has arrived first.
         """
         if (
             self.pending is not change
@@ -400,22 +409,22 @@ class LeaderState:
         is_known = partition_epoch == self.partition_epoch
         if not is_known:
             self._commit(isr, partition_epoch)
-        # A response has only the ISR. The change may also have ended a reassignment.
+        # Apply the replicas even if the ISR is known. The controller's response has only the ISR,
+        # but the same change may have ended a reassignment.
         self.adding = frozenset(adding)
         self._set_replicas(replicas, directories, now_ms)
         return not is_known
 
-    # --- Leaves ---
+    # --- Helpers ---
 
     def _propose(
         self, added: frozenset[NodeId], removed: frozenset[NodeId], own_broker_epoch: BrokerEpoch
     ) -> IsrChange:
         members = (self.isr | added) - removed
-        # In the order of the replicas, so that equal ISRs look equal. During a reassignment a
-        # member may be missing there.
-        order = [node_id for node_id in self.replicas if node_id in members] + sorted(
-            members - set(self.replicas)
-        )
+        # Use the order of the replicas, so that equal ISRs look equal. During a reassignment, a
+        # member may be missing from the replicas.
+        order = [node_id for node_id in self.replicas if node_id in members]
+        order += sorted(members - set(self.replicas))
         self.pending = IsrChange(
             isr=tuple(
                 (node_id, self._broker_epoch(node_id, own_broker_epoch)) for node_id in order
@@ -453,8 +462,10 @@ class LeaderState:
         }
 
     def _is_eligible(self, node_id: NodeId, progress: Progress, brokers: Brokers) -> bool:
-        """True if the replica can be in the ISR: its broker is live, not stopping, and has not
-        restarted since it fetched, and its disk works.
+        """True if the replica may join the ISR.
+
+        Its broker must be unfenced, must not be shutting down, and must not have restarted since
+        its last fetch. Its log directory must be online.
         """
         broker = brokers.get(node_id)
         return (

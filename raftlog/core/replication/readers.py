@@ -1,5 +1,6 @@
-"""Chooses the replica that a consumer reads from (KIP-392): one in its own rack, if that has caught
-up with the leader.
+"""Chooses the replica that a consumer reads from (KIP-392).
+
+The leader prefers an in-sync follower in the consumer's rack.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ def nearest_replica(
 ) -> NodeId:
     """Return the best follower in the client's rack, or NO_NODE for the leader.
 
-    It is in the ISR, has `fetch_offset`, and has the client's listener. Of several, it is the one
-    with the largest log end.
+    The follower must be in the ISR, and must have `fetch_offset` and the client's listener. Among
+    several, the one with the largest log end wins.
     """
     leader = brokers.get(leading.node_id)
     if not client_rack or (leader is not None and leader.rack == client_rack):

@@ -1,8 +1,9 @@
 """Decides whether a replica must set records aside before it removes them.
 
-It may destroy them only if they certainly were never committed, or if other replicas certainly have
-them. Its own high watermark proves neither, because it lags behind the leader's. Each function
-returns the reason to keep the records, or None.
+A replica may destroy records only if they certainly were never committed, or if other replicas
+certainly have them. Its own high watermark proves neither, because it lags behind the leader's.
+
+Each function returns the reason to set the records aside, or None if they may be destroyed.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ def reason_at_truncation(
     offset: Offset,
     high_watermark: Offset,
 ) -> str | None:
-    """The leader lacks the records from `offset` on.
+    """Decide for a truncation: the leader lacks the records from `offset` on.
 
-    They were written in the leader epochs from `first_epoch` to `last_epoch`.
+    These records were written in the leader epochs from `first_epoch` to `last_epoch`.
     """
     if (reason := _doubt(elections, first_epoch)) is not None:
         return reason
@@ -35,11 +36,11 @@ def reason_at_truncation(
 
 
 def reason_at_restart(elections: Elections, *, agreed_epoch: LeaderEpoch) -> str | None:
-    """The leader's log begins after the end of this one, which was last known to agree with a
-    leader's in `agreed_epoch`.
+    """Decide for a log that starts again, because the leader's log begins after its end.
 
-    Retention or a request has deleted these offsets. That is taken to cover this log, unless an
-    election in between is known to be doubtful.
+    This log was last known to agree with a leader's in `agreed_epoch`. Retention or a request has
+    deleted its offsets on the leader. That deletion is assumed to cover this log's records, unless
+    a leader was elected since then without proof that it had all committed records.
     """
     return _doubt(elections, agreed_epoch) if agreed_epoch < elections.doubted_in else None
 
@@ -47,7 +48,7 @@ def reason_at_restart(elections: Elections, *, agreed_epoch: LeaderEpoch) -> str
 def reason_at_removal(
     image: MetadataImage, name: TopicPartition, topic_id: TopicId, *, agreed_epoch: LeaderEpoch
 ) -> str | None:
-    """The image does not assign a log to this broker.
+    """Decide for a log that the metadata does not assign to this broker.
 
     The log was last known to agree with a leader's in `agreed_epoch`.
     """
@@ -72,13 +73,14 @@ def reason_at_removal(
             f"the log {agreed_epoch}"
         )
     reason = _doubt(state.elections, agreed_epoch)
-    # That broker may be dead, and not fenced yet.
+    # One in-sync replica is not enough: its broker may be dead, and not fenced yet.
     if reason is None and len(state.isr) < min(2, len(state.replicas)):
         reason = "at most one of the remaining replicas is in sync"
     return reason and f"the replica was moved away, and {reason}"
 
 
 def _doubt(elections: Elections, epoch: LeaderEpoch) -> str | None:
+    """Return why an election after `epoch` may have lost committed records, or None."""
     if elections.are_clean_after(epoch):
         return None
     if epoch < elections.doubted_in:

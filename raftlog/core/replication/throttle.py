@@ -1,10 +1,12 @@
-"""Limits the bytes per second that are replicated to replicas out of sync. Source: KIP-73.
+"""Limits the bytes per second that are replicated to out-of-sync replicas. Source: KIP-73.
 
-The balance grows with the rate, up to the bytes of BURST_MS. Each response is subtracted from it.
-While it is negative, nothing is sent. So single responses may be large, but the average is right.
-Kafka measures over eleven seconds, so it sends more at first and then pauses for longer. Writes of
-clients would wait for such a burst. Kafka also counts what replicas in sync get, so that busy
-partitions may never be copied.
+The limit is a token bucket. Its balance grows at the configured rate, up to the bytes of BURST_MS.
+Each response is subtracted from it, and nothing is sent while it is negative. So a single response
+may be large, but the average rate is right.
+
+This differs from Kafka in two ways. Kafka measures over eleven seconds, so it sends a burst and
+then pauses for longer, and clients' writes would wait for that burst. Kafka also counts the traffic
+of in-sync replicas, so that busy partitions may never catch up.
 """
 
 from __future__ import annotations
@@ -22,10 +24,9 @@ ALL_REPLICAS: Final = "*"
 
 
 class Throttle:
-    """The balance.
+    """The token bucket of one replication quota.
 
-    With the rate UNBOUNDED_BYTES_PER_S there is no limit, with 0 nothing is sent. Times are
-    monotonic.
+    The rate UNBOUNDED_BYTES_PER_S means no limit, and 0 stops replication. Times are monotonic.
     """
 
     def __init__(self, rate_bytes_per_s: int, *, now_ms: int) -> None:
@@ -48,19 +49,18 @@ class Throttle:
     def pause_ms(self, *, now_ms: int) -> int:
         """Return how long to wait before the next response, at most PAUSE_MS_MAX.
 
-        Then ask again.
+        The caller asks again after the pause.
         """
         if not self.is_on:
             return 0
-        return (
-            min(self._bucket.wait_ms(now_ms=now_ms), PAUSE_MS_MAX)
-            if self._bucket.rate
-            else PAUSE_MS_MAX
-        )
+        if not self._bucket.rate:
+            return PAUSE_MS_MAX
+        return min(self._bucket.wait_ms(now_ms=now_ms), PAUSE_MS_MAX)
 
 
 def is_throttled(replicas: Sequence[str], partition: int, node_id: NodeId) -> bool:
-    """True if this replica is in a topic's config, which is a list of `partition:broker`, or `*`
-    for all.
+    """True if a topic's list of throttled replicas has this replica.
+
+    Each entry of `replicas` is `partition:broker`, or `*` for all.
     """
     return ALL_REPLICAS in replicas or f"{partition}:{node_id}" in replicas

@@ -1,10 +1,7 @@
-"""Share partitions on their leader: which records of a partition a share group has, and who has
-each of them.
+"""The state of share partitions on their leader, without I/O. Source: KIP-932.
 
-Source: KIP-932.
-
-records_in_flight.py    one share partition: records are acquired, acknowledged, released and put
-                        aside. Start here
-spans.py                values of ranges of offsets
-sessions.py             share sessions: the partitions that a member fetches
+records_in_flight.py  which member has acquired which records, and their acknowledgements.
+                      Start here
+spans.py              a compact map from ranges of offsets to values
+sessions.py           share sessions: the partitions that a member fetches
 """

@@ -1,10 +1,17 @@
-"""The records of one share partition that are under way: from the first one that is not finished to
-the last one that was delivered.
+"""The in-flight records of one share partition.
 
-A record is delivered to a member, which has it alone until its lock ends. Then the member accepts
-or rejects the record, or the record is available again. What members decide is stored by the share
-coordinator first, so it has two steps: `acknowledge` notes it, and `stored` lets it count.
-Everything after the last delivered record is new.
+They reach from the first unfinished record to the last delivered one. A member acquires a record,
+and holds its lock until it acknowledges the record or the lock expires. A released or expired
+record becomes available again, until it reaches the delivery limit.
+
+Invariant: an acknowledgement takes effect only after the share coordinator has stored it. So it has
+three steps:
+
+1. `acknowledge` checks it, and notes it as the records' `next_state`.
+2. The caller sends the result of `snapshot` to the share coordinator.
+3. `stored` makes `next_state` the state, or rolls it back if the write has failed.
+
+"Archived" is Kafka's word for a record that is given up. It is unrelated to raftlog's archive.
 
 Source: KIP-932, KIP-1191 (dead letters), KIP-1206 (acquire modes), KIP-1222 (renewed locks).
 """
@@ -14,6 +21,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from enum import IntEnum
 from functools import partial
+from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
@@ -25,7 +33,7 @@ from raftlog.ids import Offset, ProducerId
 from raftlog.protocol.batches import iterate_headers
 
 DELIVERY_COUNT_MAX: Final = 2**15 - 1  # An int16 in all messages.
-# With fewer deliveries in all, the last one is not for one record alone.
+# Only with a delivery limit of at least this is a record delivered alone in its last attempt.
 SINGLE_LIMIT_MIN: Final = 3
 
 
@@ -48,7 +56,8 @@ class Acknowledgement(IntEnum):
 
 
 _KINDS: Final = frozenset(Acknowledgement)
-_TAKEN: Final = "dead letters"  # In place of the member, which nobody has any more.
+# Takes the place of the member once `take_dead_letters` has returned a record.
+_TAKEN: Final = "dead letters"
 FINISHED: Final = frozenset({State.ACKNOWLEDGED, State.ARCHIVED})
 
 
@@ -86,13 +95,13 @@ class Rules(Struct, frozen=True, kw_only=True):
 
     lock_ms: int
     deliveries_max: int
-    locks_max: int  # As many offsets may be under way in a share partition.
+    locks_max: int  # The most offsets that may be in flight in a share partition.
     may_renew: bool = True
     has_dead_letters: bool = False
 
 
 class Acknowledged(NamedTuple):
-    """What a member says of the records from `first` up to `end`."""
+    """A member's acknowledgement of the records from `first` up to `end`."""
 
     first: Offset
     end: Offset
@@ -129,8 +138,10 @@ class DeadLetters(NamedTuple):
 
 
 class Acquired(NamedTuple):
-    """The records that a member got: their first and last offsets and how often they were
-    delivered, and their place in the batches.
+    """The records that a member has acquired.
+
+    Each of `ranges` has a first offset, a last offset and a delivery count. `batches` contains the
+    records.
     """
 
     ranges: Sequence[tuple[Offset, Offset, int]]
@@ -142,14 +153,14 @@ class Acquired(NamedTuple):
 
 
 class RecordsInFlight:
-    """The records of one share partition that are under way."""
+    """The in-flight records of one share partition."""
 
     __slots__ = ("_available_from", "_spans")
 
     def __init__(self, start: Offset, stored: Iterable[StoredBatch] = ()) -> None:
         """Continue from what the share coordinator has stored.
 
-        Records that it does not know were not finished.
+        An offset between the stored batches is available.
         """
         self._spans: Spans[Delivery] = Spans(start)
         self._available_from = start  # There is no available record before.
@@ -162,9 +173,7 @@ class RecordsInFlight:
         return iter(self._spans)
 
     def __len__(self) -> int:
-        """Return the number of offsets from the first record that is not finished to the last one
-        that was delivered.
-        """
+        """Return the number of offsets in flight."""
         return self._spans.end - self._spans.start
 
     @property
@@ -187,8 +196,9 @@ class RecordsInFlight:
     # --- Delivering ---
 
     def next_offset(self, rules: Rules) -> Offset | None:
-        """Return the offset of the first record that can be delivered, if there is one, or None if
-        too many are under way.
+        """Return the next offset to deliver.
+
+        Return None if no record is available again and too many are in flight to deliver new ones.
         """
         spans = self._spans
         if self._available_from < spans.end:
@@ -213,54 +223,55 @@ class RecordsInFlight:
     ) -> Acquired:
         """Deliver records to a member.
 
-        `batches` are those of the log from `offset` on, `aborted` the aborted transactions among
-        them.
+        Offsets that have no record for members are finished at once: gaps, transaction markers and
+        aborted records.
 
-        The member gets whole batches and may get more than `count_max` records, unless `is_strict`.
-        Offsets without a record that members may see are finished at once. Raises CorruptMessage.
+        Args:
+            batches: The batches of the log from `offset` on.
+            is_strict: Deliver at most `count_max` records. Otherwise the member gets whole batches,
+                and may get more.
+            aborted: The producer and the first offset of each aborted transaction in `batches`.
+
+        Raises:
+            CorruptMessage: A batch is malformed.
         """
         acquired = Delivery(State.ACQUIRED, 0, member, now_ms + rules.lock_ms)
-        to_come = sorted(aborted, key=lambda transaction: transaction[1], reverse=True)
-        producers: set[ProducerId] = set()  # Those whose transaction was aborted.
+        # The aborted transactions that have not begun yet. The next one is at the end.
+        upcoming = sorted(aborted, key=itemgetter(1), reverse=True)
+        aborted_producers: set[ProducerId] = set()
         ranges: list[tuple[Offset, Offset, int]] = []
-        begin = stop = 0
+        begin = stop = 0  # The part of `batches` that has the acquired records.
         left = count_max
         next_offset = offset
-        goes_on = True
+        may_continue = True
         for position, header in iterate_headers(batches):
-            if left <= 0 or not goes_on:
+            if left <= 0 or not may_continue:
                 break
-            while to_come and to_come[-1][1] <= header.last_offset:
-                producers.add(to_come.pop()[0])
+            while upcoming and upcoming[-1][1] <= header.last_offset:
+                producer_id, _ = upcoming.pop()
+                aborted_producers.add(producer_id)
+
             first = max(header.base_offset, next_offset)
+            # Compaction may have left a gap before this batch.
             self._skip(next_offset, first)
             next_offset = max(header.end_offset, first)
             if header.is_control:
-                producers.discard(header.producer_id)
-            if (
-                header.is_control
-                or not header.record_count
-                or (header.is_transactional and header.producer_id in producers)
-            ):
+                aborted_producers.discard(header.producer_id)
+            is_aborted = header.is_transactional and header.producer_id in aborted_producers
+            if header.is_control or not header.record_count or is_aborted:
                 self._skip(first, next_offset)
                 continue
-            taken, goes_on = self._take(
-                first,
-                next_offset,
-                acquired,
-                rules,
-                left if is_strict else next_offset - first,
-                has_others=bool(ranges),
+
+            take_max = left if is_strict else next_offset - first
+            taken, may_continue = self._take(
+                first, next_offset, acquired, rules, take_max, has_others=bool(ranges)
             )
             if taken:
                 begin = begin if ranges else position
                 stop = position + header.size_bytes
-            for one in taken:
-                left -= one[1] - one[0] + 1
-                if ranges and ranges[-1][1] + 1 == one[0] and ranges[-1][2] == one[2]:
-                    ranges[-1] = (ranges[-1][0], one[1], one[2])
-                else:
-                    ranges.append(one)
+            for taken_first, taken_last, deliveries in taken:
+                left -= taken_last - taken_first + 1
+                _append_range(ranges, taken_first, taken_last, deliveries)
         self._advance()
         return Acquired(ranges, memoryview(batches)[begin:stop])
 
@@ -278,8 +289,9 @@ class RecordsInFlight:
 
         Return them, and whether the member may get more after them.
 
-        If few deliveries of a record are left, it comes with ever fewer others, and at last alone:
-        one bad record must not take them along.
+        A record that has used half of its deliveries is *throttled*: each further attempt delivers
+        it with fewer other records, and the last attempt delivers it alone. So one bad record does
+        not use up the deliveries of its neighbours.
         """
         spans = self._spans
         throttled_from = max(2, (rules.deliveries_max + 1) // 2)
@@ -291,20 +303,17 @@ class RecordsInFlight:
                 continue
             if count_max <= 0:
                 break
-            stop, count = (
-                min(stop, start + count_max),
-                min(delivery.deliveries + 1, DELIVERY_COUNT_MAX),
-            )
+            stop = min(stop, start + count_max)
+            count = min(delivery.deliveries + 1, DELIVERY_COUNT_MAX)
             is_throttled = delivery.deliveries >= throttled_from
             if is_throttled:
                 if has_others or taken:
                     return taken, False
                 is_last = count >= rules.deliveries_max >= SINGLE_LIMIT_MIN
-                stop = (
-                    start + 1
-                    if is_last
-                    else start + max((stop - start) >> (count - throttled_from), 1)
-                )
+                if is_last:
+                    stop = start + 1
+                else:
+                    stop = start + max((stop - start) >> (count - throttled_from), 1)
             spans.set(start, stop, acquired._replace(deliveries=count))
             taken.append((start, stop - 1, count))
             count_max -= stop - start
@@ -313,26 +322,28 @@ class RecordsInFlight:
         return taken, end <= spans.end
 
     def _skip(self, first: Offset, end: Offset) -> None:
-        """Finish the available offsets of a range: there is nothing for members."""
+        """Finish the available offsets of a range that has no records for members."""
         if first < end:
             self._spans.extend(end, UNDELIVERED)
             self._spans.change(
                 first, end, lambda delivery: MISSING if delivery.is_available else delivery
             )
 
-    # --- What members decide ---
+    # --- Acknowledgements ---
 
     def acknowledge(
         self, member: str, acknowledged: Sequence[Acknowledged], rules: Rules, *, now_ms: int
     ) -> list[Range]:
-        """Note what a member says of its records.
+        """Note a member's acknowledgements, either all or none.
 
-        Return the ranges that have to be stored, and then passed to `stored`.
+        Return the ranges that have to be stored, and then passed to `stored`. Records below `start`
+        are already finished, and are ignored.
 
-        Records below `start` are finished, and ignored. Raises InvalidRecordState if the member
-        does not have all of the others, and InvalidRequest if some were never delivered. Then
-        nothing is changed.
+        Raises:
+            InvalidRecordState: The member does not hold the lock of a record.
+            InvalidRequest: A record was never delivered.
         """
+        # Check everything first, so that an error changes nothing.
         spans = self._spans
         checked = -1
         for first, end, kind in acknowledged:
@@ -359,12 +370,14 @@ class RecordsInFlight:
                         f"the record at offset {start} is locked by another member"
                     )
             checked = end
+
         changed: list[Range] = []
         for first, end, kind in acknowledged:
             first = max(first, spans.start)
             if first >= end:
                 continue
             if kind is Acknowledgement.RENEW:
+                # Locks are not stored, so a renewal takes effect at once.
                 spans.change(first, end, partial(_renewed, now_ms + rules.lock_ms))
                 continue
             spans.change(first, end, partial(_decided, kind, rules))
@@ -375,28 +388,26 @@ class RecordsInFlight:
         return changed
 
     def stored(self, ranges: Iterable[Range], *, has_failed: bool = False) -> None:
-        """Let what was stored count.
+        """Apply the acknowledgements that the share coordinator has stored.
 
-        If that has failed, the members have their records as before.
+        With `has_failed`, roll them back: the members hold their records as before.
         """
         for first, end in ranges:
             self._spans.change(first, end, _undone if has_failed else _done)
             self._available_from = min(self._available_from, max(first, self._spans.start))
         self._advance()
 
-    # --- What happens without members ---
+    # --- Expired locks, and changes of the log ---
 
     def release(self, rules: Rules, *, now_ms: int, member: str | None = None) -> list[Range]:
-        """Take back the records whose lock has ended, or all those of a member that has left.
+        """Release the records whose lock has expired, or else all records of `member`.
 
-        Return what has to be stored.
+        This takes effect at once. Return the ranges that have to be stored.
         """
         released: list[Range] = []
         for first, end, delivery in list(self._spans):
-            is_meant = (
-                delivery.deadline_ms <= now_ms if member is None else delivery.member == member
-            )
-            if delivery.state is State.ACQUIRED and delivery.next_state is None and is_meant:
+            is_due = delivery.deadline_ms <= now_ms if member is None else delivery.member == member
+            if delivery.state is State.ACQUIRED and delivery.next_state is None and is_due:
                 self._spans.change(
                     first,
                     end,
@@ -425,7 +436,7 @@ class RecordsInFlight:
     def log_ends_at(self, offset: Offset) -> None:
         """Forget the records beyond the end of the log, which an unclean election has lost.
 
-        There will be others.
+        New records will get their offsets.
         """
         if self._spans.start > offset:
             self._spans = Spans(offset)
@@ -436,14 +447,13 @@ class RecordsInFlight:
     # --- Dead letters ---
 
     def take_dead_letters(self, ranges: Iterable[Range]) -> list[DeadLetters]:
-        """Return the records in these ranges that were given up and belong into the topic for dead
-        letters.
+        """Return the records in these ranges that must be written to the dead letter topic.
 
-        Each is returned once.
+        Each record is returned only once.
         """
         taken = []
-        for one in ranges:
-            for first, end, delivery in list(self._spans.between(*one)):
+        for range_first, range_end in ranges:
+            for first, end, delivery in list(self._spans.between(range_first, range_end)):
                 if delivery.state is State.ARCHIVING and delivery.member != _TAKEN:
                     taken.append(DeadLetters(first, end, delivery.deliveries, delivery.is_rejected))
                     self._spans.change(
@@ -466,8 +476,9 @@ class RecordsInFlight:
     # --- Storing ---
 
     def snapshot(self, ranges: Collection[Range]) -> Snapshot:
-        """Return what the share coordinator has to store for these ranges, as if everything that
-        members decided counted already.
+        """Return what the share coordinator has to store for these ranges.
+
+        The result includes the acknowledgements that have not taken effect yet.
         """
         spans = self._spans
         start = next(
@@ -482,13 +493,13 @@ class RecordsInFlight:
         reached = start
         for first, end in sorted(ranges):
             for begin, stop, delivery in spans.between(max(first, reached), end):
-                state, count = (
-                    delivery.state if delivery.next_state is None else delivery.next_state,
-                    delivery.deliveries,
-                )
-                if state is State.ACQUIRED:  # It was delivered again since.
+                state = delivery.state if delivery.next_state is None else delivery.next_state
+                count = delivery.deliveries
+                if state is State.ACQUIRED:
+                    # The record was delivered again meanwhile. Locks are not stored, so store the
+                    # state before that delivery.
                     state = State.AVAILABLE
-                    count = count - 1
+                    count -= 1
                 if batches and batches[-1].last + 1 == begin and batches[-1][2:] == (state, count):
                     batches[-1] = batches[-1]._replace(last=stop - 1)
                 else:
@@ -509,6 +520,18 @@ class RecordsInFlight:
         )
         spans.forget_before(start)
         self._available_from = max(self._available_from, spans.start)
+
+
+def _append_range(
+    ranges: list[tuple[Offset, Offset, int]], first: Offset, last: Offset, deliveries: int
+) -> None:
+    """Append a range, or extend the previous one if it is adjacent and has the same count."""
+    if ranges:
+        previous_first, previous_last, previous_deliveries = ranges[-1]
+        if previous_last + 1 == first and previous_deliveries == deliveries:
+            ranges[-1] = (previous_first, last, deliveries)
+            return
+    ranges.append((first, last, deliveries))
 
 
 def _decided(kind: Acknowledgement, rules: Rules, delivery: Delivery) -> Delivery:
@@ -534,22 +557,20 @@ def _done(delivery: Delivery) -> Delivery:
 
 
 def _plain(state: State, delivery: Delivery) -> Delivery:
-    """Return the delivery without a member. The number of deliveries counts when it is stored."""
+    """Return a delivery in `state` that has no member and no lock, but keeps its count."""
     return Delivery(
         state, delivery.deliveries, is_rejected=delivery.is_rejected and state is State.ARCHIVING
     )
 
 
 def _undone(delivery: Delivery) -> Delivery:
-    return (
-        delivery
-        if delivery.next_state is None
-        else delivery._replace(next_state=None, is_rejected=False)
-    )
+    if delivery.next_state is None:
+        return delivery
+    return delivery._replace(next_state=None, is_rejected=False)
 
 
 def runs(first: Offset, last: Offset, kinds: Sequence[int]) -> Iterator[Acknowledged]:
-    """Yield what a member says of a batch.
+    """Split an acknowledgement batch of a request into runs of the same kind.
 
     `kinds` has one entry for all offsets, or one for each. Raises InvalidRequest.
     """

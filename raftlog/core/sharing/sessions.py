@@ -42,7 +42,7 @@ class ShareSession:
             self.new_places.discard(place)
 
     def take_turns(self) -> list[Place]:
-        """Return the partitions, in each epoch another one first."""
+        """Return the partitions, rotated by the epoch, so that each gets its turn to be first."""
         places = list(self.partitions)
         first = self.epoch % len(places) if places else 0
         return places[first:] + places[:first]
@@ -78,8 +78,9 @@ class ShareSessions:
         return session
 
     def advance(self, group: GroupId, member: str, epoch: int) -> ShareSession:
-        """Return the session of a request with `epoch`, which must be the next one or the final
-        one.
+        """Return the session of a request, and advance its epoch.
+
+        `epoch` must be the session's next epoch, or FINAL_EPOCH.
 
         Raises ShareSessionNotFound, InvalidShareSessionEpoch.
         """

@@ -32,7 +32,7 @@ class Spans(Generic[Value]):
     def between(self, first: Offset, end: Offset) -> Iterator[tuple[Offset, Offset, Value]]:
         """Yield the first offset, the end and the value of each entry, from `first` up to `end`.
 
-        Do not change anything meanwhile.
+        The caller must not change the spans while it iterates.
         """
         first = max(first, self.start)
         end = min(end, self.end)
@@ -75,6 +75,7 @@ class Spans(Generic[Value]):
         values = self._values
         new_firsts: list[Offset] = []
         new_values: list[Value] = []
+        # Merge neighbours that get equal values. `before` has the previous entry's value, if any.
         before: tuple[Value, ...] = (values[low - 1],) if low else ()
         for index in range(low, high):
             value = change(values[index])
@@ -115,7 +116,7 @@ class Spans(Generic[Value]):
         self.end = end
 
     def _cut(self, offset: Offset) -> int:
-        """Let an entry begin at `offset`, and return its index."""
+        """Return the index of the entry that begins at `offset`. Split an entry if necessary."""
         if offset >= self.end:
             return len(self._firsts)
         index = bisect_right(self._firsts, offset) - 1

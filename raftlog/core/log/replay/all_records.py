@@ -1,7 +1,7 @@
-"""Every record of a log, in its order: for a state that exists already, or whose records add to
-earlier ones.
+"""Reads every record of a log, in order.
 
-See also `latest_per_key.py`.
+Use it to update a state that exists already, or if records add to earlier ones. Otherwise
+`latest_per_key.py` is faster.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The newest record of each key of a log: what compaction would leave, without waiting for it.
 
-A coordinator's state follows from these records alone, and most of its log is superseded. So only
-the key of each record is found, and only what is left in the end is decoded: about 1 µs a record
-instead of 9 µs. A batch that repeats the keys of an earlier one costs less still; see
-`same_key_batches.py`.
+A coordinator's state depends on these records alone, and most of its log is superseded. So the
+reader extracts only the key of each record, and decodes only the records that are left in the end.
+That takes about 1 µs a record instead of 9 µs. A *repeat*, which is a batch with the same keys as
+an earlier one, costs even less; see `same_key_batches.py`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from raftlog.protocol.compression import decompress_bounded
 from raftlog.protocol.control_records import ControlType, control_type_of
 
 RECORDS_PER_STEP: Final = 256  # This many records are read between two yields, in 0.3 ms at most.
-# A batch when it is decompressed. This is ten times the largest request.
+# The limit for a decompressed batch: ten times the largest request.
 CONTENT_BYTES_MAX: Final = 1 << 30
 
 
@@ -77,21 +77,26 @@ class LatestPerKey:
     def read(
         self, batches: bytes, *, content_bytes_max: int = CONTENT_BYTES_MAX
     ) -> Generator[None]:
-        """Take the log's next whole batches, yielding after every RECORDS_PER_STEP records, and
-        after each decompression.
+        """Read the log's next whole batches.
 
-        Raises CorruptMessage, and MessageTooLarge at a batch that decompresses to more than the
-        limit. The next read may begin with that batch.
+        Yields after every RECORDS_PER_STEP records, and after each decompression.
+
+        Raises:
+            CorruptMessage: A batch is malformed.
+            MessageTooLarge: A batch decompresses to more than the limit. The next call may begin
+                with that batch.
         """
         return self._read(batches, self._repeats, content_bytes_max)
 
     def finish(self) -> Generator[None]:
-        """Read the repeats that were put aside: the log has ended. Raises CorruptMessage."""
+        """Read the skipped repeats, at the end of the log. Raises CorruptMessage."""
         repeated = LatestPerKey()
         yield from repeated._read(self._repeats.last(), None, CONTENT_BYTES_MAX)
         self._repeats = SameKeyBatches()
         for number, (key, found) in enumerate(repeated._records.items(), 1):
-            if self._records[key][0] < found[0]:
+            known_offset, _ = self._records[key]
+            repeated_offset, _ = found
+            if known_offset < repeated_offset:
                 del self._records[key]
                 self._repeated[key] = found
             if number % RECORDS_PER_STEP == 0:
@@ -100,6 +105,8 @@ class LatestPerKey:
     def _read(
         self, batches: bytes, repeats: SameKeyBatches | None, content_bytes_max: int
     ) -> Generator[None]:
+        # This is one long function because a call for each batch or record would slow down the
+        # loading of a coordinator.
         position = 0
         size_bytes = len(batches)
         left = RECORDS_PER_STEP
@@ -108,6 +115,8 @@ class LatestPerKey:
             base_offset, length, attributes, last_offset_delta, record_count = unpack_header(
                 batches, position
             )
+
+            # Skip the repeats that begin here. Only batches without attributes can be repeats.
             if repeats is not None and not attributes:
                 last, position, taken_count = repeats.take(batches, position, records_min=left)
                 if taken_count:
@@ -119,6 +128,8 @@ class LatestPerKey:
                         left += RECORDS_PER_STEP
                         yield
                     continue
+
+            # Find the batch's records: from `at` up to `end` in `content`.
             content = batches
             at = position + HEADER_BYTES
             end = position + PREFIX_BYTES + length
@@ -146,13 +157,16 @@ class LatestPerKey:
                     at = 0
                     end = len(content)
                     yield
+
+            # Store each record under its key.
             unread = record_count
             former = None
             ends: list[int] = []
             try:
                 while unread > 0:
-                    # Nearly all of these numbers have one or two bytes. Reading those here, without
-                    # a call, is much faster.
+                    # A record begins with its length, attributes, timestamp delta, offset delta
+                    # and key length. Nearly all of these zigzag varints have one or two bytes.
+                    # Decoding those here, without a call, is much faster.
                     if (byte := content[at]) < 0x80:
                         record_end = at + 1 + (byte >> 1)
                         at = at + 3
@@ -198,7 +212,8 @@ class LatestPerKey:
                 raise CorruptMessage(
                     f"a record of the batch at offset {base_offset} is malformed"
                 ) from None
-            # A key that came twice is likely to come again.
+
+            # The batch's last key has been seen before, so the batch is likely to be repeated.
             if former is not None and repeats is not None and not attributes and at == end:
                 repeats.learn(batches, start, ends)
             self.seen_count += record_count
@@ -235,6 +250,7 @@ class LatestPerKey:
 
 
 def _opened(records: _Records, producer_id: ProducerId) -> Iterator[KeyedRecord]:
+    """Yield the records with their decoded values. Raises CorruptMessage."""
     for key, (offset, rest) in records.items():
         try:
             value_bytes, at = read_varint(rest, 0)
@@ -242,6 +258,5 @@ def _opened(records: _Records, producer_id: ProducerId) -> Iterator[KeyedRecord]
                 raise IndexError
         except IndexError:
             raise CorruptMessage(f"the record at offset {offset} is malformed") from None
-        yield KeyedRecord(
-            offset, key, None if value_bytes < 0 else rest[at : at + value_bytes], producer_id
-        )
+        value = None if value_bytes < 0 else rest[at : at + value_bytes]
+        yield KeyedRecord(offset, key, value, producer_id)

@@ -1,9 +1,8 @@
-"""Recognizes a batch that has the same keys as an earlier one, without looking at each of its
-records.
+"""Recognizes a *repeat*: a batch that has the same keys as an earlier one.
 
 A consumer commits the same partitions again and again, so most batches of a coordinator's log
-differ from an earlier one only in their values. One call of `struct` takes everything else out of a
-batch, and one look into a dictionary compares it.
+differ from an earlier one only in their values. One call of `struct` extracts everything but the
+values from a batch, and one dictionary lookup compares it. No code runs for each record.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from typing import Final, TypeAlias
 
 from raftlog.protocol.batches import HEADER_BYTES
 
-# The size of all batches that are remembered. A log whose batches never repeat ends here.
+# The total size of the learned batches. This bounds the memory for a log that has no repeats.
 LEARNED_BYTES_MAX: Final = 1024 * 1024
 RUN_BATCHES_MIN: Final = 4  # After this many batches of one shape, more are likely to follow.
 # The head of a batch is its length, its attributes, its number of records, and the sizes at the
@@ -25,16 +24,19 @@ _LENGTH_AND_ATTRIBUTES: Final = (8, 9, 10, 11, 21, 22)  # The positions of their
 # The outline of a batch is its number of records, and its records without their values and headers.
 _OUTLINE_START: Final = HEADER_BYTES - 4
 
-# A shape says how to take a batch's outline. It also has the batch's size, its number of records,
-# the positions that `learn` got, counted from the batch's start, and the last repeat of each
-# outline (or no bytes).
+# A shape describes batches with the same head. Its fields are:
+# - the layout that extracts the outline of a batch,
+# - the size of a batch,
+# - its number of records,
+# - the positions that `learn` got, relative to the start of the batch,
+# - the last repeat of each outline, or b"" if there was none yet.
 _Shape: TypeAlias = tuple[struct.Struct, int, int, list[int], dict[bytes, bytes]]
 
 
 class SameKeyBatches:
     """Keeps the last repeat of each batch that it has learned.
 
-    Earlier repeats are overwritten, key by key.
+    A repeat supersedes all records of the earlier repeats, so only the last one has to be read.
 
     An outline has the size of each record and of each key. So a batch with a known outline has its
     keys in the same places.
@@ -55,11 +57,9 @@ class SameKeyBatches:
         head = _HEAD.unpack_from(batches, start)
         places = [end - start for end in ends]
         if head not in self._shapes:
-            fields = (
-                "%ds%dx"
-                * (len(ends) // 2)
-                % tuple(end - begin for begin, end in pairwise((_OUTLINE_START, *places)))
-            )
+            # For each record, take the bytes up to the end of its key, and skip the rest.
+            sizes = tuple(end - begin for begin, end in pairwise((_OUTLINE_START, *places)))
+            fields = ("%ds%dx" * (len(ends) // 2)) % sizes
             self._shapes[head] = (
                 struct.Struct(f"{_OUTLINE_START}x{fields}"),
                 places[-1],
@@ -72,8 +72,9 @@ class SameKeyBatches:
             repeats.setdefault(b"".join(layout.unpack_from(batches, start)), b"")
 
     def take(self, batches: bytes, position: int, *, records_min: int) -> tuple[bytes, int, int]:
-        """Take repeats from `position` on, until they have `records_min` records or another batch
-        comes.
+        """Take the repeats from `position` on.
+
+        Stop when they have `records_min` records, or at a batch that is not a repeat.
 
         Return the last batch that was taken, the position after it, and the number of records.
         """
@@ -83,23 +84,24 @@ class SameKeyBatches:
         previous = None
         same_count = 0
         try:
-            while (
-                count < records_min
-                and (shape := shapes.get(_HEAD.unpack_from(batches, position))) is not None
-            ):
-                layout, size_bytes, record_count, _, repeats = shape
-                if (outline := b"".join(layout.unpack_from(batches, position))) not in repeats:
+            while count < records_min:
+                shape = shapes.get(_HEAD.unpack_from(batches, position))
+                if shape is None:
                     break
-                previous, same_count = shape, same_count + 1 if shape is previous else 1
+                layout, size_bytes, record_count, _, repeats = shape
+                outline = b"".join(layout.unpack_from(batches, position))
+                if outline not in repeats:
+                    break
+                same_count = same_count + 1 if shape is previous else 1
+                previous = shape
                 if same_count == RUN_BATCHES_MIN and record_count == 1:
                     batch, record_count = _take_run(
                         batches, position, shape, count_max=records_min - count
                     )
                     position += record_count * size_bytes
                 else:
-                    repeats[outline] = batch = batches[
-                        position : (position := position + size_bytes)
-                    ]
+                    repeats[outline] = batch = batches[position : position + size_bytes]
+                    position += size_bytes
                 count += record_count
         except struct.error:
             pass  # No whole batch is left.
@@ -108,7 +110,7 @@ class SameKeyBatches:
     def last(self) -> bytes:
         """Return the last repeats, in the order of the log.
 
-        A batch begins with its offset, so its bytes have that order.
+        A batch begins with its big-endian offset, so sorting the bytes sorts by offset.
         """
         return b"".join(
             sorted(batch for *_, repeats in self._shapes.values() for batch in repeats.values())
@@ -124,6 +126,8 @@ def _take_run(batches: bytes, start: int, shape: _Shape, *, count_max: int) -> t
     """
     layout, size_bytes, _, _, repeats = shape
     count = min(count_max, (len(batches) - start) // size_bytes)
+    # End the run before the first batch with another length or other attributes. A column has the
+    # byte at one position of each batch.
     for place in _LENGTH_AND_ATTRIBUTES:
         column = batches[start + place : start + count * size_bytes : size_bytes]
         if column != column[:1] * count:
