@@ -1,8 +1,12 @@
-"""The copy of a partition that is not tiered, below `raftlog/copies/TOPIC-ID/PARTITION/`.
+"""The backup of a partition that is not tiered, below `raftlog/copies/TOPIC-ID/PARTITION/`.
 
-A copy has pieces and heads, each named by its stamp. A piece has the three objects of a remote
-segment, but its indexes know only the producers and transactions of its own batches. A head names
-the pieces that make up the log. No object is ever replaced: the head with the highest stamp counts.
+A backup consists of pieces and heads, each named by its stamp:
+
+- A *piece* holds a range of batches. It has the three objects of a remote segment, but its indexes
+  know only the producers and transactions of its own batches.
+- A *head* lists the pieces that make up the log.
+
+No object is ever overwritten. The head with the highest stamp is the current one.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ BACKUPS: Final = "raftlog/copies/"
 HEAD: Final = ".head"
 VERSION: Final = 1
 MERGED_PIECES_MIN: Final = 16
-# A piece is uploaded again only as a part of one that is so many times as large.
+# A piece is merged, and so uploaded again, only into a piece that is this many times as large.
 MERGED_GROWTH_MIN: Final = 8
 
 _SUFFIXES: Final = "|".join(map(re.escape, (HEAD, LOG, INDEXES, MANIFEST)))
@@ -38,8 +42,10 @@ _KEY: Final = re.compile(
 
 
 class Stamp(NamedTuple):
-    """When an object was written: under which owner of the archive, by which leader, and in which
-    order.
+    """The position of an object in the order of all writes to a backup.
+
+    Stamps sort by the generation of the archive's owner, then by the leader epoch, then by a
+    counter.
     """
 
     generation: int
@@ -48,7 +54,7 @@ class Stamp(NamedTuple):
 
 
 Listing: TypeAlias = Mapping[tuple[Stamp, str], int]
-"""The sizes of the objects of one copy, by their stamps and suffixes."""
+"""The sizes of the objects of one backup, by their stamps and suffixes."""
 
 
 class Piece(Struct, frozen=True, array_like=True, gc=False):
@@ -81,9 +87,9 @@ class Head(Struct, frozen=True, kw_only=True):
     end_offset: StoredOffset
     epochs: tuple[tuple[LeaderEpoch, Offset], ...]  # Each leader epoch with its first offset.
     pieces: tuple[Piece, ...]  # In order, without overlap.
-    complete_ms: int  # It has all that was below the high watermark at this time. 0: unknown.
-    cut_ms: int  # It has nothing that was written after this time.
-    renewed_ms: int  # When the log was last copied from its start.
+    complete_ms: int  # It has all records that were committed at this time. 0: unknown.
+    cut_ms: int  # It has no record that was written after this time.
+    renewed_ms: int  # When the log was last backed up from its start.
     strays: tuple[Stray, ...] = ()
 
     @property
@@ -105,37 +111,30 @@ class Head(Struct, frozen=True, kw_only=True):
         return head
 
     def missing(self, listing: Listing) -> Piece | None:
-        """Return the first piece that can't be read, because an object is missing or has another
-        size.
-        """
-        return next(
-            (
-                one
-                for one in self.pieces
-                if listing.get((one.stamp, LOG)) != one.size_bytes
-                or not listing.get((one.stamp, MANIFEST))
-            ),
-            None,
-        )
+        """Return the first piece that lacks an object or has the wrong size, or None."""
+        for piece in self.pieces:
+            has_log = listing.get((piece.stamp, LOG)) == piece.size_bytes
+            if not has_log or not listing.get((piece.stamp, MANIFEST)):
+                return piece
+        return None
 
     def named(self) -> Iterator[Stamp]:
-        """Yield the stamps of all objects that must stay as long as this head counts."""
+        """Yield the stamps of all objects that must be kept as long as this head is in use."""
         yield self.stamp
         for pieces in (self.pieces, *(stray.pieces for stray in self.strays)):
             yield from (piece.stamp for piece in pieces)
 
     def is_part_of(self, epochs: EpochCache, *, start_offset: Offset, end_offset: Offset) -> bool:
-        """Return True if a log has, or has deleted, all records of this copy.
-
-        Logs that agree on one record agree on all before it.
-        """
+        """Return True if a log has, or has deleted, all records of this backup."""
         if self.end_offset > end_offset:
             return False
-        return (
-            self.end_offset <= start_offset
-            or not self.pieces
-            or (bool(self.epochs) and epochs.epoch_at(self.end_offset - 1) == self.epochs[-1][0])
-        )
+        if self.end_offset <= start_offset or not self.pieces:
+            return True
+        if not self.epochs:
+            return False
+        # Logs that agree on one record agree on all before it, so compare only the last record.
+        last_epoch, _ = self.epochs[-1]
+        return epochs.epoch_at(self.end_offset - 1) == last_epoch
 
 
 def backup_folder(name: ArchiveName) -> str:
@@ -144,22 +143,21 @@ def backup_folder(name: ArchiveName) -> str:
 
 def backup_key(name: ArchiveName, stamp: Stamp) -> str:
     """Return the key of a head or a piece, without its suffix."""
-    return f"{backup_folder(name)}{stamp.generation:010d}-{stamp.leader_epoch:010d}-{stamp.counter:020d}"
+    file_name = f"{stamp.generation:010d}-{stamp.leader_epoch:010d}-{stamp.counter:020d}"
+    return backup_folder(name) + file_name
 
 
 def parse_key(key: str) -> tuple[ArchiveName, Stamp, str] | None:
-    """Return the partition, the stamp and the suffix of an object, or None if it is not part of a
-    copy.
-    """
+    """Return the partition, the stamp and the suffix of a backup's object, or None for others."""
     match = _KEY.fullmatch(key)
-    topic = None if match is None else topic_of(match[1])
-    if match is None or topic is None:
+    if match is None:
         return None
-    return (
-        ArchiveName(*topic, int(match[2])),
-        Stamp(int(match[3]), int(match[4]), int(match[5])),
-        match[6],
-    )
+    folder, partition, generation, leader_epoch, counter, suffix = match.groups()
+    topic = topic_of(folder)
+    if topic is None:
+        return None
+    stamp = Stamp(int(generation), int(leader_epoch), int(counter))
+    return ArchiveName(*topic, int(partition)), stamp, suffix
 
 
 def head_stamps(listing: Listing) -> list[Stamp]:
@@ -168,9 +166,9 @@ def head_stamps(listing: Listing) -> list[Stamp]:
 
 
 def unmerged_count(pieces: Sequence[Piece], *, size_bytes_max: int) -> int:
-    """Return how many pieces stay when the next one is added.
+    """Return how many of the first pieces are kept when the next piece is added.
 
-    That one replaces the others, so that small pieces do not pile up.
+    The new piece replaces the remaining ones, so that small pieces do not pile up.
     """
     count = len(pieces)
     size_bytes = 0

@@ -31,8 +31,9 @@ _UINT32: Final = struct.Struct(">I")
 
 
 class Position(NamedTuple):
-    """How far a partition of the topic was read, and the leader epoch and the CRC of the last
-    record's batch.
+    """How far a partition of the topic was read.
+
+    `epoch` and `crc` are those of the batch that has the last record read.
     """
 
     offset: Offset = 0
@@ -61,7 +62,10 @@ class Catalog:
         self.partitions: dict[ArchiveName, RemotePartition] = {}
 
     def of(self, name: ArchiveName) -> RemotePartition:
-        """Return the segments of a partition. An empty result may not get later ones."""
+        """Return the segments of a partition.
+
+        For an unknown partition, the result is a temporary object that sees no later segments.
+        """
         return self.partitions.get(name) or RemotePartition(name)
 
     @property
@@ -80,23 +84,21 @@ class Catalog:
             if header.end_offset < self.positions.get(index, Position()).offset:
                 continue
             for record in () if header.is_control else iterate_records(batch):
-                if (
-                    record.offset >= self.positions.get(index, Position()).offset
-                    and record.value is not None
-                ):
-                    try:
-                        self.replay(decode(record.value))
-                    except ValueError as error:
-                        ignored(record.offset, error)
-                    self.positions[index] = Position(
-                        record.offset + 1, header.leader_epoch, header.crc
-                    )
-                    if (record.offset + 1) % RECORDS_PER_SLICE == 0:
-                        yield
+                next_offset = self.positions.get(index, Position()).offset
+                if record.offset < next_offset or record.value is None:
+                    continue
+                try:
+                    self.replay(decode(record.value))
+                except ValueError as error:
+                    ignored(record.offset, error)
+                # Advance after each record, because the caller may stop at the next yield.
+                self.positions[index] = Position(record.offset + 1, header.leader_epoch, header.crc)
+                if (record.offset + 1) % RECORDS_PER_SLICE == 0:
+                    yield
             self.positions[index] = Position(header.end_offset, header.leader_epoch, header.crc)
 
     def replay(self, record: RemoteRecord) -> None:
-        """Apply a committed record. Raises ValueError if it makes no sense."""
+        """Apply a committed record. Raises ValueError if it is invalid."""
         if isinstance(record, SegmentAdded):
             if (
                 not 0 <= record.start_offset <= record.last_offset
@@ -142,7 +144,10 @@ class Catalog:
 
     @classmethod
     def from_snapshot(cls, content: Buffer) -> Generator[None, None, Catalog]:
-        """Works in slices. Raises ValueError if the snapshot is damaged or has another version."""
+        """Read a snapshot. Works in slices.
+
+        Raises ValueError if the snapshot is damaged or has another version.
+        """
         view = memoryview(content)[: -_UINT32.size]
         if (
             len(view) <= _UINT32.size
@@ -166,10 +171,9 @@ class Catalog:
             chunk = msgspec.msgpack.decode(encoded, type=_Chunk)
             partition = catalog._known(chunk.name)
             partition.deleted_ends |= chunk.deleted_ends
-            for segment, state in (
-                *((segment, SegmentState.COPY_FINISHED) for segment in chunk.finished),
-                *chunk.unfinished,
-            ):
+            for segment in chunk.finished:
+                partition.add(segment, SegmentState.COPY_FINISHED)
+            for segment, state in chunk.unfinished:
                 partition.add(segment, state)
             yield
         return catalog
@@ -181,5 +185,7 @@ def _encode(item: _Head | _Chunk) -> bytes:
 
 
 def _read(view: memoryview, position: int) -> tuple[memoryview, int]:
-    end = position + _UINT32.size + _UINT32.unpack_from(view, position)[0]
+    """Return the chunk at `position`, and the position after it."""
+    (size_bytes,) = _UINT32.unpack_from(view, position)
+    end = position + _UINT32.size + size_bytes
     return view[position + _UINT32.size : end], end

@@ -1,8 +1,7 @@
-"""The frame of raftlog's own objects in an archive: `RLAR`, a version byte, the content, and a
-big-endian CRC-32C of all that.
+"""The frame around raftlog's own objects in an archive.
 
-The frame is the same in every version, so that a damaged object and one of a newer release can be
-told apart.
+An object has `RLAR`, a version byte, the content, and a big-endian CRC-32C of all that. The frame
+is the same in every version, so that a damaged object can be told from one of a newer release.
 """
 
 from __future__ import annotations
@@ -26,10 +25,11 @@ _Value = TypeVar("_Value")
 
 
 class NewerFormat(StoreError):
-    """An object is whole, but has a version that this release does not know."""
+    """An object is intact, but has a version that this release does not know."""
 
 
 def seal(content: Buffer, *, version: int) -> bytes:
+    """Return the content in its frame."""
     framed = MAGIC + bytes((version,)) + content
     return framed + _CHECKSUM.pack(crc32c(framed))
 

@@ -1,4 +1,4 @@
-"""The file in which a broker says at a clean stop whether the archive has all its records.
+"""The file in which a broker notes at a clean stop whether the archive has all its records.
 
 It is JSON with a version. Only `raftlog up` and `raftlog down` read it, and it may be deleted.
 """

@@ -1,8 +1,12 @@
 """Decides which small remote segments of a partition are merged into one.
 
-A quiet partition adds a segment in each interval, and every broker keeps each segment in memory.
-So adjacent small segments are merged once no further one fits them. The merged segment is an
-ordinary one. It overlaps its sources until they are deleted, as segments do after a failover.
+A quiet partition adds a segment in each upload interval, and every broker keeps the description of
+each segment in memory. So a run of adjacent small segments is merged as soon as the next segment
+does not fit into it.
+
+A merge has two steps: first the merged segment is uploaded, then its sources are deleted. So the
+archive has all records at all times. The merged segment is an ordinary remote segment. It overlaps
+its sources until they are deleted, as segments do after a failover.
 """
 
 from __future__ import annotations
@@ -51,8 +55,9 @@ class Limits:
 class Step:
     """What to do next.
 
-    Without `sources`, there is nothing to do. With only `sources`, they are to be merged. With
-    `merged`, too, that segment has all their records, and they are to be deleted.
+    - Without `sources`, there is nothing to do.
+    - With `sources` but without `merged`, the sources are to be merged.
+    - With both, `merged` has all records of the sources, and the sources are to be deleted.
     """
 
     settled_offset: Offset  # The next search may begin here.
@@ -63,8 +68,9 @@ class Step:
 class _Run:
     """Adjacent segments that fit into one. `before` is the segment before them.
 
-    Their records were written after the upload of that one, which tells the span of the run. So
-    the first segment of a partition is never merged, and can't grow until it never expires.
+    The run's records were written after the upload of `before`, so its time span is measured from
+    there. The first segment of a partition has no segment before it, and is never merged. Otherwise
+    it could keep growing, and would never expire.
     """
 
     def __init__(self, before: RemoteSegment) -> None:
@@ -133,7 +139,7 @@ def is_merged(segment_id: bytes) -> bool:
 
 
 def sources_of(merged: RemoteSegment, remote: RemotePartition) -> list[RemoteSegment]:
-    """Return the finished segments that a merged one makes needless, in the order of their offsets."""
+    """Return the finished segments that a merged one replaces, in the order of their offsets."""
     if not is_merged(merged.id):
         return []
     first = bisect_left(remote.finished, merged.start_offset, key=_START)
@@ -153,7 +159,7 @@ def contains(merged: RemoteSegment, segment: RemoteSegment) -> bool:
 
 
 def merged_segment(sources: Sequence[RemoteSegment], *, random_bytes: bytes) -> RemoteSegment:
-    """Describe the segment with the batches of adjacent ones.
+    """Return the description of the segment that merges these adjacent ones.
 
     `random_bytes` has 16 random bytes.
     """

@@ -1,7 +1,8 @@
-"""What the keeper asks the brokers while it records a moment, and what they answer.
+"""The messages between the archive coordinator and the brokers while a moment is recorded.
 
-Both travel in DescribeConfigs, like the broker's reports to the doctor. The question is the name of
-a config. The answer is MessagePack in Base64, divided over as many values as it needs.
+They travel in DescribeConfigs, like a broker's reports to `raftlog doctor`. The `Question` is
+encoded as the name of a config. The `Answer` is MessagePack in Base64, split over as many values as
+it needs.
 """
 
 from __future__ import annotations
@@ -29,16 +30,16 @@ class Step(enum.Enum):
     RESUME = "resume"  # Note the ends of the schemas, let commits continue, and begin to upload.
     COLLECT = "collect"  # Return the cuts, once the archive has their records.
     CANCEL = "cancel"
-    REQUEST = "request"  # To the keeper: record a moment now, if anything has changed.
-    OUTCOME = "outcome"  # To the keeper: say what has become of a request.
+    REQUEST = "request"  # To the coordinator: record a moment now, if anything has changed.
+    OUTCOME = "outcome"  # To the coordinator: report the result of a REQUEST.
 
 
 class Question(Struct, frozen=True, omit_defaults=True):
     step: Step
     moment: MomentId | None = None  # The one that is being recorded. With LOOK: the newest one.
     oldest: MomentId | None = None  # Only with LOOK.
-    look_number: int = 0  # Only with OUTCOME: the answer to the request.
-    metadata_offset: Offset = 0  # Only with COLLECT: that of the moment's metadata.
+    look_number: int = 0  # Only with OUTCOME: the number from the answer to REQUEST.
+    metadata_offset: Offset = 0  # Only with COLLECT: the offset of the moment's metadata.
 
     def encode(self) -> str:
         return MOMENT_CONFIG_PREFIX + msgspec.json.encode(self).decode()
@@ -58,7 +59,7 @@ class Answer(Struct, frozen=True, kw_only=True, omit_defaults=True):
     obstacle: str = ""  # Why this moment can't be completed.
     holder: str = ""  # To COLLECT and OUTCOME: what the broker is still waiting for.
     cuts: list[Cut] = []
-    look_number: int = 0  # To REQUEST: the keeper's next look, which serves it.
+    look_number: int = 0  # To REQUEST: the coordinator's next LOOK, which will serve the request.
 
     def encode(self) -> list[str]:
         text = base64.b64encode(msgspec.msgpack.encode(self)).decode()

@@ -1,9 +1,16 @@
 """The moments that a restore can return to, below `raftlog/moments/`.
 
-A moment has the cluster's metadata, and one cut for each partition. Whatever refers to records or
-removes them was read before the ends of the records, so it is never ahead of them. A moment is
-written only when the archive has all of its records, and none of them leaves the archive before the
-moment does. `broker/archive/recorder.py` has the steps.
+A *moment* is a consistent recovery point of the whole cluster. It has the cluster's metadata, and
+a *cut* for each partition: the range of offsets that the partition had.
+
+Two rules keep a moment consistent and restorable:
+
+- Everything that refers to records or removes them, such as committed offsets, is read before the
+  end offsets of the records. So it is never ahead of the records.
+- A moment is written only when the archive has all of its records, and none of those is deleted
+  from the archive before the moment is.
+
+`moment_steps.py` lists the steps of a recording.
 """
 
 from __future__ import annotations
@@ -29,14 +36,14 @@ _KEY: Final = re.compile(re.escape(MOMENTS) + "([0-9]{10})-([0-9]{20})-([0-9]{15
 
 
 class MomentId(NamedTuple):
-    """Names a moment.
+    """The id of a moment.
 
-    The owner's generation and the number order the moments, so a wrong clock can't.
+    Moments sort by the owner's generation and their number, so a wrong clock can't reorder them.
     """
 
     generation: int
     number: int
-    time_ms: int  # When the recording began, by the keeper's clock.
+    time_ms: int  # When the recording began, by the archive coordinator's clock.
 
     @property
     def key(self) -> str:
@@ -51,9 +58,9 @@ class Cut(Struct, frozen=True, array_like=True, gc=False):
     start_offset: StoredOffset
     end_offset: StoredOffset
     epochs: tuple[tuple[LeaderEpoch, Offset], ...]  # Each leader epoch with its first offset.
-    head: Stamp | None  # The newest head of its copy, if it has one.
+    head: Stamp | None  # The newest head of its backup, if it has one.
     is_copied: bool  # That head has its records, and no later record has compacted them.
-    is_tiered: bool  # Remote segments have the records that the copy lacks.
+    is_tiered: bool  # Remote segments have the records that the backup lacks.
 
     @property
     def is_archived(self) -> bool:
@@ -62,7 +69,7 @@ class Cut(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Moment(Struct, frozen=True, kw_only=True):
-    """Only a partition that is excluded from the archive may lack a cut."""
+    """A recovery point. Only a partition that is excluded from the archive may lack a cut."""
 
     id: MomentId
     metadata_offset: Offset
@@ -94,7 +101,7 @@ def parse_key(key: str) -> MomentId | None:
 def has_moments(image: MetadataImage) -> bool:
     """Return True if all brokers record moments.
 
-    One of an earlier release would delete what they need.
+    A broker of an earlier release would delete objects that moments need.
     """
     brokers = image.brokers.values()
     return bool(brokers) and all(MOMENTS_FEATURE in broker.features for broker in brokers)
@@ -103,7 +110,7 @@ def has_moments(image: MetadataImage) -> bool:
 def in_time_order(moments: Sequence[MomentId]) -> list[MomentId]:
     """Return the moments whose time is not before that of an earlier one.
 
-    The time of another one can't be relied on: it may have been recorded much later than it says.
+    The time of any other moment is unreliable: it may have been recorded much later than it says.
     """
     found: list[MomentId] = []
     for moment in moments:
@@ -113,7 +120,7 @@ def in_time_order(moments: Sequence[MomentId]) -> list[MomentId]:
 
 
 def moments_up_to(moments: Sequence[MomentId], time_ms: int) -> list[MomentId]:
-    """Return the moments that are known to be no later than a time, and those with exactly it."""
+    """Return the moments at exactly `time_ms`, and those that are known to be earlier."""
     reliable = set(in_time_order(moments))
     return [
         moment
@@ -125,12 +132,12 @@ def moments_up_to(moments: Sequence[MomentId], time_ms: int) -> list[MomentId]:
 def moments_before(
     moments: Sequence[MomentId], time_ms: int, *, now_ms: int | None = None
 ) -> list[MomentId]:
-    """Return the oldest moments, as far as no restore to `time_ms` or a later time needs them.
+    """Return the oldest moments that no restore to `time_ms` or a later time needs.
 
-    That is never the newest one.
+    The result never has the newest moment.
 
-    A moment with a time after `now_ms`, or before that of an earlier one, was recorded by a wrong
-    clock. It goes when a later one is old enough.
+    A moment whose time is after `now_ms`, or before that of an earlier moment, was recorded with a
+    wrong clock. It is returned once a later moment is old enough.
     """
     past = [moment for moment in moments if now_ms is None or moment.time_ms <= now_ms]
     old = [moment for moment in in_time_order(past) if moment.time_ms <= time_ms]

@@ -1,10 +1,12 @@
-"""The three objects of a remote segment, in the layout of Aiven's tiered storage plugin for Apache
-Kafka.
+"""The three objects of a remote segment, in the layout of Aiven's tiered storage plugin.
 
-`.log` has the batches unchanged, `.indexes` has five indexes one after the other, and
-`.rsm-manifest` is JSON that says where each index is. The manifest is written last and deleted
-first. The plugin does not read its field `remoteLogSegmentMetadata`, so raftlog keeps its checksums
-and the owner's generation there.
+- `.log` has the batches, unchanged.
+- `.indexes` has five indexes, one after the other.
+- `.rsm-manifest` is JSON that says where each index is.
+
+The manifest is written last and deleted first, so a segment with a manifest is complete. The plugin
+does not read the manifest's field `remoteLogSegmentMetadata`, so raftlog keeps its checksums and
+the owner's generation there.
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ PLUGIN_CHUNK_BYTES: Final = 4 * 2**20  # The unit in which the plugin reads.
 OFFSET_ENTRY: Final = struct.Struct(">II")  # The entries of Kafka's index files.
 TIME_ENTRY: Final = struct.Struct(">qI")
 ABORTED_ENTRY: Final = struct.Struct(">hqqqq")
+_MARKER_OFFSET: Final = 3  # The position of this field in an ABORTED_ENTRY.
 
 _CRC_END: Final = b'%08x"}}'
 _CRC_END_BYTES: Final = len(_CRC_END % 0)
@@ -54,12 +57,16 @@ def topic_folder(topic: TopicName, topic_id: TopicId) -> str:
 def topic_of(key: str) -> tuple[TopicName, TopicId] | None:
     """Return the topic in whose folder an object is, or None."""
     match = _FOLDER.match(key)
-    return None if match is None else (match[1], parse_uuid(match[2]))
+    if match is None:
+        return None
+    topic, topic_id = match.groups()
+    return topic, parse_uuid(topic_id)
 
 
 def key_of(name: ArchiveName, segment: RemoteSegment) -> str:
     """Return the key of a segment's objects, without their suffix."""
-    return f"{topic_folder(name.topic, name.topic_id)}{name.partition}/{segment.start_offset:020d}-{format_uuid(UUID(bytes=segment.id))}"
+    folder = f"{topic_folder(name.topic, name.topic_id)}{name.partition}"
+    return f"{folder}/{segment.start_offset:020d}-{format_uuid(UUID(bytes=segment.id))}"
 
 
 class Checksums(Struct, frozen=True, rename="camel"):
@@ -142,11 +149,11 @@ class Manifest(Struct, frozen=True, rename="camel", omit_defaults=True):
             raise ValueError(
                 "Kafka's plugin has compressed or encrypted its segment, which raftlog can't read"
             )
-        # Damage may hide one of the two fields, and must not make it look like Kafka's.
+        # Kafka's manifests have no checksum. Test two fields, so that damage to one of them does
+        # not make a manifest of raftlog look like Kafka's.
         own = manifest.remote_log_segment_metadata
-        if (own.raftlog_crc is not None or own.raftlog_generation is not None) and _sealed(
-            content
-        ) != content:
+        is_of_raftlog = own.raftlog_crc is not None or own.raftlog_generation is not None
+        if is_of_raftlog and _sealed(content) != content:
             raise ValueError("its checksum is wrong")
         return manifest
 
@@ -167,27 +174,21 @@ class Manifest(Struct, frozen=True, rename="camel", omit_defaults=True):
     def described(self) -> tuple[ArchiveName, RemoteSegment]:
         """Return the segment as `__remote_log_metadata` has it. Raises ValueError."""
         found = self.remote_log_segment_metadata
-        partition, segment_id = (
-            found.remote_log_segment_id.topic_id_partition,
-            parse_uuid(found.remote_log_segment_id.id).bytes,
-        )
+        partition = found.remote_log_segment_id.topic_id_partition
+        segment_id = parse_uuid(found.remote_log_segment_id.id).bytes
         name = ArchiveName(
             partition.topic_partition.topic,
             parse_uuid(partition.topic_id),
             partition.topic_partition.partition,
         )
-        size_bytes, epochs = (
-            self.chunk_index.original_file_size,
-            tuple(sorted(found.segment_leader_epochs.items())),
-        )
-        offsets = (found.start_offset, found.end_offset + 1)
         return name, RemoteSegment(
-            segment_id,
-            *offsets,
-            size_bytes,
-            found.max_timestamp_ms,
-            found.event_timestamp_ms,
-            epochs,
+            id=segment_id,
+            start_offset=found.start_offset,
+            end_offset=found.end_offset + 1,
+            size_bytes=self.chunk_index.original_file_size,
+            max_timestamp_ms=found.max_timestamp_ms,
+            started_ms=found.event_timestamp_ms,
+            epochs=tuple(sorted(found.segment_leader_epochs.items())),
         )
 
 
@@ -226,11 +227,10 @@ class Indexes(NamedTuple):
             relative_offset,
             key=lambda place: OFFSET_ENTRY.unpack_from(self.offsets, place * OFFSET_ENTRY.size)[0],
         )
-        return (
-            int(OFFSET_ENTRY.unpack_from(self.offsets, (after - 1) * OFFSET_ENTRY.size)[1])
-            if after
-            else 0
-        )
+        if not after:
+            return 0
+        _, position = OFFSET_ENTRY.unpack_from(self.offsets, (after - 1) * OFFSET_ENTRY.size)
+        return int(position)
 
     def relative_offset_for(self, timestamp_ms: int) -> int:
         """Return the offset from which to search for the first record at or after a time."""
@@ -240,11 +240,10 @@ class Indexes(NamedTuple):
             timestamp_ms,
             key=lambda place: TIME_ENTRY.unpack_from(self.times, place * TIME_ENTRY.size)[0],
         )
-        return (
-            int(TIME_ENTRY.unpack_from(self.times, (before - 1) * TIME_ENTRY.size)[1])
-            if before
-            else 0
-        )
+        if not before:
+            return 0
+        _, relative_offset = TIME_ENTRY.unpack_from(self.times, (before - 1) * TIME_ENTRY.size)
+        return int(relative_offset)
 
     def aborted_from(self, offset: Offset) -> Iterator[AbortedTransaction]:
         """Yield the aborted transactions whose markers are at or after `offset`."""
@@ -252,7 +251,7 @@ class Indexes(NamedTuple):
         first = bisect_left(
             range(len(self.aborted) // size),
             offset,
-            key=lambda place: ABORTED_ENTRY.unpack_from(self.aborted, place * size)[3],
+            key=lambda place: ABORTED_ENTRY.unpack_from(self.aborted, place * size)[_MARKER_OFFSET],
         )
         return (
             AbortedTransaction(*entry[1:])
@@ -281,28 +280,27 @@ def encode_objects(
         position += len(index)
     partition = _Partition(format_uuid(name.topic_id), _TopicPartition(name.topic, name.partition))
     description = _Description(
-        _SegmentId(partition, format_uuid(UUID(bytes=segment.id))),
-        segment.start_offset,
-        segment.end_offset - 1,
-        segment.max_timestamp_ms,
-        broker_id,
-        segment.started_ms,
-        dict(segment.epochs),
-        Checksums(crc32c(content), blocks),
-        generation,
-        f"{0:08x}",
+        remote_log_segment_id=_SegmentId(partition, format_uuid(UUID(bytes=segment.id))),
+        start_offset=segment.start_offset,
+        end_offset=segment.end_offset - 1,
+        max_timestamp_ms=segment.max_timestamp_ms,
+        broker_id=broker_id,
+        event_timestamp_ms=segment.started_ms,
+        segment_leader_epochs=dict(segment.epochs),
+        raftlog_checksums=Checksums(crc32c(content), blocks),
+        raftlog_generation=generation,
+        raftlog_crc=f"{0:08x}",  # `_sealed` fills it in.
     )
     last_chunk_bytes = (segment.size_bytes - 1) % PLUGIN_CHUNK_BYTES + 1
     chunks = _Chunks(
         "fixed", PLUGIN_CHUNK_BYTES, segment.size_bytes, PLUGIN_CHUNK_BYTES, last_chunk_bytes
     )
-    where = _Ranges(
-        ranges[0], ranges[1], ranges[2], ranges[3], ranges[4] if len(indexes.aborted) else None
-    )
+    offsets, times, producers, epochs, aborted = ranges
+    where = _Ranges(offsets, times, producers, epochs, aborted if len(indexes.aborted) else None)
     return content, _sealed(msgspec.json.encode(Manifest("1", chunks, where, False, description)))
 
 
 def _sealed(manifest: Buffer) -> bytes:
-    """Return a manifest with the right value of its last field."""
+    """Return the manifest with the correct checksum in its last field."""
     start = bytes(manifest[:-_CRC_END_BYTES])
     return start + _CRC_END % crc32c(start)

@@ -1,10 +1,16 @@
-"""Who owns an archive: a chain of numbered links below `raftlog/owners/`, and their tokens in the
-owner's metadata log.
+"""Decides which cluster owns an archive.
 
-A link is made by a conditional create, so each number has one winner. Its maker first commits the
-link's random token to its metadata log. A cluster owns the archive if it has the token of the
-newest link. A copy of its directories lacks the tokens of later links. Link 0 is never deleted. A
-place without it is no archive, whatever was written there while a drive was not mounted.
+Ownership is a chain of numbered *links* below `raftlog/owners/`. Each link has a random *token*.
+Invariant: a cluster owns the archive only if its metadata log has the token of the newest link.
+
+A cluster adds a link in two steps:
+
+1. It commits the token to its metadata log.
+2. It writes the link with a conditional create, so each number has one winner.
+
+A clone of the cluster's directories lacks the tokens of later links, so it can't pass for the
+owner. Link 0 is never deleted. A location without link 0 is not an archive, whatever was written
+there while a drive was not mounted.
 """
 
 from __future__ import annotations
@@ -54,12 +60,14 @@ class Token(NamedTuple):
 
     generation: int
     number: int
-    chance: str
+    chance: str  # A random nonce. The name is part of the stored format.
 
     @property
     def config_name(self) -> str:
-        """Each token has a name of its own, so that a late request of a former keeper replaces
-        none.
+        """The name of the token's config.
+
+        Each token has its own name, so that a late request of a former archive coordinator can't
+        overwrite a newer token.
         """
         return f"{CLAIM_CONFIG_PREFIX}{self.generation}.{self.number}.{self.chance}"
 
@@ -69,9 +77,9 @@ class Link(Struct, frozen=True, kw_only=True):
 
     number: int
     generation: int  # It begins at 1, and grows with each restore and each use of `archive.claim`.
-    chance: str
+    chance: str  # The nonce of its token.
     cluster_id: str
-    # The clusters from which restores have taken the archive. The last one comes last.
+    # The clusters from which restores have taken the archive, the most recent one last.
     former_ids: tuple[str, ...] = ()
     # The links that `archive.claim=take` has made, in order. See `takes.py`.
     takes: tuple[Token, ...] = ()
@@ -88,7 +96,7 @@ class Link(Struct, frozen=True, kw_only=True):
 
     @property
     def taken_generation(self) -> int:
-        """The objects of earlier generations may have the records of another copy of the cluster."""
+        """The generation of the last take. Older objects may have the records of a clone."""
         return self.takes[-1].generation if self.takes else 0
 
     @property
@@ -115,18 +123,14 @@ def link_number(key: str) -> int | None:
 
 
 def tokens_of(image: MetadataImage) -> dict[Token, BrokerEpoch]:
-    """Return the cluster's tokens, each with the highest broker epoch that was registered before
-    it.
-    """
-    matches = (
-        _TOKEN.fullmatch(f"{name}={value}")
-        for name, value in image.configs.get(ALL_BROKERS, EMPTY).items()
-    )
-    return {
-        Token(int(match[1]), int(match[2]), match[3]): int(match[4])
-        for match in matches
-        if match is not None
-    }
+    """Return the cluster's tokens, each with the highest broker epoch registered before it."""
+    tokens = {}
+    for name, value in image.configs.get(ALL_BROKERS, EMPTY).items():
+        match = _TOKEN.fullmatch(f"{name}={value}")
+        if match is not None:
+            generation, number, nonce, broker_epoch = match.groups()
+            tokens[Token(int(generation), int(number), nonce)] = int(broker_epoch)
+    return tokens
 
 
 def generation_of(tokens: Collection[Token]) -> int:
@@ -152,9 +156,9 @@ def may_take_back(owner: Link, tokens: Collection[Token], cluster_id: str) -> bo
 
 
 def refusal(owner: Link | None, tokens: Collection[Token], cluster_id: str) -> str | None:
-    """Return why the archive is not this cluster's, as the end of a sentence about it.
+    """Return why this cluster does not own the archive, or None if it does.
 
-    Return None if it is.
+    The text continues a sentence whose subject is the archive.
     """
     if owner is None:
         return MISSING if has_claimed(tokens) else UNCLAIMED
@@ -179,12 +183,15 @@ def refusal(owner: Link | None, tokens: Collection[Token], cluster_id: str) -> s
         )
     if owner.token in tokens:
         return None
-    if tokens and owner.generation < min(tokens).generation:
+
+    # The newest link has this cluster's id, but the cluster lacks its token.
+    oldest = min(tokens, default=None)
+    if oldest is not None and owner.generation < oldest.generation:
         return (
             "is from before this cluster's last archive.claim. Connect the later one, "
             "or keep both: see `raftlog docs archive-stores`"
         )
-    if tokens and owner.token[:2] < min(tokens)[:2]:
+    if oldest is not None and (owner.generation, owner.number) < (oldest.generation, oldest.number):
         return (
             "is older than the one that this cluster has used. Connect the right one, "
             f"or if that is lost, {RUN_TAKE}. {PREVIEW}"

@@ -1,8 +1,8 @@
-"""What each broker tells a restore about its partitions, below `raftlog/progress/`: where they
-begin, and how far they are archived.
+"""Each broker's report on its partitions, below `raftlog/progress/`.
 
-A broker adds an object now and then, and deletes its older ones. Those of a former owner stay,
-because a restore may have left topics out.
+A report tells a restore where each partition begins, and how far it is archived. A broker writes a
+new report periodically, and deletes its older ones. The reports of a former owner are kept, because
+a restore may have left topics out.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ class Progress(Struct, frozen=True, kw_only=True):
     node_id: NodeId
     written_ms: int
     entries: list[Entry]
-    # The newest one that the broker knows. So a restore notices if it is missing.
+    # The newest moment that the broker knows, so that a restore notices if it is missing.
     moment: MomentId | None = None
-    moment_holder: str = ""  # From the keeper: what holds the next one back.
+    moment_holder: str = ""  # Only from the archive coordinator: what delays the next moment.
 
 
 class Position(NamedTuple):
-    """The last that is known about a partition. The times are by its leader's wall clock."""
+    """The last known state of a partition. The times are by its leader's wall clock."""
 
     written_ms: int  # The next three fields are as of this time.
     leader_epoch: LeaderEpoch
@@ -67,13 +67,29 @@ def progress_key(*, generation: int, node_id: NodeId, counter: int) -> str:
 def parse_key(key: str) -> tuple[int, NodeId, int] | None:
     """Return the generation, the broker and the counter of an object, or None."""
     match = _KEY.fullmatch(key)
-    return None if match is None else (int(match[1]), int(match[2]), int(match[3]))
+    if match is None:
+        return None
+    generation, node_id, counter = map(int, match.groups())
+    return generation, node_id, counter
+
+
+def _recency(report: tuple[Progress, Entry]) -> tuple[int, ...]:
+    """Return a key that sorts the reports on a partition from the oldest to the newest."""
+    progress, entry = report
+    return (
+        progress.generation,
+        entry.leader_epoch,
+        entry.start_offset,
+        entry.high_watermark,
+        progress.written_ms,
+    )
 
 
 def positions_of(found: Iterable[Progress]) -> dict[tuple[TopicId, int], Position]:
-    """Return what the latest leader of each partition has said.
+    """Return the position of each partition, as its latest leader has reported it.
 
-    If it has not seen the archive yet, an earlier one tells how far that is.
+    A new leader may not have read the archive yet. Then the archived end comes from an earlier
+    report of the same generation.
     """
     reports: dict[tuple[TopicId, int], list[tuple[Progress, Entry]]] = {}
     for progress in found:
@@ -81,15 +97,7 @@ def positions_of(found: Iterable[Progress]) -> dict[tuple[TopicId, int], Positio
             reports.setdefault((entry.topic_id, entry.partition), []).append((progress, entry))
     positions = {}
     for key, pairs in reports.items():
-        pairs.sort(
-            key=lambda pair: (
-                pair[0].generation,
-                pair[1].leader_epoch,
-                pair[1].start_offset,
-                pair[1].high_watermark,
-                pair[0].written_ms,
-            )
-        )
+        pairs.sort(key=_recency)
         progress, last = pairs[-1]
         known = next(
             (

@@ -1,4 +1,4 @@
-"""Kafka's records in `__remote_log_metadata`, and the partition that has those of a log.
+"""Kafka's records in `__remote_log_metadata`, and its partitioner for them.
 
 A record has no key. Its value is three varints (frame version 1, type, version 0) and a body in
 flexible encoding.
@@ -56,7 +56,7 @@ class EpochEntry(Struct, frozen=True):
 
 
 class SegmentAdded(Struct, frozen=True, kw_only=True):
-    """RemoteLogSegmentMetadataRecord: the copy of a segment has started."""
+    """RemoteLogSegmentMetadataRecord: the upload of a segment has started."""
 
     segment_id: SegmentId
     start_offset: Int64
@@ -72,15 +72,14 @@ class SegmentAdded(Struct, frozen=True, kw_only=True):
 
     @property
     def segment(self) -> RemoteSegment:
-        epochs = tuple(sorted((entry.leader_epoch, entry.offset) for entry in self.epochs))
-        offsets = (self.start_offset, self.last_offset + 1)
         return RemoteSegment(
-            self.segment_id.id.bytes,
-            *offsets,
-            self.size_bytes,
-            self.max_timestamp_ms,
-            self.event_timestamp_ms,
-            epochs,
+            id=self.segment_id.id.bytes,
+            start_offset=self.start_offset,
+            end_offset=self.last_offset + 1,
+            size_bytes=self.size_bytes,
+            max_timestamp_ms=self.max_timestamp_ms,
+            started_ms=self.event_timestamp_ms,
+            epochs=tuple(sorted((entry.leader_epoch, entry.offset) for entry in self.epochs)),
         )
 
 
@@ -165,19 +164,20 @@ def decode(value: bytes) -> RemoteRecord:
 
 
 def metadata_partition(name: ArchiveName, partition_count: int) -> int:
-    """Return the partition of `__remote_log_metadata` for a log: murmur2 of Java's hash of the
-    topic id's two halves and the index.
+    """Return the partition of `__remote_log_metadata` that has the records about a log.
+
+    As in Kafka, it is murmur2 of Java's hash of the topic id's two halves and the partition index.
     """
-    code = 1
+    java_hash = 1
     for half in reversed(struct.unpack(">QQ", name.topic_id.bytes)):
-        code = 31 * code + ((half ^ half >> 32) & _WORD)
-    word = (
-        int.from_bytes(((31 * code + name.partition) & _WORD).to_bytes(4, "big"), "little")
-        * _MURMUR_FACTOR
-        & _WORD
-    )
-    code = (_MURMUR_SEED ^ 4) * _MURMUR_FACTOR & _WORD ^ (
-        word ^ word >> 24
-    ) * _MURMUR_FACTOR & _WORD
-    code = (code ^ code >> 13) * _MURMUR_FACTOR & _WORD
-    return int((code ^ code >> 15) & _WORD >> 1) % partition_count
+        java_hash = 31 * java_hash + ((half ^ (half >> 32)) & _WORD)
+    java_hash = (31 * java_hash + name.partition) & _WORD
+
+    # murmur2 of the four big-endian bytes of that hash.
+    word = int.from_bytes(java_hash.to_bytes(4, "big"), "little")
+    word = (word * _MURMUR_FACTOR) & _WORD
+    word = ((word ^ (word >> 24)) * _MURMUR_FACTOR) & _WORD
+    code = (((_MURMUR_SEED ^ 4) * _MURMUR_FACTOR) & _WORD) ^ word
+    code = ((code ^ (code >> 13)) * _MURMUR_FACTOR) & _WORD
+    code ^= code >> 15
+    return int(code & (_WORD >> 1)) % partition_count

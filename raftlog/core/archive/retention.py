@@ -1,6 +1,6 @@
 """Decides how far the start of a tiered log moves.
 
-Only its leader does that; the followers take over its start.
+Only the leader decides that. The followers adopt its start offset.
 """
 
 from __future__ import annotations
@@ -19,11 +19,10 @@ PARTS_PER_SLICE: Final = 200  # About a millisecond.
 def start_after_deletions(
     remote: RemotePartition, epochs: EpochCache, *, start_offset: Offset, local_start_offset: Offset
 ) -> Offset:
-    """Return where a log begins whose replica may have missed that a former leader deleted
-    segments.
+    """Return the start offset of a log, given the remote segments that former leaders deleted.
 
-    That the archive lacks an offset is no reason to move on: its records might only be out of
-    reach. There must be a deletion.
+    This replica may have missed those deletions. The start moves only over a recorded deletion. An
+    offset that the archive merely lacks is not enough, because its records may only be unreachable.
     """
     if (
         start_offset >= local_start_offset
@@ -31,26 +30,28 @@ def start_after_deletions(
     ):
         return start_offset
     known = epochs.entries()
-    ends = [known[0][1]] if known else []  # A replica forgets the epochs before its start.
+    # A replica forgets the epochs before its start, so everything before its first epoch is gone.
+    ends = [] if epochs.start_offset is None else [epochs.start_offset]
     for epoch, deleted_end in remote.deleted_ends.items():
-        # After an unclean election, the epoch ends earlier in this log.
         if any(epoch == own for own, _ in known):
-            ends.append(min(deleted_end, epochs.end_offset_for(epoch, local_start_offset)[1]))
+            # After an unclean election, the epoch ends earlier in this log.
+            _, own_end = epochs.end_offset_for(epoch, local_start_offset)
+            ends.append(min(deleted_end, own_end))
+
+    # Never pass records that still exist, on the disk or in a remote segment.
+    new_start = min(max(ends, default=start_offset), local_start_offset)
     next_start = remote.next_start(start_offset)
-    return max(
-        start_offset,
-        min(
-            max(ends, default=start_offset),
-            local_start_offset if next_start is None else next_start,
-            local_start_offset,
-        ),
-    )
+    if next_start is not None:
+        new_start = min(new_start, next_start)
+    return max(start_offset, new_start)
 
 
 def start_after_retention(
     parts: list[Part], config: TopicConfig, *, local_bytes: int, now_ms: int
 ) -> Generator[None, None, Offset | None]:
-    """Return the end of the first parts that are too old or too much, or None. Works in slices.
+    """Return the start offset after retention by time and size, or None if nothing expires.
+
+    Works in slices.
 
     `parts` are adjacent from the log's start on, and `local_bytes` is the size of the records after
     them. A segment that overlaps the one before it counts as empty, so that no record counts twice.
@@ -72,7 +73,7 @@ def start_after_retention(
 def is_expired(part: Part, config: TopicConfig, *, now_ms: int) -> bool:
     """Return True if all records of a part are older than `retention.ms`.
 
-    Those without a timestamp count from their upload.
+    Records without a timestamp count from their upload.
     """
     segment = part.segment
     newest_ms = segment.max_timestamp_ms if segment.max_timestamp_ms >= 0 else segment.started_ms
@@ -81,8 +82,5 @@ def is_expired(part: Part, config: TopicConfig, *, now_ms: int) -> bool:
 
 def _own_bytes(part: Part) -> int:
     segment = part.segment
-    return (
-        segment.size_bytes
-        if (part.start_offset, part.end_offset) == (segment.start_offset, segment.end_offset)
-        else 0
-    )
+    is_whole = part.start_offset == segment.start_offset and part.end_offset == segment.end_offset
+    return segment.size_bytes if is_whole else 0

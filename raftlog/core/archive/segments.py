@@ -4,9 +4,10 @@ Segments may overlap, and after an unclean election some have records that the l
 record is looked up by its offset and its leader epoch: two records with the same offset and epoch
 are the same.
 
-A segment is *marked* before it is deleted for a reason that may end, or if only its `.log` is
-whole. It can still be read, but nothing relies on it any more. Its mark is an empty segment with
-the inverted id, whose upload never finishes. So Kafka can read it, and deletes it in time.
+A segment is *marked* before it is deleted for a reason that may be temporary, or if only its `.log`
+is intact. A marked segment can still be read, but nothing relies on it any more. The mark is an
+empty segment with the inverted id, whose upload never finishes. So Kafka can read the record of a
+mark, and eventually deletes it.
 """
 
 from __future__ import annotations
@@ -80,16 +81,15 @@ class RemoteSegment(Struct, frozen=True, array_like=True, gc=False):
     def agreed_end(self, epochs: EpochCache, offset: Offset) -> Offset:
         """Return how far the segment has the same records as a log, from `offset` on.
 
-        It agrees where the log's epoch is unknown.
+        Where the log's epoch is unknown, the segment is assumed to agree.
         """
         if epochs.epoch_at(self.end_offset - 1) == self.epoch_at(self.end_offset - 1):
             # Then all earlier records are the same, although compaction may have hidden where an
             # epoch began.
             return self.end_offset
         own_borders = (start_offset for _, start_offset in self.epochs if start_offset > offset)
-        for border in sorted(
-            {offset, *own_borders, *epochs.starts_between(offset, self.end_offset)}
-        ):
+        borders = {offset, *own_borders, *epochs.starts_between(offset, self.end_offset)}
+        for border in sorted(borders):
             if epochs.epoch_at(border) not in (NO_LEADER_EPOCH, self.epoch_at(border)):
                 return border
         return self.end_offset
@@ -122,9 +122,9 @@ class RemotePartition:
         self.name = name
         # Ordered by their start offsets. Only these may be read.
         self.finished: list[RemoteSegment] = []
-        # Their copy or their deletion has started.
+        # The segments whose upload or deletion has started, by id.
         self.unfinished: dict[bytes, tuple[RemoteSegment, SegmentState]] = {}
-        # Where the finished segments ended that were deleted, by their last epoch.
+        # The highest end offset of the finished segments that were deleted, by their last epoch.
         self.deleted_ends: dict[LeaderEpoch, Offset] = {}
         self.removal_count = 0  # Grows when a segment leaves `finished`.
         self.mark_count = 0  # Grows when a segment is marked.
@@ -148,14 +148,18 @@ class RemotePartition:
     def state_of(self, segment_id: bytes) -> SegmentState | None:
         if segment_id in self._finished_by_id:
             return SegmentState.COPY_FINISHED
-        return self.unfinished[segment_id][1] if segment_id in self.unfinished else None
+        if segment_id not in self.unfinished:
+            return None
+        _, state = self.unfinished[segment_id]
+        return state
 
     def is_marked(self, segment: RemoteSegment) -> bool:
         return bool(self.unfinished) and segment.twin_id in self.unfinished
 
     def doubtful(self) -> Iterator[RemoteSegment]:
-        """Yield the segments that nothing relies on: the unfinished ones, among them the marks, and
-        the finished ones that are marked.
+        """Yield the segments that nothing may rely on.
+
+        These are the unfinished segments, which include the marks, and the marked segments.
         """
         for segment, _ in self.unfinished.values():
             yield segment
@@ -174,21 +178,17 @@ class RemotePartition:
             or (state is SegmentState.DELETE_FINISHED and before is not SegmentState.DELETE_STARTED)
         ):
             return
-        segment = (
-            self._withdraw(segment_id)
-            if before is SegmentState.COPY_FINISHED
-            else self.unfinished.pop(segment_id)[0]
-        )
+        if before is SegmentState.COPY_FINISHED:
+            segment = self._withdraw(segment_id)
+        else:
+            segment, _ = self.unfinished.pop(segment_id)
         if state is not SegmentState.DELETE_FINISHED:
             self.add(segment, state)
 
     def _withdraw(self, segment_id: bytes) -> RemoteSegment:
         segment = self._finished_by_id.pop(segment_id)
-        del self.finished[
-            self.finished.index(
-                segment, bisect_left(self.finished, segment.start_offset, key=_START)
-            )
-        ]
+        first = bisect_left(self.finished, segment.start_offset, key=_START)
+        del self.finished[self.finished.index(segment, first)]
         epoch = segment.epoch_at(segment.end_offset)
         self.deleted_ends[epoch] = max(self.deleted_ends.get(epoch, 0), segment.end_offset)
         self.removal_count += 1
@@ -201,6 +201,7 @@ class RemotePartition:
         """
         for place in range(bisect_right(self.finished, offset, key=_START) - 1, -1, -1):
             segment = self.finished[place]
+            # No segment is long enough to reach the offset from here or from an earlier start.
             if segment.start_offset + self._offsets_max < offset:
                 return
             if segment.end_offset >= offset:
@@ -216,18 +217,17 @@ class RemotePartition:
         With `is_whole`, all of the segment's later records must be in that log, too, and it must
         not be marked. Only such a segment may stand in for local records.
         """
-        # Each look at a partition ends so. After a long segment, a search would see many.
+        # Every walk over a partition ends here. Without this shortcut, one long segment would make
+        # `reaching` visit many others.
         if offset >= min(self.end_offset_max, end_offset):
             return None
         for segment in self.reaching(offset):
-            agreed_end = (
-                min(segment.agreed_end(epochs, offset), end_offset)
-                if segment.end_offset > offset
-                else offset
-            )
-            if agreed_end > offset and (
-                not is_whole or (agreed_end == segment.end_offset and not self.is_marked(segment))
-            ):
+            if segment.end_offset <= offset:
+                continue
+            agreed_end = min(segment.agreed_end(epochs, offset), end_offset)
+            if agreed_end <= offset:
+                continue
+            if not is_whole or (agreed_end == segment.end_offset and not self.is_marked(segment)):
                 return Part(segment, offset, agreed_end)
         return None
 
@@ -238,9 +238,10 @@ class RemotePartition:
 
         The segments may change between two parts.
         """
-        while (
-            part := self.part_at(offset, epochs, end_offset=end_offset, is_whole=is_whole)
-        ) is not None:
+        while True:
+            part = self.part_at(offset, epochs, end_offset=end_offset, is_whole=is_whole)
+            if part is None:
+                return
             yield part
             offset = part.end_offset
 
@@ -252,8 +253,9 @@ class RemotePartition:
         end_offset: Offset,
         high_watermark: Offset,
     ) -> bool:
-        """Return True if whole segments have all records of a log in this range, which may be
-        empty.
+        """Return True if the range is empty, or whole segments have all of the log's records in it.
+
+        See `part_at` for what "whole" means.
         """
         parts = self.parts_from(start_offset, epochs, end_offset=high_watermark, is_whole=True)
         return end_offset <= start_offset or any(part.end_offset >= end_offset for part in parts)

@@ -1,9 +1,11 @@
-"""The cluster's metadata in the archive: its states below `raftlog/state/`, and the notes of
-deleted topics below `raftlog/deleted/`.
+"""The cluster's metadata in the archive.
 
-Both have one format. The envelope's content is a zlib stream of items that each follow their
-length: the `Head` as MessagePack, then Kafka's metadata records. A note has the records of one
-topic. The object with the highest stamp counts.
+A *state*, below `raftlog/state/`, has the metadata of the whole cluster. A *note*, below
+`raftlog/deleted/`, has the metadata of one deleted topic. The object with the highest stamp is the
+current one.
+
+Both have the same format. The envelope's content is a zlib stream of length-prefixed items: first
+the `Head` as MessagePack, then Kafka's metadata records.
 """
 
 from __future__ import annotations
@@ -37,16 +39,18 @@ STATES: Final = "raftlog/state/"
 DELETED: Final = "raftlog/deleted/"
 VERSION: Final = 1
 RECORDS_PER_SLICE: Final = 50  # About a millisecond.
-INFLATED_BYTES: Final = 2**16  # So much is decompressed at a time.
+INFLATED_BYTES: Final = 2**16  # The amount that is decompressed at a time.
 # The largest item is the head of a note, with about 500 bytes for each partition.
 ITEM_BYTES_MAX: Final = 64 * 2**20
 ITEMS_BYTES_MAX: Final = 2**30  # A partition needs about 150 bytes.
 
-# A state has the settings that decide about records, groups and rights. Those about the machines
-# and the number of replicas stay behind.
+# A state carries the settings that concern records, groups and permissions. It leaves out those
+# that concern the machines and the number of replicas.
 _CARRIED: Final = re.compile(
-    r"(log|offsets?|transaction(al)?|group|share|compression|errors|remote|producer|message|unclean|authorizer|super|schema)\..*"
-    r"|num\.partitions|auto\.create\..*|delete\.topic\..*|allow\.everyone\..*|archive\.(interval|history|exclude|deleted|schemas)\..*"
+    r"(log|offsets?|transaction(al)?|group|share|compression|errors|remote|producer|message"
+    r"|unclean|authorizer|super|schema)\..*"
+    r"|num\.partitions|auto\.create\..*|delete\.topic\..*|allow\.everyone\..*"
+    r"|archive\.(interval|history|exclude|deleted|schemas)\..*"
 )
 _NOT_CARRIED: Final = re.compile(r"log\.dirs?|.*\.replication\.factor|.*\.min\.isr")
 
@@ -57,8 +61,9 @@ _NOTE_KEY: Final = re.compile(re.escape(DELETED) + _STAMP + "-([0-9a-f]{32})")
 
 
 class Stamp(NamedTuple):
-    """When an object was written: under which link of the owners' chain, and at which offset of the
-    metadata log.
+    """The position of an object in the order of all writes.
+
+    Stamps sort by the owner's generation and link, then by the offset of the metadata log.
     """
 
     generation: int
@@ -74,8 +79,7 @@ class Head(Struct, frozen=True, kw_only=True):
     stamp: Stamp
     written_ms: int
     left_out: tuple[str, ...] = ()  # The names of the dynamic broker configs that are secret.
-    # In a state: those of its writer that a restored cluster needs, unless they have their
-    # defaults.
+    # In a state: the writer's settings that a restored cluster needs, except for defaults.
     settings: dict[str, str] = {}
     has_moments: bool = False  # In a state: all brokers keep what the moments in the archive need.
     # In a note: a request has deleted the topic. Otherwise it is only missing, and its objects
@@ -118,7 +122,10 @@ def state_stamp(key: str) -> Stamp | None:
 
 def note_topic_id(key: str) -> TopicId | None:
     match = _NOTE_KEY.fullmatch(key)
-    return None if match is None else UUID(match[4])
+    if match is None:
+        return None
+    *_stamp, topic_id = match.groups()
+    return UUID(topic_id)
 
 
 # --- Writing ---
@@ -127,7 +134,7 @@ def note_topic_id(key: str) -> TopicId | None:
 def is_archived(name: str) -> bool:
     """Return True if states have this dynamic broker config.
 
-    As in Kafka, one of an unknown name counts as a password.
+    As in Kafka, a config with an unknown name is treated as a password, and so is left out.
     """
     key = key_of(name)
     return key is not None and not key.is_sensitive and name != CLAIM_SETTING
@@ -154,7 +161,7 @@ def carried_settings(settings: Settings) -> dict[str, str]:
 
 
 def encode_state(head: Head, image: MetadataImage) -> Generator[None, None, bytes]:
-    """Works in slices."""
+    """Return the content of a state. Works in slices."""
     names = {
         name
         for node in ("", *map(str, image.brokers))
@@ -171,13 +178,14 @@ def encode_state(head: Head, image: MetadataImage) -> Generator[None, None, byte
 
 
 def encode_note(note: DeletedTopic) -> Generator[None, None, bytes]:
-    """Works in slices."""
+    """Return the content of a note. Works in slices."""
     return _encode(note.head, _topic_records(note.topic, note.configs))
 
 
 def _state_records(image: MetadataImage) -> Iterator[r.MetadataRecord]:
-    """Unlike in a snapshot, topics and configs are not sorted: that would take too long for one
-    slice.
+    """Yield the records of a state.
+
+    Unlike in a snapshot, topics and configs are not sorted: that would take too long for one slice.
     """
     yield from replace(
         image, controllers=EMPTY, topics=NOTHING, configs=EMPTY, transaction=None
@@ -229,17 +237,17 @@ def is_topic_name(name: str) -> bool:
 def decode_state(
     key: str, sealed: Buffer, *, only: Callable[[TopicId], bool] | None = None
 ) -> Generator[None, None, State]:
-    """Works in slices.
+    """Read a state. Works in slices.
 
-    With `only`, the image has nothing but the topics that it accepts. Raises ObjectDamaged,
-    NewerFormat.
+    With `only`, the image has nothing but the topics that this function accepts.
+    Raises ObjectDamaged, NewerFormat.
     """
     items = _items(unseal(key, sealed, version=VERSION))
     replay = Replay(MetadataImage())
     kept: set[TopicId | TopicName] = set()
 
     def is_kept(record: r.MetadataRecord) -> bool:
-        # The name becomes a part of paths and keys.
+        # The name becomes a part of paths and keys, so it must be checked.
         if isinstance(record, r.TopicRecord) and not is_topic_name(record.name):
             raise ObjectDamaged(f"{record.name!r} is not the name of a topic")
         if only is None:
@@ -252,7 +260,8 @@ def decode_state(
 
     try:
         head = msgspec.msgpack.decode(next(items, b""), type=Head)
-        skipped = r.NoOpRecord()  # It counts towards the slice.
+        # A dropped record is replaced by a no-op, so that it still counts towards the slice.
+        skipped = r.NoOpRecord()
         yield from replay.add_in_slices(
             record if is_kept(record) else skipped for record in map(r.decode, items)
         )
@@ -262,15 +271,17 @@ def decode_state(
 
 
 def decode_note(key: str, sealed: Buffer) -> Generator[None, None, DeletedTopic]:
-    """Works in slices. Raises ObjectDamaged, NewerFormat."""
+    """Read a note. Works in slices. Raises ObjectDamaged, NewerFormat."""
     head, image = yield from decode_state(key, sealed)
     for topic in image.topics.values():
-        if (note := DeletedTopic(head, topic, image.topic_configs(topic.name))).key == key:
+        note = DeletedTopic(head, topic, image.topic_configs(topic.name))
+        if note.key == key:
             return note
     raise ObjectDamaged(f"{key} in the archive is damaged: it has the content of another object")
 
 
 def _items(content: bytes) -> Iterator[bytes]:
+    """Yield the items of a zlib stream, with bounded memory. Raises zlib.error."""
     inflater = zlib.decompressobj()
     rest = bytearray()
     size_bytes = 0
@@ -282,9 +293,11 @@ def _items(content: bytes) -> Iterator[bytes]:
             size_bytes += len(inflated)
             if len(rest) > ITEM_BYTES_MAX or size_bytes > ITEMS_BYTES_MAX:
                 raise zlib.error("its content is too large")
-            while len(rest) >= _LENGTH.size and len(rest) >= (
-                end := _LENGTH.size + _LENGTH.unpack_from(rest)[0]
-            ):
+            while len(rest) >= _LENGTH.size:
+                (item_bytes,) = _LENGTH.unpack_from(rest)
+                end = _LENGTH.size + item_bytes
+                if len(rest) < end:
+                    break
                 yield bytes(rest[_LENGTH.size : end])
                 del rest[:end]
     if rest or not inflater.eof:

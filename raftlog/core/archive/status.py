@@ -19,11 +19,11 @@ class Traffic(Struct):
 
 
 class Stored(NamedTuple):
-    """Remote segments, or pieces of a copy."""
+    """The number and size of remote segments, or of the pieces of a backup."""
 
     segment_count: int = 0
     size_bytes: int = 0
-    first_key: str = ""  # Only of strays.
+    first_key: str = ""  # Set only in `PartitionStatus.strays`.
 
 
 class PartitionStatus(Struct, frozen=True, kw_only=True, gc=False):
@@ -31,29 +31,31 @@ class PartitionStatus(Struct, frozen=True, kw_only=True, gc=False):
 
     name: TopicPartition
     is_tiered: bool
-    # For how long committed records have been waiting for the archive, at most: the most that can
-    # be lost now.
+    # The longest time for which a committed record may have been waiting for the archive. This is
+    # the most that can be lost now.
     unarchived_ms: int
-    # Otherwise that time is only an estimate, and records from before this broker's election may be
-    # older.
+    # If False, that time is an estimate: records from before this broker's election may be older.
     is_age_known: bool
-    unarchived_bytes: int  # At most so many.
-    is_held: bool  # Only a transaction keeps them back, or has done so until a moment ago.
-    remote: Stored  # All that the archive has of it.
-    # The part of that with records which the log lacks, as after an unclean election.
+    unarchived_bytes: int  # An upper bound.
+    is_held: bool  # Only an open or just ended transaction delays the upload of these records.
+    remote: Stored  # Everything that the archive has of this partition.
+    # The part of `remote` with records that the log lacks, as after an unclean election.
     strays: Stored
 
 
 class Status(Struct, frozen=True, kw_only=True):
-    """`problems` has the last error of each work that has not succeeded since."""
+    """The archive's status on one broker.
+
+    `problems` has the last error of each task that has not succeeded since.
+    """
 
     partitions: tuple[PartitionStatus, ...]
-    # False for a new keeper, which can't know since when changes of the metadata have waited.
+    # False on a new archive coordinator, which can't know how long metadata changes have waited.
     is_state_known: bool
     unrecorded_ms: int  # For how long changes have been waiting for a moment.
     is_claimed: bool  # False before the store has confirmed the claim, and while it refuses it.
     problems: Mapping[str, str]
-    copies: Traffic
+    copies: Traffic  # Uploads. "Copy" is the word in Kafka's metrics.
     fetches: Traffic
     deletes: Traffic
 

@@ -1,9 +1,9 @@
-"""What a cluster knew of an archive when it took that from a copy of itself, below
-`raftlog/takes/`.
+"""The segments that a cluster had when it took the archive from a clone, below `raftlog/takes/`.
 
-The two copies count their leader epochs independently, so they may have different records at the
-same offset and epoch. Only the generation of an object tells them apart. Before its link, the taker
-writes which segments it has. All later links name that object.
+A *take* is a use of `archive.claim=take`. The two clones count their leader epochs independently,
+so they may have different records at the same offset and epoch. Only the generation of an object
+tells them apart. So the taking cluster first writes the list of its own segments, and then its
+link. All later links refer to that list.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ VERSION: Final = 1
 
 
 class Take(Struct, frozen=True, kw_only=True):
-    """The ids of the remote segments of each topic that the taker had.
+    """The ids of the remote segments that the taking cluster had, by topic.
 
-    It says nothing about other topics.
+    It says nothing about topics that are not listed.
     """
 
     generation: int
     segments: dict[TopicId, frozenset[bytes]]
 
     def disowns(self, topic_id: TopicId, segment_id: bytes, generation: int | None) -> bool:
-        """Return True if the other copy has uploaded a segment.
+        """Return True if the other clone has uploaded this segment.
 
-        Those of Apache Kafka have no generation.
+        Segments of Apache Kafka have no generation, and are never disowned.
         """
         return (
             generation is not None

@@ -1,6 +1,6 @@
-"""Tells how long records have been waiting for the archive.
+"""Measures how long records have been waiting for the archive.
 
-Their timestamps can't, because producers choose them.
+The records' timestamps are of no use for that, because producers choose them.
 """
 
 from __future__ import annotations
@@ -10,10 +10,13 @@ from typing import Final
 from raftlog.ids import Offset
 
 MARKS_MAX: Final = 32  # Beyond that, every second one is dropped, and the answers are less exact.
+# The positions of the fields in a mark.
+_OFFSET: Final = 0
+_TIME_MS: Final = 1
 
 
 class Waiting:
-    """Where a log ended at some moments."""
+    """Samples of a log's growth. Each *mark* is an end offset and the time at which it was seen."""
 
     __slots__ = ("_marks", "_since_ms")
 
@@ -24,7 +27,7 @@ class Waiting:
 
     def note(self, end_offset: Offset, *, now_ms: int) -> None:
         marks = self._marks
-        while marks and marks[-1][0] >= end_offset:
+        while marks and marks[-1][_OFFSET] >= end_offset:
             marks.pop()
         if len(marks) == MARKS_MAX:
             del marks[1::2]
@@ -32,14 +35,13 @@ class Waiting:
 
     def offsets_per_s(self) -> float:
         """Return how fast the log has grown since the first mark."""
-        (first_offset, first_ms), (last_offset, last_ms) = (
-            (self._marks[0], self._marks[-1]) if self._marks else ((0, 0), (0, 0))
-        )
-        return (
-            1000 * (last_offset - first_offset) / (last_ms - first_ms)
-            if last_ms > first_ms
-            else 0.0
-        )
+        if not self._marks:
+            return 0.0
+        first_offset, first_ms = self._marks[0]
+        last_offset, last_ms = self._marks[-1]
+        if last_ms <= first_ms:
+            return 0.0
+        return 1000 * (last_offset - first_offset) / (last_ms - first_ms)
 
     def since_ms(self, archived_end: Offset) -> int | None:
         """Return the last known time at which the log had no record from `archived_end` on.
@@ -47,6 +49,8 @@ class Waiting:
         `archived_end` should not move back.
         """
         marks = self._marks
-        while len(marks) > 1 and marks[1][0] <= archived_end:
+        while len(marks) > 1 and marks[1][_OFFSET] <= archived_end:
             del marks[0]
-        return marks[0][1] if marks and marks[0][0] <= archived_end else self._since_ms
+        if marks and marks[0][_OFFSET] <= archived_end:
+            return marks[0][_TIME_MS]
+        return self._since_ms
