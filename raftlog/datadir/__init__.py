@@ -1,21 +1,32 @@
-"""Reads and repairs the log directories of a node, whether raftlog or Apache Kafka wrote them.
+"""Tools that read and repair a node's log directories, written by raftlog or by Apache Kafka.
 
-Each file is a tool of its own.
+Each group below stands alone. Start with stored.py, which several of them use.
 
-dump.py        lists the entries of any file            stored.py      reads the logs and the metadata for the doctor
-set_aside_records.py       reads and discards set-aside records     set_aside_replay.py   writes them to a topic again
-disks.py       finds lost disks, and accepts new ones   recovery.py    recovers a lost metadata quorum
-migration.py   examines a node for the other system     unpacking.py   unpacks batches up to a limit
-full_disk.py         deletes the oldest segments of a stopped node
-uploads.py           asks the store for the segments that the node has uploaded, for full_disk.py
-metadata_damage.py   checks the metadata log and the identity files for the doctor
-lost_topics.py       finds the topics that a damaged metadata log has lost, for recovery.py
-stored_catalog.py    reads which segments the archive has, for recovery.py and tiered_gaps.py
-partition_damage.py  finds damaged segments, indexes and checkpoints for the doctor
-plugin_settings.py   translates the settings of the archive for migration.py
-old_messages.py      finds the message formats v0 and v1, for migration.py
-tiered_gaps.py       finds the records that Kafka would delete without uploading them, for
-                     migration.py
+Inspecting (`raftlog doctor`, `raftlog log dump`):
+
+stored.py             lists the partitions and segments, and replays the metadata log
+stored_catalog.py     reads from a node's files which segments the archive has
+partition_damage.py   finds damaged segments, indexes and checkpoints
+metadata_damage.py    checks the metadata log and the identity files
+dump.py               lists the entries of any file
+unpacking.py          decompresses batches, up to a limit
+
+Repairing:
+
+disks.py              finds lost disks, and accepts new ones
+full_disk.py          deletes the oldest segments of a stopped node
+uploads.py            checks that the archive still has the segments that full_disk.py would delete
+recovery.py           recovers a lost metadata quorum
+lost_topics.py        rebuilds the topics that a damaged metadata log has lost, for recovery.py
+set_aside_records.py  reads and discards set-aside records, and finds those that a topic lacks
+set_aside_replay.py   writes those records to a topic again
+
+Migrating between raftlog and Apache Kafka:
+
+migration.py          examines a stopped node, and translates its settings
+plugin_settings.py    translates the settings of the archive
+old_messages.py       finds the message formats v0 and v1
+tiered_gaps.py        finds the records that Kafka would delete without uploading them
 
 `raftlog.local` has the functions that start from a node's .properties file.
 """

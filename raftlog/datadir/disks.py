@@ -1,6 +1,7 @@
-"""Examines and accepts the log directories of a node on this machine, for the commands.
+"""Finds the lost disks and logs of a node on this machine, and accepts their loss.
 
-The node may be running.
+A node does not silently continue without data that it once had. The operator accepts the loss
+through a file in the log directory. The node may be running.
 """
 
 from __future__ import annotations
@@ -19,13 +20,13 @@ from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.system.permissions import let_others_read
 from raftlog.text.shell import shell_command
 
-# A running node that lacks logs looks for the acceptance twice a second.
+# A running node that lacks logs checks for the acceptance file twice a second.
 RUNNING_WAIT_S: Final = 3.0
 POLL_S: Final = 0.05
 
 
 class Loss(NamedTuple):
-    """Something that a node has had, and lacks now. `command` accepts the loss."""
+    """A disk or log that is gone. `command` accepts the loss, and `when` says when to run it."""
 
     text: str
     remedy: str
@@ -40,6 +41,13 @@ def losses(directories: Sequence[str], settings: Settings | None) -> Iterator[Lo
     `settings` is None if they are not known.
     """
     files = OsFiles()
+    yield from _lost_disks(files, directories)
+    if settings is not None and settings.is_controller:
+        yield from _lost_metadata_log(files, settings)
+    yield from _lost_logs(files, directories)
+
+
+def _lost_disks(files: OsFiles, directories: Sequence[str]) -> Iterator[Loss]:
     blanks = inventory.unexpected_blanks(
         files, list(directories), now_ms=time.time_ns() // 1_000_000
     )
@@ -51,11 +59,11 @@ def losses(directories: Sequence[str], settings: Settings | None) -> Iterator[Lo
             inventory.accept_command(path),
             path,
         )
-    if (
-        settings is not None
-        and settings.is_controller
-        and (other := inventory.misplaced_metadata_log(files, settings)) is not None
-    ):
+
+
+def _lost_metadata_log(files: OsFiles, settings: Settings) -> Iterator[Loss]:
+    other = inventory.misplaced_metadata_log(files, settings)
+    if other is not None:
         text = f"the metadata log is in {other}, not in {settings.metadata_directory}"
         yield Loss(
             text,
@@ -66,15 +74,12 @@ def losses(directories: Sequence[str], settings: Settings | None) -> Iterator[Lo
             "",
             other,
         )
-    elif (
-        settings is not None
-        and settings.is_controller
-        and inventory.lacks_metadata_log(files, settings)
-    ):
+    elif inventory.lacks_metadata_log(files, settings):
         path = settings.metadata_directory
         text = f"the metadata log in {path} is missing"
         remedy = "The node does not start without it. Mount its disk, or put it back."
         if [voter.node_id for voter in settings.voters] == [settings.node_id]:
+            # This is the only voter, so no other controller has the log.
             recover = shell_command("raftlog", "quorum", "recover", settings.data_directory)
             yield Loss(
                 text,
@@ -85,6 +90,10 @@ def losses(directories: Sequence[str], settings: Settings | None) -> Iterator[Lo
             )
         else:
             yield Loss(text, remedy, inventory.accept_command(path), path)
+
+
+def _lost_logs(files: OsFiles, directories: Sequence[str]) -> Iterator[Loss]:
+    """Yield the logs that a recovery point checkpoint lists, but that no log directory has."""
     for path in directories:
         try:
             listed = f"{path}/{checkpoints.RECOVERY_POINTS}"
@@ -101,11 +110,10 @@ def losses(directories: Sequence[str], settings: Settings | None) -> Iterator[Lo
         except StorageError:
             continue
         if gone:
-            text = (
-                f"{len(gone)} logs have vanished from {path}, such as {gone[0]}"
-                if gone[1:]
-                else f"the log {gone[0]} has vanished from {path}"
-            )
+            if len(gone) > 1:
+                text = f"{len(gone)} logs have vanished from {path}, such as {gone[0]}"
+            else:
+                text = f"the log {gone[0]} has vanished from {path}"
             yield Loss(
                 text,
                 "Their replicas are offline. Stop the node, and put them back.",
@@ -117,28 +125,30 @@ def losses(directories: Sequence[str], settings: Settings | None) -> Iterator[Lo
 def accept(directory: str, *, cluster_id: str = "") -> bool | None:
     """Accept a new disk, or the loss of logs. Raises StorageError.
 
-    Return None if no node uses the directory: it acts at its next start. Otherwise return whether
-    the running node lacked anything.
+    Return None if no node is using the directory. The acceptance then takes effect at the next
+    start. Otherwise return whether the running node lacked anything.
     """
     files = OsFiles()
-    if os.path.exists(f"{directory}/server.properties") and not os.path.exists(
-        f"{directory}/{checkpoints.META_PROPERTIES}"
-    ):
+    has_config = os.path.exists(f"{directory}/server.properties")
+    if has_config and not os.path.exists(f"{directory}/{checkpoints.META_PROPERTIES}"):
         raise StorageError(f"{directory} is the directory of a node: name one of its log.dirs")
     if os.path.isdir(directory) and not os.access(directory, os.W_OK):
         raise StorageError(
             f"this user can't write to {directory}: give it to the node's user with chown, "
             "and repeat the command as that user"
         )
+
     inventory.accept(files, directory, cluster_id=cluster_id)
     with contextlib.suppress(FileNotFoundError):
         let_others_read(Path(directory, inventory.ACCEPTANCE))  # The node may run as another user.
     if not is_locked(f"{directory}/{checkpoints.LOCK}"):
         return None
+
+    # The running node removes the acceptance file when it uses it.
     deadline = time.monotonic() + RUNNING_WAIT_S
     while inventory.is_accepted(files, directory):
         if time.monotonic() >= deadline:
-            # It must not count for a later loss.
+            # The node lacks nothing. Remove the file, so that it does not accept a later loss.
             files.remove(f"{directory}/{inventory.ACCEPTANCE}")
             return False
         time.sleep(POLL_S)

@@ -1,5 +1,4 @@
-"""Reads the files of a data directory for `raftlog log dump`: segments, indexes, snapshots and
-checkpoints.
+"""Reads segments, indexes, snapshots and checkpoints for `raftlog log dump`.
 
 The node may be running, and may be one of Kafka's. Large files are read in pieces.
 """
@@ -12,6 +11,7 @@ import os
 import struct
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Any, BinaryIO, Final, TypeAlias
 
 from msgspec import Struct
@@ -66,8 +66,8 @@ Entry: TypeAlias = dict[str, Any]
 Its `type` is batch, record, index, timeindex, aborted (transaction), producer, checkpoint, property
 or damage.
 
-A batch that is too large to unpack is followed by an entry of type `skipped`, with the fields of a
-damage.
+A batch that is too large to unpack is followed by an entry of type `skipped`, which has the same
+fields as one of type `damage`.
 """
 
 # The types of entries that are errors, and the word for each.
@@ -85,7 +85,7 @@ class UnknownFile(RaftlogError):
 
 
 class Decoder(enum.Enum):
-    """The topic whose records the file has, by which they are decoded."""
+    """The topic whose record format is used to decode a file."""
 
     AUTOMATIC = "by the directory's name"
     METADATA = METADATA_TOPIC
@@ -104,7 +104,7 @@ class Choice(Struct, frozen=True, kw_only=True):
 
 
 class _AnyObject(Struct):
-    """Matches each JSON object."""
+    """Matches any JSON object."""
 
 
 def files_at(paths: Iterable[str]) -> list[str]:
@@ -112,14 +112,12 @@ def files_at(paths: Iterable[str]) -> list[str]:
 
     Raises StorageError.
     """
-    return [
-        file
-        for path in paths
-        for file in (
-            os.path.isdir(native_path(path)) and set_aside_logs.segments_in(OsFiles(), path)
-        )
-        or [path]
-    ]
+    found: list[str] = []
+    for path in paths:
+        is_directory = os.path.isdir(native_path(path))
+        segments = set_aside_logs.segments_in(OsFiles(), path) if is_directory else []
+        found += segments or [path]
+    return found
 
 
 def dump(path: str, choice: Choice) -> Iterator[Entry]:
@@ -132,52 +130,43 @@ def dump(path: str, choice: Choice) -> Iterator[Entry]:
 
 
 def _limited(entries: Iterator[Entry], count: int) -> Iterator[Entry]:
-    """Stop after this number of entries. Those of unread parts do not count."""
-    while count > 0 and (entry := next(entries, None)) is not None:
+    """Stop after `count` entries. Entries for damaged or skipped parts do not count."""
+    while count > 0:
+        entry = next(entries, None)
+        if entry is None:
+            return
         yield entry
         count -= entry["type"] not in UNREAD
 
 
+def _damage(*, position: int, size: int, problem: str) -> Entry:
+    return {"type": "damage", "position": position, "size": size, "problem": problem}
+
+
 def _entries(path: str, choice: Choice) -> Iterator[Entry]:
+    """Choose the reader for a file by its name. Raises UnknownFile."""
     name = os.path.basename(path)
     if name.endswith(DAMAGED_SUFFIX):
         name = name.removesuffix(DAMAGED_SUFFIX).rpartition(".")[0]  # Without the time.
     for stage in (CLEANED, SWAP, DELETED):
         name = name.removesuffix(stage)
     base, suffix = os.path.splitext(name)
+
     if suffix in (LOG_SUFFIX, CHECKPOINT_SUFFIX):
-        return _dump_log(
-            path, choice, _topic_of(path, choice.decoder, is_snapshot=suffix == CHECKPOINT_SUFFIX)
-        )
+        topic = _topic_of(path, choice.decoder, is_snapshot=suffix == CHECKPOINT_SUFFIX)
+        return _dump_log(path, choice, topic)
     if base.isdigit() and suffix == INDEX_SUFFIX:
-        return _dump_fixed(
-            path,
-            struct.Struct(">ii"),
-            lambda entry: {"type": "index", "offset": int(base) + entry[0], "position": entry[1]},
-        )
+        return _dump_fixed(path, struct.Struct(">ii"), partial(_index_entry, base))
     if base.isdigit() and suffix == TIME_INDEX_SUFFIX:
-        return _dump_fixed(
-            path,
-            struct.Struct(">qi"),
-            lambda entry: {
-                "type": "timeindex",
-                "timestamp": entry[0],
-                "offset": int(base) + entry[1],
-            },
-        )
+        return _dump_fixed(path, struct.Struct(">qi"), partial(_time_index_entry, base))
     if base.isdigit() and suffix == ABORTED_INDEX_SUFFIX:
-        return _dump_fixed(
-            path,
-            struct.Struct(">hqqqq"),
-            lambda entry: {"type": "aborted"} | AbortedTransaction(*entry[1:])._asdict(),
-        )
+        return _dump_fixed(path, struct.Struct(">hqqqq"), _aborted_entry)
     if base.isdigit() and suffix == SNAPSHOT_SUFFIX:
         return _dump_producers(path)
-    if name.endswith(_TEXT_OFFSETS) or name == _TEXT_EPOCHS:
-        return _dump_checkpoint(
-            path,
-            ("epoch", "start_offset") if name == _TEXT_EPOCHS else ("topic", "partition", "offset"),
-        )
+    if name == _TEXT_EPOCHS:
+        return _dump_checkpoint(path, ("epoch", "start_offset"))
+    if name.endswith(_TEXT_OFFSETS):
+        return _dump_checkpoint(path, ("topic", "partition", "offset"))
     if name in (SEGMENT_COUNTS, TOPIC_IDS):
         return _dump_checkpoint(path, ("topic", "partition", "value"))
     if name in _CHECKED_JSON or suffix == CHECKSUMS_SUFFIX:
@@ -212,21 +201,12 @@ def _dump_log(path: str, choice: Choice, topic: TopicName) -> Iterator[Entry]:
                 problem = _problem_of(batch)
                 yield _batch_entry(position, header, problem)
                 if problem is not None:
-                    yield {
-                        "type": "damage",
-                        "position": position,
-                        "size": len(batch),
-                        "problem": problem,
-                    }
+                    yield _damage(position=position, size=len(batch), problem=problem)
                 elif choice.records:
                     yield from _record_entries(header, batch, choice, topic, position)
         if scan.problem is not None:
-            yield {
-                "type": "damage",
-                "position": scan.position,
-                "size": size_bytes - scan.position,
-                "problem": scan.problem,
-            }
+            left_bytes = size_bytes - scan.position
+            yield _damage(position=scan.position, size=left_bytes, problem=scan.problem)
 
 
 def _read_at(file: BinaryIO, position: int, size_bytes: int) -> bytes:
@@ -243,6 +223,9 @@ def _problem_of(batch: memoryview) -> str | None:
 
 
 def _batch_entry(position: int, header: BatchHeader, problem: str | None) -> Entry:
+    compression: str | int = header.compression
+    if header.compression in list(Compression):
+        compression = Compression(header.compression).name.lower()
     entry: Entry = {
         "type": "batch",
         "position": position,
@@ -253,9 +236,7 @@ def _batch_entry(position: int, header: BatchHeader, problem: str | None) -> Ent
         "leader_epoch": header.leader_epoch,
         "timestamp_type": "LogAppendTime" if header.is_log_append_time else "CreateTime",
         "max_timestamp": header.max_timestamp_ms,
-        "compression": Compression(header.compression).name.lower()
-        if header.compression in list(Compression)
-        else header.compression,
+        "compression": compression,
         "crc": header.crc,
         "valid": problem is None,
     }
@@ -304,17 +285,15 @@ def _control(record: Record) -> Entry:
             }
     except CorruptMessage as error:
         return {"control": str(error)}
-    return {
-        "control": ControlType(number).name.lower().replace("_", " ")
-        if number in list(ControlType)
-        else f"type {number}"
-    }
+    if number in list(ControlType):
+        return {"control": ControlType(number).name.lower().replace("_", " ")}
+    return {"control": f"type {number}"}
 
 
 def _content(record: Record, topic: TopicName) -> Entry:
-    """Return key and value, decoded if possible.
+    """Return the key and the value, decoded if the topic's format is known.
 
-    Otherwise they are plain, and `undecoded` has the reason.
+    If decoding fails, they are returned as they are, and the field `undecoded` has the reason.
     """
     undecoded = {"key": plain(record.key), "value": plain(record.value)}
     try:
@@ -333,12 +312,9 @@ def _content(record: Record, topic: TopicName) -> Entry:
             found = TENANTS[topic].decode(record.key, record.value)
             if found is not None:
                 key, value = found
-                return {
-                    "key": key
-                    if isinstance(key, str)
-                    else {"record": type(key).__name__} | plain(key),
-                    "value": plain(value),
-                }
+                if isinstance(key, str):
+                    return {"key": key, "value": plain(value)}
+                return {"key": {"record": type(key).__name__} | plain(key), "value": plain(value)}
     except (RaftlogError, ValueError, IndexError, struct.error) as error:
         return {**undecoded, "undecoded": str(error) or type(error).__name__}
     return undecoded
@@ -373,6 +349,22 @@ def plain(value: Any) -> Any:
 # --- the other files ------------------------------------------------------------------------------
 
 
+def _index_entry(base_offset: str, fields: tuple[Any, ...]) -> Entry:
+    relative_offset, position = fields
+    return {"type": "index", "offset": int(base_offset) + relative_offset, "position": position}
+
+
+def _time_index_entry(base_offset: str, fields: tuple[Any, ...]) -> Entry:
+    timestamp_ms, relative_offset = fields
+    offset = int(base_offset) + relative_offset
+    return {"type": "timeindex", "timestamp": timestamp_ms, "offset": offset}
+
+
+def _aborted_entry(fields: tuple[Any, ...]) -> Entry:
+    _version, *transaction = fields
+    return {"type": "aborted"} | AbortedTransaction(*transaction)._asdict()
+
+
 def _dump_fixed(
     path: str, layout: struct.Struct, entry_of: Callable[[tuple[Any, ...]], Entry]
 ) -> Iterator[Entry]:
@@ -383,17 +375,15 @@ def _dump_fixed(
         while data := file.read(size_bytes_max):
             whole = len(data) // layout.size * layout.size
             for place, fields in enumerate(layout.iter_unpack(data[:whole])):
-                if not any(fields) and position + place:
+                is_first = position == 0 and place == 0
+                if not any(fields) and not is_first:
                     return
                 yield entry_of(fields)
             position += whole
             if whole < len(data):
-                yield {
-                    "type": "damage",
-                    "position": position,
-                    "size": len(data) - whole,
-                    "problem": "an entry is cut off",
-                }
+                yield _damage(
+                    position=position, size=len(data) - whole, problem="an entry is cut off"
+                )
 
 
 def _dump_producers(path: str) -> Iterator[Entry]:
@@ -402,10 +392,11 @@ def _dump_producers(path: str) -> Iterator[Entry]:
     try:
         states = at_once(ProducerStates.from_snapshot(content, end_offset=0, now_ms=0))
     except ValueError as error:
-        yield {"type": "damage", "position": 0, "size": len(content), "problem": str(error)}
+        yield _damage(position=0, size=len(content), problem=str(error))
         return
     for producer_id, state in states.all():
         last = state.batches[-1] if state.batches else None
+        transaction_start = -1 if state.transaction_start is None else state.transaction_start
         yield {
             "type": "producer",
             "producer_id": producer_id,
@@ -414,9 +405,7 @@ def _dump_producers(path: str) -> Iterator[Entry]:
             "last_timestamp": state.last_timestamp_ms,
             "last_sequence": state.last_sequence,
             "last_offset": last.last_offset if last else -1,
-            "transaction_start_offset": -1
-            if state.transaction_start is None
-            else state.transaction_start,
+            "transaction_start_offset": transaction_start,
         }
 
 
@@ -424,39 +413,30 @@ def _dump_checkpoint(path: str, names: tuple[str, ...]) -> Iterator[Entry]:
     content = _small(path)
     lines = content.decode(errors="replace").splitlines()
     if len(lines) < 2 or lines[0] != "0" or not lines[1].isdigit():
-        yield {
-            "type": "damage",
-            "position": 0,
-            "size": len(content),
-            "problem": "not a checkpoint of version 0",
-        }
+        yield _damage(position=0, size=len(content), problem="not a checkpoint of version 0")
         return
-    for line in lines[2:]:
+
+    _, count_line, *entry_lines = lines
+    for line in entry_lines:
         parts = line.split()
         if len(parts) != len(names):
-            yield {
-                "type": "damage",
-                "position": content.find(line.encode()),
-                "size": len(line),
-                "problem": f"not {len(names)} fields: {line!r}",
-            }
+            problem = f"not {len(names)} fields: {line!r}"
+            yield _damage(position=content.find(line.encode()), size=len(line), problem=problem)
             continue
         yield {"type": "checkpoint"} | {
             name: int(part) if part.lstrip("-").isdigit() else part
             for name, part in zip(names, parts, strict=True)
         }
-    if len(lines) - 2 != int(lines[1]):
-        yield {
-            "type": "damage",
-            "position": len(content),
-            "size": 0,
-            "problem": f"there are {len(lines) - 2} lines, but the header says {lines[1]}",
-        }
+    if len(entry_lines) != int(count_line):
+        problem = f"there are {len(entry_lines)} lines, but the header says {count_line}"
+        yield _damage(position=len(content), size=0, problem=problem)
         return
+
+    # The node's own parser is stricter: it also verifies the checksum.
     try:
         parse_checkpoint(content.decode())
     except ValueError as error:
-        yield {"type": "damage", "position": 0, "size": len(content), "problem": str(error)}
+        yield _damage(position=0, size=len(content), problem=str(error))
 
 
 def _dump_properties(path: str, separator: str) -> Iterator[Entry]:
@@ -473,12 +453,7 @@ def _dump_json(path: str) -> Iterator[Entry]:
         if not isinstance(found, dict):
             raise ValueError("an object is expected")
     except (ValueError, RecursionError) as error:
-        yield {
-            "type": "damage",
-            "position": 0,
-            "size": len(content),
-            "problem": f"not JSON: {error}",
-        }
+        yield _damage(position=0, size=len(content), problem=f"not JSON: {error}")
         return
     yield from ({"type": "property", "name": name, "value": value} for name, value in found.items())
 
@@ -488,7 +463,7 @@ def _dump_checked_json(path: str) -> Iterator[Entry]:
     try:
         checked_json.decode(content, _AnyObject)
     except ValueError as error:
-        yield {"type": "damage", "position": 0, "size": len(content), "problem": str(error)}
+        yield _damage(position=0, size=len(content), problem=str(error))
         return
     found = json.loads(content.partition(b"\n")[0])
     yield from ({"type": "property", "name": name, "value": value} for name, value in found.items())

@@ -1,7 +1,17 @@
 """Frees space in the log directory of a stopped node, by deleting the oldest segments of topics.
 
-It must work without a free byte, so it writes only empty files. After each step the directory looks
-as after a crash during retention, which every release and Apache Kafka can start from.
+It deletes only what retention could delete: the oldest committed records of topics with the policy
+`delete`. A segment of a tiered topic is deleted only if the archive's store still has its records.
+
+The steps are:
+
+1. Lock the directory, so that the node can't start.
+2. Choose the oldest segments, and confirm those of tiered topics with the store.
+3. Show the plan.
+4. Remove the mark of a clean shutdown, then delete the segments, oldest first.
+
+It must work without a free byte, so it writes only empty files. After each step, the directory
+looks as after a crash during retention. Every release and Apache Kafka can start from that.
 """
 
 from __future__ import annotations
@@ -64,7 +74,7 @@ class Deletion:
 
 
 class Kept(NamedTuple):
-    """A tiered partition keeps its segments from `offset` on, because the store did not show one."""
+    """A tiered partition whose segments are kept from `offset` on, for lack of a confirmation."""
 
     name: TopicPartition
     offset: Offset
@@ -74,7 +84,7 @@ class Kept(NamedTuple):
 class FreeingPlan(NamedTuple):
     """What will be deleted. `knows_configs` is False on a broker that stores no metadata log.
 
-    The records of `tiered_topics` stay in the archive, whose store has just shown them.
+    The records of `tiered_topics` stay in the archive, whose store has just confirmed them.
     """
 
     deletions: list[Deletion]
@@ -108,13 +118,17 @@ def free_space(
     execute: bool,
     on_plan: Callable[[FreeingPlan], object],
 ) -> FreeingPlan:
-    """Choose the oldest segments of `topics` that make up `size_bytes`, and with `execute` delete
-    them.
+    """Plan to delete the oldest segments of `topics`, and with `execute` delete them.
 
-    `on_plan` is called before anything changes. `metadata_directories` are further places where the
-    node may have its metadata log. `default_policy` is its `log.cleanup.policy`.
-    `open_store` returns the store of its archive, or raises ConfigError.
-    Raises ClientError, StorageError.
+    Args:
+        size_bytes: How much to free. The default is DEFAULT_SHARE of the disk.
+        metadata_directories: Other directories in which the node may have its metadata log.
+        default_policy: The node's `log.cleanup.policy`.
+        open_store: Returns the store of the node's archive, or raises ConfigError.
+        on_plan: Called before anything changes.
+
+    Raises:
+        ClientError, StorageError.
     """
     if not (directory / checkpoints.META_PROPERTIES).is_file():
         raise InvalidArgument(
@@ -154,6 +168,7 @@ def _plan(
     for topic in topics:
         if all(log.topic != topic for log in logs):
             raise InvalidArgument(f"{directory} has no partition of the topic {topic}")
+
     total_bytes, _ = space_of(directory)
     wanted_bytes = int(DEFAULT_SHARE * total_bytes) if size_bytes is None else size_bytes
     high_watermarks = _read_offsets(directory, checkpoints.HIGH_WATERMARKS)
@@ -165,8 +180,9 @@ def _plan(
             candidates.append(_uploaded(log, list(committed), catalog))
         else:
             candidates.append(committed)
-    # Nothing takes the place of a segment that is kept. Otherwise a store that fails after the
-    # preview would cost other topics more records than the preview has shown.
+
+    # Do not choose other segments in place of unconfirmed ones. Otherwise a store that fails after
+    # the preview would cost other topics more records than the preview has shown.
     confirmed, kept = _confirm(_oldest(candidates, wanted_bytes), open_store)
     knows_configs = all(topic in image.topics for topic in topics)
     return FreeingPlan(_deletions_of(confirmed), wanted_bytes, knows_configs, tiered, kept)
@@ -187,7 +203,10 @@ def _confirm(
     chosen: Sequence[_Candidate],
     open_store: Callable[[], ObjectStore],
 ) -> tuple[list[_Candidate], list[Kept]]:
-    """Return the candidates of each log up to the first one that the store does not show."""
+    """Return each log's candidates up to the first one that the store does not confirm.
+
+    Also return where and why each such log is kept.
+    """
     uploads = dict.fromkeys(upload for candidate in chosen for upload in candidate.uploads)
     reasons = unconfirmed_uploads(list(uploads), open_store)
     confirmed = []
@@ -215,16 +234,19 @@ def _deletions_of(candidates: Sequence[_Candidate]) -> list[Deletion]:
 
 
 def _is_tiered(topic: str, image: MetadataImage, catalog: Catalog) -> bool:
-    """A broker that stores no metadata log knows only which topics have remote segments."""
     if topic in image.topics:
         return image.topic_configs(topic).get("remote.storage.enable", "").lower() == "true"
+    # A broker that stores no metadata log knows only which topics have remote segments.
     return any(name.topic == topic and found.finished for name, found in catalog.partitions.items())
 
 
 def _uploaded(
     log: PartitionFiles, candidates: list[_Candidate], catalog: Catalog
 ) -> Iterator[_Candidate]:
-    """Yield the first candidates that were uploaded. Any other would leave a gap in the topic."""
+    """Yield the candidates up to the first one that was not uploaded.
+
+    Deleting that one would leave a gap in the topic.
+    """
     if not candidates:
         return
     files = OsFiles()
@@ -235,6 +257,7 @@ def _uploaded(
     )
     remote = catalog.of(ArchiveName(log.topic, topic_id, _name_of(log).partition))
     log_start = _read_offsets(Path(log.path).parent, checkpoints.LOG_STARTS).get(_name_of(log), 0)
+
     for candidate in candidates:
         uploads = []
         offset = max(log_start, _base_of(candidate.segment))
@@ -273,11 +296,12 @@ def _candidates(
 ) -> Iterator[_Candidate]:
     """Yield the segments with only committed records, oldest first.
 
-    Other records may have been replaced under the next leader. A log that started after them would
-    make the other replicas delete records that nobody has seen in the plan.
+    The next leader may have replaced the uncommitted records. If this log started after them, it
+    would make the other replicas delete records that the plan has not shown.
     """
     if not log.segments or any(name.endswith(SWAP) for name in os.listdir(log.path)):
-        return  # After an interrupted compaction, only a start knows which segments count.
+        # A compaction was interrupted. Only the node's startup can tell which segments are valid.
+        return
     state = image.partition(_name_of(log))
     is_only_replica = state is not None and len(state.replicas) == 1
     for segment, following in zip(log.segments, (*log.segments[1:], None), strict=True):
@@ -287,7 +311,8 @@ def _candidates(
         if end_offset is None or (end_offset > high_watermark and not is_only_replica):
             return
         if following is None and end_offset < high_watermark:
-            return  # Its end is missing. The next start must notice that.
+            # The end of the log is missing. Keep the segment, so that the next start notices that.
+            return
         yield _Candidate(log, segment, end_offset)
 
 
@@ -304,7 +329,7 @@ def _end_of(segment: Segment) -> Offset | None:
 
 def _carry_out(directory: Path, plan: FreeingPlan) -> None:
     files = OsFiles()
-    # After a clean stop, a start would take the deleted segments for lost ones.
+    # Remove this mark first. With it, the next start would report the deleted segments as lost.
     files.remove(str(directory / checkpoints.CLEAN_SHUTDOWN))
     files.sync_directory(str(directory))
     for deletion in plan.deletions:
@@ -313,18 +338,20 @@ def _carry_out(directory: Path, plan: FreeingPlan) -> None:
 
 def _delete(log: Path, deletion: Deletion) -> None:
     files = OsFiles()
-    # Indexes can be rebuilt. They go first, because a full disk may have no room for a new name.
+    # Indexes can be rebuilt. Delete them first: a full disk may have no room for a new file name.
     for segment in deletion.segments:
         for suffix in SUFFIXES:
             if suffix != LOG_SUFFIX:
                 files.remove(str(log / file_name(_base_of(segment), suffix)))
-    # The log keeps its offsets even if all its records go.
+
+    # With this segment, the log keeps its end offset even if all its records are deleted.
     _create_empty(log / file_name(deletion.end_offset, LOG_SUFFIX))
     for segment in deletion.segments:
         # This name tells the next start that the segment was deleted on purpose.
         _create_empty(Path(segment.path + DELETED))
         files.sync_directory(str(log))
         files.remove(segment.path)
+
     # An older snapshot could bring back a transaction whose end was deleted.
     for snapshot in log.glob(f"*{SNAPSHOT_SUFFIX}"):
         if snapshot.stem.isdecimal() and int(snapshot.stem) < deletion.end_offset:
@@ -344,7 +371,8 @@ def _read_offsets(directory: Path, name: str) -> Mapping[TopicPartition, Offset]
 
 
 def _name_of(log: PartitionFiles) -> TopicPartition:
-    return TopicPartition(log.topic, int(log.name.rpartition("-")[2]))
+    _, _, index = log.name.rpartition("-")
+    return TopicPartition(log.topic, int(index))
 
 
 def _base_of(segment: Segment) -> Offset:

@@ -1,4 +1,9 @@
-"""Finds the topics that a damaged metadata log has lost, in the directories of their partitions."""
+"""Rebuilds the topics that a damaged metadata log has lost, from their partitions' directories.
+
+The rebuilt metadata must not make a broker delete records. The topics' own settings may be lost, so
+a topic without a retention setting gets unlimited retention. A topic with remote segments gets
+tiered storage back.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,7 @@ from raftlog.storage.side_files import checkpoints
 
 _PARTITION: Final = re.compile(r"([a-zA-Z0-9._-]+)-(\d+)")
 _COMPACTED: Final = (GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC)
-# The cluster's defaults could delete records that the lost settings have kept.
+# With the cluster's default retention, brokers could delete records that the lost settings kept.
 _NO_RETENTION: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
 
 
@@ -47,9 +52,9 @@ class StoredReplica(NamedTuple):
 
 class Rebuilt(NamedTuple):
     image: MetadataImage
-    topics: list[TopicName]  # They were lost, or some of their partitions.
+    topics: list[TopicName]  # These topics, or some of their partitions, were lost.
     unlimited: list[TopicName]  # Their settings may be lost, so they keep all records.
-    tiered: list[TopicName]  # They have remote segments, and the log had them as not tiered.
+    tiered: list[TopicName]  # They have remote segments, but were not tiered in the metadata.
 
 
 def stored_replicas(
@@ -57,7 +62,7 @@ def stored_replicas(
 ) -> Iterator[StoredReplica]:
     """Yield the partitions in the log directories of a node.
 
-    After a crash, some may lack their topic id.
+    A partition whose topic id can't be read, as after a crash, is skipped.
     """
     for directory in directories:
         for match in filter(None, map(_PARTITION.fullmatch, files.list(directory))):
@@ -67,8 +72,9 @@ def stored_replicas(
                 topic_id = checkpoints.read(files, id_path, checkpoints.parse_partition_metadata)
             except StorageError:
                 continue
-            if match[1] != METADATA_TOPIC:
-                name = TopicPartition(match[1], int(match[2]))
+            topic, index = match.groups()
+            if topic != METADATA_TOPIC:
+                name = TopicPartition(topic, int(index))
                 yield StoredReplica(name, topic_id, node_id, _last_epoch(files, path))
 
 
@@ -98,14 +104,16 @@ def rebuild_topics(
 ) -> Rebuilt:
     """Add the topics and partitions that only the disks have.
 
-    `seen` are the nodes whose disks were read.
-
-    `archived` are the topics that have remote segments.
+    Args:
+        seen: The nodes whose disks were read.
+        has_lost_snapshot: If True, any topic may have lost its cleanup policy.
+        archived: The topics that have remote segments.
     """
     by_topic: dict[TopicId, list[StoredReplica]] = defaultdict(list)
     for replica in replicas:
         if replica.topic_id not in image.deletions:
             by_topic[replica.topic_id].append(replica)
+
     # A partition without a directory here may be on any other broker.
     elsewhere = sorted(image.brokers.keys() - set(seen)) or [min(seen)]
     records: list[r.MetadataRecord] = []
@@ -115,7 +123,8 @@ def rebuild_topics(
         name = found[0].name.topic
         topic = image.topics.get(name)
         if topic is not None and topic.topic_id != topic_id and topic.topic_id in by_topic:
-            continue  # Two topics had this name. The one in the metadata has its records, too.
+            # Two topics had this name, and both have directories. Keep the one in the metadata.
+            continue
         known: Collection[int] = ()
         if topic is None or topic.topic_id != topic_id:
             records.append(r.TopicRecord(name=name, topic_id=topic_id))
@@ -126,11 +135,14 @@ def rebuild_topics(
             records += partitions
             rebuilt.add(name)
     image = with_records(image, records)
-    configs = list(
-        _protecting(image, without_policy=image.topics.keys() if has_lost_snapshot else created)
-    )
+
+    # Protect the records of topics whose settings may be lost.
+    without_policy = image.topics.keys() if has_lost_snapshot else created
+    configs = list(_protecting(image, without_policy=without_policy))
     unlimited = {record.resource_name for record in configs} - set(_COMPACTED)
     image = with_records(image, [*configs, *_without_orphans(image)])
+
+    # Switch tiered storage on again for the topics that have remote segments.
     tiered = [name for name in sorted(image.topics) if _has_lost_tiering(image, name, archived)]
     unlimited.update(name for name in tiered if _is_only_compacted(image, name))
     image = with_records(image, [record for name in tiered for record in _tiering_on(image, name)])
@@ -138,10 +150,10 @@ def rebuild_topics(
 
 
 def _has_lost_tiering(image: MetadataImage, name: TopicName, archived: Collection[TopicId]) -> bool:
-    """Without tiering, the topic would begin at its first local record.
+    """True if a topic has remote segments, but is not tiered in the metadata.
 
-    A setting that switches tiering off, or compaction on, proves nothing: a lost change may have
-    followed it.
+    Without tiered storage, the topic would begin at its first local record. A setting that disables
+    tiered storage or enables compaction proves nothing, because a lost change may have followed it.
     """
     is_tiered = image.topic_configs(name).get(archive.ENABLE, "").strip().lower() == "true"
     return image.topics[name].topic_id in archived and not is_tiered
@@ -171,15 +183,15 @@ def _lost_partitions(
     for index in range(max(*by_index, *known, 0) + 1):
         if index in known:
             continue
-        copies = by_index[index]
-        node_ids = tuple(sorted({copy.node_id for copy in copies}) or elsewhere)
+        replicas = by_index[index]
+        node_ids = tuple(sorted({replica.node_id for replica in replicas}) or elsewhere)
         yield r.PartitionRecord(
             partition_id=index,
             topic_id=found[0].topic_id,
             replicas=node_ids,
             isr=node_ids,
             leader=NO_NODE,
-            leader_epoch=max((copy.leader_epoch for copy in copies), default=0),
+            leader_epoch=max((replica.leader_epoch for replica in replicas), default=0),
             partition_epoch=0,
             directories=(DIRECTORY_UNASSIGNED,) * len(node_ids),
         )
@@ -188,7 +200,7 @@ def _lost_partitions(
 def _protecting(
     image: MetadataImage, *, without_policy: Collection[TopicName]
 ) -> Iterator[r.ConfigRecord]:
-    """Yield the settings that keep all records of a topic, unless it has its own."""
+    """Yield the settings that keep all records of each topic, except those that it has already."""
     for name in image.topics:
         wanted = dict(_NO_RETENTION)
         if name in _COMPACTED or _is_only_compacted(image, name):

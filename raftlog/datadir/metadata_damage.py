@@ -20,7 +20,7 @@ from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.side_files.file_damage import DamagedFile
 from raftlog.storage.side_files.identity_files import check_identity
 
-LOOKS_MAX: Final = 3  # A running node changes its files while they are read.
+LOOKS_MAX: Final = 3  # The check is repeated, because a running node changes its files.
 
 
 class MetadataDamage(NamedTuple):
@@ -33,12 +33,15 @@ class MetadataDamage(NamedTuple):
 
 
 def damaged_identity_files(place: Path, node_id: NodeId | None) -> list[DamagedFile]:
-    """Return those that the node repairs when it starts. Raises StorageError."""
+    """Return the identity files that the node will repair at its start. Raises StorageError."""
     return [repair.damage for repair in check_identity(OsFiles(), str(place), node_id=node_id)]
 
 
 def metadata_damage(place: Path, node_id: NodeId, settings: Settings | None) -> MetadataDamage:
-    """Check the log in a log directory. Only damage that stays is returned. Raises StorageError."""
+    """Check the metadata log in a log directory. Raises StorageError.
+
+    If there is damage, the check is repeated until two results agree, at most LOOKS_MAX times.
+    """
     found = MetadataDamage()
     for _ in range(LOOKS_MAX):
         earlier = found

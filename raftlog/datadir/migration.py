@@ -1,8 +1,7 @@
-"""Examines the directory of a stopped node before another system takes it over: Apache Kafka after
-raftlog, or the reverse.
+"""Examines a stopped node for a migration from raftlog to Apache Kafka, or the reverse.
 
-Both have the same files, so nothing is converted: the result is what stands in the way, and the
-settings for the other system. Nothing on the disk is changed.
+Both systems use the same files, so nothing is converted, and nothing on the disk is changed. The
+result has the obstacles to the migration, notes for the operator, and the translated settings.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ OWN_SETTINGS: Final = (
     "log.remote.storage.enable",
     "archive.",
 )
-# What is lost with the settings that bring code of their own into Kafka. raftlog runs none.
+# The settings that load plugins into Kafka, and what is lost without each. raftlog loads none.
 PLUGINS: Final[Mapping[str, str]] = {
     "principal.builder.class": (
         "users may get other names, so that their ACLs and quotas no longer apply"
@@ -84,13 +83,13 @@ _MODULES: Final[Mapping[str, str]] = {
 
 
 class CannotMigrate(RaftlogError):
-    """The directory can't be examined: the node runs, or its files are not those of a whole node."""
+    """The directory can't be examined: the node is running, or its files are incomplete."""
 
 
 class Examined(Struct, frozen=True, kw_only=True):
-    """A directory, and what the other system needs.
+    """The result of examining a node.
 
-    With `obstacles` it would not start, or would lose something.
+    If there are `obstacles`, the other system would not start, or would lose something.
     """
 
     cluster_id: str
@@ -99,8 +98,7 @@ class Examined(Struct, frozen=True, kw_only=True):
     obstacles: tuple[str, ...]
     notes: tuple[str, ...]
     settings: Mapping[str, str]
-    # The .properties file with these settings, and with the comments and the order of the present
-    # one.
+    # The .properties file with these settings. It keeps the original's comments and order.
     text: str
 
 
@@ -114,30 +112,32 @@ def to_kafka(config: Path) -> Examined:
     identity, image = _examine(settings)
     translation = plugin_settings.for_kafka(_settings_of_kafka(texts, settings), settings, image)
     converted = translation.settings
+
     own = sorted(
         name
         for name in texts
         if name.startswith(OWN_SETTINGS) and name not in plugin_settings.TRANSLATED
     )
-    left_out = (
-        [f"these settings have no meaning in Kafka, so they are left out: {', '.join(own)}"]
-        if own
-        else []
-    )
+    left_out = []
+    if own:
+        left_out.append(
+            f"these settings have no meaning in Kafka, so they are left out: {', '.join(own)}"
+        )
+
     in_files = (
         *_commas(settings),
         *_small_segments(settings, image),
         *_outdated_vote(settings, image),
         *_open_transaction(settings),
     )
-    try:
-        gaps, later_gaps = (
-            tiered_gaps(_directories(settings), settings, image)
-            if settings.archive_url
-            else ([], [])
-        )
-    except OSError as error:
-        raise CannotMigrate(f"{error.filename} can't be read: {error.strerror}") from None
+    gaps: list[str] = []
+    later_gaps: list[str] = []
+    if settings.archive_url:
+        try:
+            gaps, later_gaps = tiered_gaps(_directories(settings), settings, image)
+        except OSError as error:
+            raise CannotMigrate(f"{error.filename} can't be read: {error.strerror}") from None
+
     return Examined(
         cluster_id=identity.cluster_id,
         node_id=identity.node_id,
@@ -153,32 +153,11 @@ def from_kafka(config: Path) -> Examined:
     """Examine a node of Apache Kafka that raftlog will run. Raises CannotMigrate, ConfigError."""
     present = _read(config)
     translation = plugin_settings.for_raftlog(present)
-    texts = translation.settings
-    notes = translation.notes
-    unknown = sorted(name for name in texts if key_of(name) is None or name == PROVIDERS)
-    if unknown:
-        notes.append(
-            f"these settings have no meaning in raftlog, so they are left out: {', '.join(unknown)}"
-        )
-    kept = {name: text for name, text in texts.items() if name not in unknown}
-    provided = _provided(kept, providers=texts.get(PROVIDERS, ""))
-    variables = {
-        name: os.environ[variable_of(name)]
-        for name in provided
-        if name in KEYS and variable_of(name) in os.environ
-    }
-    notes += [
-        (
-            f"{name} is left out: start the node with the variable {variable_of(name)}, "
-            "as it is set now"
-        )
-        for name in variables
-    ]
-    obstacles = [
-        *translation.obstacles,
-        *(_needs_value(name, kept[name]) for name in provided if name not in variables),
-    ]
-    kept = {name: text for name, text in kept.items() if name not in variables}
+    usable, variables = _usable_settings(translation.settings)
+    kept = usable.settings
+    notes = [*translation.notes, *usable.notes]
+    obstacles = [*translation.obstacles, *usable.obstacles]
+
     try:
         settings = load(overrides=kept | variables)
         identity, image = _examine(settings)
@@ -186,31 +165,21 @@ def from_kafka(config: Path) -> Examined:
         if obstacles:  # They are the likely cause.
             raise CannotMigrate("; ".join(obstacles)) from None
         raise
+
     if exposed_addresses(settings):
         notes.append(
             "as in Kafka, everybody who reaches the node has access: "
             "allow.insecure.listeners=true permits that"
         )
         kept["allow.insecure.listeners"] = "true"
-    stored = (
-        name
-        for key in ("", str(settings.node_id))
-        for name in image.configs.get((r.RESOURCE_BROKER, key), ())
-    )
-    stored = (name for name in stored if not name.startswith(CLAIM_CONFIG_PREFIX))
-    notes += _without_effect(
-        {
-            *settings.ignored,
-            *(name for name in stored if name not in KEYS and listener_key(name) is None),
-        }
-    )
+    notes += _without_effect({*settings.ignored, *_unknown_dynamic_configs(settings, image)})
     if "log.dirs" not in variables:
         kept["log.dirs"] = join_list(_directories(settings))
-    completed = (
-        plugin_settings.Translation(kept)
-        if translation.obstacles
-        else plugin_settings.with_metadata(kept, settings, image)
-    )
+    if translation.obstacles:
+        completed = plugin_settings.Translation(kept)
+    else:
+        completed = plugin_settings.with_metadata(kept, settings, image)
+
     try:
         old = old_messages_in(_directories(settings))
     except OSError as error:
@@ -226,25 +195,67 @@ def from_kafka(config: Path) -> Examined:
     )
 
 
-def _provided(texts: Mapping[str, str], *, providers: str) -> list[str]:
-    """Return the settings with an effect whose values Kafka gets from a config provider.
+def _usable_settings(
+    texts: Mapping[str, str],
+) -> tuple[plugin_settings.Translation, dict[str, str]]:
+    """Return the settings that stay in the file, and the values that come from the environment.
 
-    `providers` are the names of those.
+    raftlog has no config providers. So a setting that Kafka gets from one is an obstacle, unless
+    its environment variable is set.
+    """
+    result = plugin_settings.Translation({})
+    unknown = sorted(name for name in texts if key_of(name) is None or name == PROVIDERS)
+    if unknown:
+        result.notes.append(
+            f"these settings have no meaning in raftlog, so they are left out: {', '.join(unknown)}"
+        )
+    known = {name: text for name, text in texts.items() if name not in unknown}
+
+    variables = {}
+    for name in _provided(known, providers=texts.get(PROVIDERS, "")):
+        if name in KEYS and variable_of(name) in os.environ:
+            variables[name] = os.environ[variable_of(name)]
+            result.notes.append(
+                f"{name} is left out: start the node with the variable {variable_of(name)}, "
+                "as it is set now"
+            )
+        else:
+            result.obstacles.append(_needs_value(name, known[name]))
+    result.settings = {name: text for name, text in known.items() if name not in variables}
+    return result, variables
+
+
+def _unknown_dynamic_configs(settings: Settings, image: MetadataImage) -> Iterator[str]:
+    """Yield the names of this node's dynamic broker configs that raftlog does not use."""
+    for resource in ("", str(settings.node_id)):
+        for name in image.configs.get((r.RESOURCE_BROKER, resource), ()):
+            if name.startswith(CLAIM_CONFIG_PREFIX):
+                continue
+            if name not in KEYS and listener_key(name) is None:
+                yield name
+
+
+def _provided(texts: Mapping[str, str], *, providers: str) -> list[str]:
+    """Return the settings that raftlog uses, and whose values Kafka gets from a config provider.
+
+    `providers` is the value of `config.providers`.
     """
     beginnings = [
         f"${{{provider.strip()}:" for provider in providers.split(",") if provider.strip()
     ]
+    if not beginnings:
+        return []
     used = (name for name in texts if name in KEYS or listener_key(name) is not None)
     return [
         name
         for name in used
-        if beginnings
-        and (PLACEHOLDER.search(texts[name]) or any(each in texts[name] for each in beginnings))
+        if PLACEHOLDER.search(texts[name]) or any(each in texts[name] for each in beginnings)
     ]
 
 
 def _needs_value(name: str, text: str) -> str:
-    """The rest of the value is not shown, because it may have secrets."""
+    """Return the obstacle for a setting that has a config provider's placeholder."""
+    # Show only the placeholder. The rest of the value may have secrets.
     placeholder = text[text.index("${") :].partition("}")[0] + "}"
     variable = (
         f", or set the variable {variable_of(name)} for this command and for the node"
@@ -270,9 +281,9 @@ def _without_effect(names: Collection[str]) -> list[str]:
     }
     others = sorted(set(names) - losses.keys())
     notes = [f"{name} has no effect in raftlog: {loss}" for name, loss in losses.items()]
-    return notes + (
-        [f"these settings have no effect in raftlog: {', '.join(others)}"] if others else []
-    )
+    if others:
+        notes.append(f"these settings have no effect in raftlog: {', '.join(others)}")
+    return notes
 
 
 def _text(config: Path) -> str:
@@ -307,9 +318,9 @@ def _directories(settings: Settings) -> tuple[str, ...]:
 
 
 def _examine(settings: Settings) -> tuple[checkpoints.MetaProperties, MetadataImage]:
-    """Return whose directory it is, and the metadata in it, which is empty on a broker of raftlog.
+    """Return the node's identity and its metadata. Raises CannotMigrate.
 
-    Raises CannotMigrate.
+    The metadata is empty on a broker of raftlog, which stores no metadata log.
     """
     files = OsFiles()
     found = []
@@ -321,17 +332,11 @@ def _examine(settings: Settings) -> tuple[checkpoints.MetaProperties, MetadataIm
             )
         if is_locked(f"{directory}/{checkpoints.LOCK}"):
             raise CannotMigrate(f"{directory} is in use: stop the node first")
-        found.append(
-            checkpoints.read(
-                files,
-                f"{directory}/{checkpoints.META_PROPERTIES}",
-                checkpoints.MetaProperties.parse,
-            )
-        )
-    if (
-        len({(identity.cluster_id, identity.node_id) for identity in found}) > 1
-        or found[0].node_id != settings.node_id
-    ):
+        path = f"{directory}/{checkpoints.META_PROPERTIES}"
+        found.append(checkpoints.read(files, path, checkpoints.MetaProperties.parse))
+
+    has_several_owners = len({(identity.cluster_id, identity.node_id) for identity in found}) > 1
+    if has_several_owners or found[0].node_id != settings.node_id:
         owners = ", ".join(
             f"node {identity.node_id} of cluster {identity.cluster_id}" for identity in found
         )
@@ -339,9 +344,12 @@ def _examine(settings: Settings) -> tuple[checkpoints.MetaProperties, MetadataIm
             f"log.dirs has the directories of other nodes: {owners}, "
             f"not only of node {settings.node_id}"
         )
-    return found[0], _image_in(
-        files, f"{os.path.abspath(settings.metadata_directory)}/{METADATA_TOPIC}-0", settings
-    )
+    return found[0], _image_in(files, _metadata_log(settings), settings)
+
+
+def _metadata_log(settings: Settings) -> str:
+    """Return the directory of the metadata log."""
+    return f"{os.path.abspath(settings.metadata_directory)}/{METADATA_TOPIC}-0"
 
 
 def _image_in(files: OsFiles, directory: str, settings: Settings) -> MetadataImage:
@@ -353,21 +361,21 @@ def _image_in(files: OsFiles, directory: str, settings: Settings) -> MetadataIma
                 "or has never started"
             )
         return MetadataImage()
+
     image = MetadataImage()
     snapshot = latest_snapshot_file(files, directory)
     batches = at_once(read_log(files, directory))
-    if batches is None or (
-        batches
-        and batches[0].header.base_offset > (0 if snapshot is None else snapshot.id.end_offset)
-    ):
+    snapshot_end = 0 if snapshot is None else snapshot.id.end_offset
+    if batches is None or (batches and batches[0].header.base_offset > snapshot_end):
         raise CannotMigrate(f"{directory} is not whole: its log is damaged or lacks entries")
     if settings.is_controller and not files.exists(f"{directory}/{STATE_FILE}"):
         raise CannotMigrate(
             f"{directory} is not whole: {STATE_FILE} is missing, and with it this node's votes"
         )
+
     try:
         if snapshot is not None:
-            values = decode_snapshot(files.read(snapshot.path), path=snapshot.path)[1]
+            values = decode_snapshot(files.read(snapshot.path), path=snapshot.path).records
             image, _ = apply_batch(
                 image, map(r.decode, values), offset=snapshot.id.end_offset, epoch=snapshot.id.epoch
             )
@@ -382,12 +390,11 @@ def _image_in(files: OsFiles, directory: str, settings: Settings) -> MetadataIma
                 )
     except (ApiError, RaftlogError) as error:
         raise CannotMigrate(f"{directory} can't be read by this release: {error}") from None
-    # The last may be a control batch.
-    return (
-        replace(image, epoch=max(image.epoch, batches[-1].header.leader_epoch))
-        if batches
-        else image
-    )
+
+    if not batches:
+        return image
+    # The last batch may be a control batch, which was not applied but may have a higher epoch.
+    return replace(image, epoch=max(image.epoch, batches[-1].header.leader_epoch))
 
 
 # --- obstacles ------------------------------------------------------------------------------------
@@ -400,10 +407,9 @@ def _small_segments(settings: Settings, image: MetadataImage) -> Iterator[str]:
             f"the node has log.segment.bytes={settings.log_segment_bytes}, {too_small}: "
             "raise it in its .properties file"
         )
+    config_names = {r.RESOURCE_TOPIC: "segment.bytes", r.RESOURCE_BROKER: "log.segment.bytes"}
     for (kind, name), configs in sorted(image.configs.items()):
-        config = {r.RESOURCE_TOPIC: "segment.bytes", r.RESOURCE_BROKER: "log.segment.bytes"}.get(
-            kind, ""
-        )
+        config = config_names.get(kind, "")
         if config in configs and int(configs[config]) < KAFKAS_SEGMENT_BYTES_MIN:
             resource = (
                 f"topic {name}" if kind == r.RESOURCE_TOPIC else f"broker {name or 'default'}"
@@ -421,19 +427,21 @@ def _small_segments(settings: Settings, image: MetadataImage) -> Iterator[str]:
 
 
 def _outdated_vote(settings: Settings, image: MetadataImage) -> Iterator[str]:
-    """Earlier releases kept a controller's vote for itself after the election.
+    """Yield an obstacle if `quorum-state` has a vote with which Kafka may exit.
 
-    See `Journal._encode_state`.
+    Earlier releases kept a controller's vote for itself after the election.
     """
     if not settings.is_controller:
         return
-    path = f"{os.path.abspath(settings.metadata_directory)}/{METADATA_TOPIC}-0/{STATE_FILE}"
+    path = f"{_metadata_log(settings)}/{STATE_FILE}"
     try:
         state = json.loads(OsFiles().read(path))
-        is_open = state["votedId"] == settings.node_id != state["leaderId"] and state[
-            "currentVoters"
-        ] != [{"voterId": settings.node_id}]
-        is_outdated = is_open and state["leaderEpoch"] == image.epoch
+        is_outdated = (
+            state["votedId"] == settings.node_id
+            and state["leaderId"] != settings.node_id
+            and state["currentVoters"] != [{"voterId": settings.node_id}]
+            and state["leaderEpoch"] == image.epoch
+        )
     except (ValueError, KeyError, TypeError):  # Only Kafka writes other fields.
         return
     if is_outdated:
@@ -444,11 +452,12 @@ def _outdated_vote(settings: Settings, image: MetadataImage) -> Iterator[str]:
 
 
 def _open_transaction(settings: Settings) -> Iterator[str]:
-    """Earlier releases could write a snapshot in the middle of a metadata transaction."""
-    files, directory = (
-        OsFiles(),
-        f"{os.path.abspath(settings.metadata_directory)}/{METADATA_TOPIC}-0",
-    )
+    """Yield an obstacle if the latest snapshot ends inside a metadata transaction.
+
+    Earlier releases could write such a snapshot.
+    """
+    files = OsFiles()
+    directory = _metadata_log(settings)
     snapshot = latest_snapshot_file(files, directory) if files.exists(directory) else None
     if snapshot is None:
         return
@@ -468,17 +477,17 @@ def _open_transaction(settings: Settings) -> Iterator[str]:
 
 
 def _settings_of_kafka(texts: Mapping[str, str], settings: Settings) -> dict[str, str]:
-    """Return the settings that give Kafka what raftlog has, with values as Kafka writes them."""
+    """Return the node's settings for Kafka, with the values in Kafka's notation."""
     converted = {}
     for name, text in texts.items():
         key = key_of(name)
         if name.startswith(OWN_SETTINGS):
             continue
-        converted[name] = (
-            (text_of(key.parse(config_value(name, text))) or "")
-            if key is not None and name in KEYS and name not in ignored.NAMES
-            else text
-        )
+        if key is not None and name in KEYS and name not in ignored.NAMES:
+            converted[name] = text_of(key.parse(config_value(name, text))) or ""
+        else:
+            converted[name] = text
+
     names = ",".join(settings.controller_listener_names)
     listeners = dict.fromkeys(
         (*settings.controller_listener_names, *(end.listener for end in settings.endpoints))
@@ -493,15 +502,15 @@ def _settings_of_kafka(texts: Mapping[str, str], settings: Settings) -> dict[str
 
 
 def _logins(settings: Settings, own_login: str | None) -> dict[str, str]:
-    """Return a login module for each mechanism of each listener, without which Kafka does not
-    start.
+    """Return a JAAS config for each SASL mechanism of each listener. Kafka needs them to start.
 
-    `own_login` is that of the brokers.
+    `own_login` is the JAAS config with which the brokers log in to each other.
     """
     found = {}
-    for listener in (
-        end.listener for end in settings.endpoints if settings.protocol_of(end.listener).has_sasl
-    ):
+    for endpoint in settings.endpoints:
+        listener = endpoint.listener
+        if not settings.protocol_of(listener).has_sasl:
+            continue
         for mechanism in settings.for_listener(listener).sasl_enabled_mechanisms:
             is_own = (
                 listener == settings.inter_broker_listener_name

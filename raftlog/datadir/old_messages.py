@@ -28,7 +28,7 @@ class OldMessages(NamedTuple):
 
 
 def old_messages_in(directories: Sequence[str]) -> OldMessages:
-    """Look at the first message of each segment. Raises OSError, StorageError."""
+    """Check the first message of each segment. Raises OSError, StorageError."""
     in_newest = []
     in_older = []
     for directory in directories:

@@ -1,7 +1,7 @@
 """Finds damage in the partition logs of a log directory. Files are opened only for reading.
 
-The node may be running, or may have crashed. So a file counts as damaged only if neither a write
-that is going on nor a write that was not synced explains it.
+The node may be running, or may have crashed. So a file counts as damaged only if neither a write in
+progress nor an unsynced write explains its state.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class DirectoryCheck:
     path: Path
     is_stopped_cleanly: bool = False
     stored: dict[str, checkpoints.TaggedOffsets] = field(default_factory=dict)  # By checkpoint.
-    damaged_files: list[str] = field(default_factory=list)  # A node can build these again.
+    damaged_files: list[str] = field(default_factory=list)  # The node can rebuild these.
 
     def read_checkpoints(self) -> None:
         self.is_stopped_cleanly = (self.path / checkpoints.CLEAN_SHUTDOWN).exists()
@@ -82,20 +82,22 @@ class DirectoryCheck:
             self.stored[name] = found or checkpoints.TaggedOffsets({}, {})
 
     def offset_in(self, checkpoint: str, log: TopicPartition, topic_id: TopicId) -> Offset | None:
-        """Return None if the checkpoint lacks the log, or was written for another topic of its
-        name.
+        """Return a log's offset in a checkpoint.
+
+        Return None if the checkpoint lacks the log, or has it for another topic of the same name.
         """
         stored = self.stored[checkpoint]
-        return (
-            None
-            if checkpoints.is_other_topic(stored.tags.get(log, ""), topic_id)
-            else stored.offsets.get(log)
-        )
+        if checkpoints.is_other_topic(stored.tags.get(log, ""), topic_id):
+            return None
+        return stored.offsets.get(log)
 
     def parse(
         self, path: Path, parse: Callable[[bytes], Content], *, is_synced: bool = True
     ) -> Content | None:
-        """Return the content of a small file, or None if it is missing or damaged."""
+        """Return the content of a small file, or None if it is missing or damaged.
+
+        Damage is reported only if the file `is_synced`. Otherwise a crash may explain it.
+        """
         try:
             with open(native_path(path), "rb", opener=open_file) as file:
                 return parse(file.read())
@@ -116,16 +118,14 @@ class LogCheck:
     def __init__(
         self, directory: DirectoryCheck, files: PartitionFiles, *, may_be_compacted: bool
     ) -> None:
-        self.name = TopicPartition(files.topic, int(files.name.rpartition("-")[2]))
+        _, _, index = files.name.rpartition("-")
+        self.name = TopicPartition(files.topic, int(index))
         self._directory = directory
         self._path = Path(files.path)
+
         # Another check reports a damaged partition.metadata.
-        topic_id = (
-            directory.parse(
-                self._path / checkpoints.PARTITION_METADATA, _parse_topic_id, is_synced=False
-            )
-            or NO_UUID
-        )
+        id_path = self._path / checkpoints.PARTITION_METADATA
+        topic_id = directory.parse(id_path, _parse_topic_id, is_synced=False) or NO_UUID
         self._recovery_point = (
             directory.offset_in(checkpoints.RECOVERY_POINTS, self.name, topic_id) or 0
         )
@@ -134,6 +134,7 @@ class LogCheck:
             directory.offset_in(checkpoints.CLEANED_OFFSETS, self.name, topic_id) is not None
         )
         self._may_be_compacted = may_be_compacted or was_compacted
+
         named = [segment for segment in files.segments if Path(segment.path).stem.isdecimal()]
         self.strays = self._strays_among(named)
         self.segments = [segment for segment in named if segment not in self.strays]
@@ -153,7 +154,7 @@ class LogCheck:
         strays = []
         previous: Segment | None = None
         for segment in segments:
-            # An empty segment at the known end of the log is right, whatever a batch claims.
+            # An empty segment at the known end of the log is valid, whatever the batches say.
             is_at_end = segment is segments[-1] and _base_of(segment) == self._recovery_point
             if segment.size_bytes:
                 previous = segment
@@ -162,7 +163,7 @@ class LogCheck:
         return strays
 
     async def check_segment(self, place: int, pace: Pace) -> DamagedSegment | None:
-        """Read the segment at this place in `segments`, with its other files."""
+        """Check the segment with this index in `segments`, and its side files."""
         path = Path(self.segments[place].path)
         is_synced = self._is_synced(place)
         expected = self._expected(place)
@@ -177,13 +178,14 @@ class LogCheck:
                 found = await inspect(reader, expected, indexes, pace)
             damage = await self._damage_in(path, expected, found)
             wrong_files = list(self._wrong_files(path, found)) if is_synced else []
+            # A running node may have changed the segment while it was read. That is not damage.
             if (damage is not None or wrong_files) and not self._has_changed(place):
                 self._directory.damaged_files += wrong_files
                 return damage
         return None
 
     def _is_synced(self, place: int) -> bool:
-        """True if the segment, its indexes and its leader epochs were all written."""
+        """True if the segment, its indexes and its leader epochs are known to be on the disk."""
         if self._directory.is_stopped_cleanly:
             return True
         return (
@@ -243,16 +245,19 @@ class LogCheck:
     async def _damage_in(
         self, path: Path, expected: ExpectedSegment, found: Inspection
     ) -> DamagedSegment | None:
+        """Return the damage of an inspected segment with the offsets that are lost, or None."""
         if found.problem is None:
             missing = tuple(
                 offsets for offsets in self._undeleted(found.missing) if not self._is_known(offsets)
             )
             return DamagedSegment(str(path), MISSING_REASON, missing) if missing else None
-        if found.is_layout_wrong:  # Some batch has a wrong offset, and nothing says which.
+        if found.is_layout_wrong:
+            # Some batch has a wrong offset, and there is no way to tell which one.
             return DamagedSegment(
                 str(path), found.problem, (range(expected.base_offset, expected.end_offset),)
             )
 
+        # Salvage the batches without writing anything, to see which offsets can't be recovered.
         lost: list[range] = []
         is_corrected = False
         next_offset = expected.base_offset
@@ -268,10 +273,11 @@ class LogCheck:
             if expected.is_closed and next_offset < expected.end_offset:
                 lost.append(range(next_offset, expected.end_offset))
             if not lost and not is_corrected:
-                return None  # A torn end, which the next start cuts off.
+                return None  # This is only a torn write, which the next start truncates.
         return DamagedSegment(str(path), found.problem, self._undeleted(lost))
 
     def _undeleted(self, ranges: list[range]) -> tuple[range, ...]:
+        """Return the parts of the ranges from the log start offset on."""
         kept = (range(max(offsets.start, self._log_start), offsets.stop) for offsets in ranges)
         return tuple(offsets for offsets in kept if offsets)
 
@@ -279,7 +285,7 @@ class LogCheck:
         return any(known.overlaps(offsets) for known in self.known_damage)
 
     def _has_changed(self, place: int) -> bool:
-        """True if a running node has cut, compacted or repaired the segment since it was listed."""
+        """True if a running node has truncated, compacted or repaired the segment meanwhile."""
         names = os.listdir(native_path(self._path))
         if any(name.endswith(SWAP) for name in names):
             return True

@@ -1,5 +1,6 @@
-"""Translates between the settings of the archive and those of Apache Kafka with Aiven's tiered
-storage plugin, for `migration.py`.
+"""Translates between the archive's settings and those of Aiven's tiered storage plugin for Kafka.
+
+`migration.py` uses it for both directions.
 
 Source: the plugin's `docs/configs.rst`; Kafka's RemoteLogManagerConfig and
 TopicBasedRemoteLogMetadataManagerConfig.
@@ -71,7 +72,7 @@ _COPY_FIRST: Final = (
 
 @dataclass(slots=True)
 class Translation:
-    """All settings of a node after the translation, and what its owner must know."""
+    """All settings of a node after the translation, and what the operator must know."""
 
     settings: dict[str, str]
     notes: list[str] = field(default_factory=list)
@@ -86,6 +87,7 @@ def for_kafka(
         return Translation(
             dict(converted), obstacles=_without_archive(settings, image, lacking=_URL)
         )
+
     backend = _backend(settings)
     plugin = backend.settings | {
         "chunk.size": str(PLUGIN_CHUNK_BYTES),
@@ -102,9 +104,9 @@ def for_kafka(
         PARTITION_COUNT: str(count),
     }
     added |= {_OF_PLUGIN + name: value for name, value in plugin.items()}
-    result = Translation(
-        {**converted, **added, **(_client(converted, settings) if settings.is_broker else {})}
-    )
+    client = _client(converted, settings) if settings.is_broker else {}
+    result = Translation({**converted, **added, **client})
+
     result.notes += [
         *backend.notes,
         (
@@ -121,6 +123,7 @@ def for_kafka(
             f"this node does not know {REMOTE_METADATA_TOPIC}: "
             f"check that {PARTITION_COUNT}={count} is what the controllers get"
         )
+
     if settings.archive_read_only:
         result.obstacles.append(
             "the node has archive.read.only=true, "
@@ -140,21 +143,26 @@ def for_kafka(
 
 
 def _backend(settings: Settings) -> Translation:
+    """Return the plugin's settings for the archive's directory or bucket, without their prefix."""
     place = parse_url(settings.archive_url)
     if isinstance(place, str):
         return Translation({"storage.backend.class": DIRECTORY_BACKEND, "storage.root": place})
+
+    if settings.archive_s3_bucket_in_host:
+        path_style = "false"
+    else:
+        path_style = "true" if settings.archive_s3_endpoint else ""
     found = {
         "storage.backend.class": S3_BACKEND,
         "storage.s3.bucket.name": place.name,
         "key.prefix": place.prefix and f"{place.prefix}/",
         **{theirs: getattr(settings, KEYS[ours].field) for ours, theirs in _S3_NAMES.items()},
         "storage.s3.region": settings.archive_s3_region or "us-east-1",
-        "storage.s3.path.style.access.enabled": "false"
-        if settings.archive_s3_bucket_in_host
-        else settings.archive_s3_endpoint and "true",
+        "storage.s3.path.style.access.enabled": path_style,
         _PROVIDER: _PROVIDERS.get(settings.archive_s3_credentials or ""),
     }
     result = Translation({name: value for name, value in found.items() if value})
+
     if not (settings.archive_s3_access_key_id or _PROVIDER in result.settings):
         result.notes.append(
             "the plugin will look for credentials in the environment, in the user's files, "
@@ -176,29 +184,30 @@ def _backend(settings: Settings) -> Translation:
 
 
 def _client(converted: Mapping[str, str], settings: Settings) -> dict[str, str]:
-    """Kafka reads and writes `__remote_log_metadata` with ordinary clients, which inherit no login
-    from the broker.
+    """Return the settings of the clients with which Kafka accesses `__remote_log_metadata`.
+
+    These are ordinary clients, which inherit no login from the broker.
     """
-    listener, mechanism = (
-        settings.inter_broker_listener_name,
-        settings.sasl_mechanism_inter_broker_protocol,
-    )
+    listener = settings.inter_broker_listener_name
+    mechanism = settings.sasl_mechanism_inter_broker_protocol
     protocol = settings.protocol_of(listener)
     client = {}
     for endpoint in settings.advertised_endpoints:
         # Kafka would use the listener's own address, which the certificate may lack.
         if endpoint.listener == listener and endpoint.host:
-            client["bootstrap.servers"] = str(endpoint).partition("://")[2]
+            _, _, address = str(endpoint).partition("://")
+            client["bootstrap.servers"] = address
+
+    # A setting with a more specific prefix comes later, and so overrides the others.
     for prefix in (
         "",
         f"listener.name.{listener}.".lower(),
         f"listener.name.{listener}.{mechanism}.".lower(),
     ):
-        for name, value in (
-            (name.removeprefix(prefix), value)
-            for name, value in converted.items()
-            if name.startswith(prefix)
-        ):
+        for full_name, value in converted.items():
+            if not full_name.startswith(prefix):
+                continue
+            name = full_name.removeprefix(prefix)
             is_used = protocol.has_tls if name.startswith("ssl.") else protocol.has_sasl
             if is_used and name.startswith(_CLIENTS_HAVE) and name not in _ONLY_SERVERS_HAVE:
                 client[name] = value
@@ -208,24 +217,22 @@ def _client(converted: Mapping[str, str], settings: Settings) -> dict[str, str]:
 
 
 def for_raftlog(texts: Mapping[str, str]) -> Translation:
-    """Replace the plugin in Kafka's settings by the archive.
+    """Replace the plugin's settings by those of the archive.
 
-    Its settings that raftlog has no use for stay.
+    Settings of the plugin that raftlog does not use are left in place.
     """
     if texts.get(_ENABLE, "").strip().lower() != "true":
         return Translation(dict(texts))
     rest = dict(texts)
     of_plugin = rest.pop("remote.log.storage.manager.impl.prefix", _OF_PLUGIN).strip()
-    of_manager = rest.pop("remote.log.metadata.manager.impl.prefix", _OF_MANAGER).strip()
-    for name in (name for name in KEYS if name.startswith(_OF_MANAGER)):
-        if (theirs := of_manager + name.removeprefix(_OF_MANAGER)) != name and theirs in rest:
-            rest[name] = rest.pop(theirs)
+    _normalize_manager_prefix(rest)
     rest.setdefault(PARTITION_COUNT, str(KAFKAS_PARTITION_COUNT))
     del rest[_ENABLE]
     rest.pop(_LISTENER, None)
     result = Translation(rest)
 
     def take(name: str) -> str:
+        """Remove a setting of the plugin, and return its value."""
         return rest.pop(of_plugin + name, "").strip()
 
     if (manager := rest.pop(_MANAGER_CLASS, METADATA_MANAGER).strip()) != METADATA_MANAGER:
@@ -233,11 +240,10 @@ def for_raftlog(texts: Mapping[str, str]) -> Translation:
             f"{_MANAGER_CLASS} is {manager}, "
             f"but raftlog finds remote segments only in {REMOTE_METADATA_TOPIC}: {_COPY_FIRST}"
         )
-    plugin, backend, prefix = (
-        rest.pop(_PLUGIN_CLASS, "").strip(),
-        take("storage.backend.class"),
-        take("key.prefix"),
-    )
+
+    plugin = rest.pop(_PLUGIN_CLASS, "").strip()
+    backend = take("storage.backend.class")
+    prefix = take("key.prefix")
     if plugin in ("", PLUGIN) and not backend and "broker" not in texts.get("process.roles", ""):
         return result  # A controller needs no archive.
     if plugin != PLUGIN:
@@ -260,25 +266,44 @@ def for_raftlog(texts: Mapping[str, str]) -> Translation:
             f"{of_plugin}storage.backend.class is {backend or 'missing'}, "
             "but an archive is a directory or in S3: move the objects"
         )
+
+    result.obstacles += _take_formats(take, of_plugin)
+    take("chunk.size")  # raftlog reads segments of any chunk size.
+    return result
+
+
+def _normalize_manager_prefix(rest: dict[str, str]) -> None:
+    """Rename the metadata manager's settings from a custom prefix to the default prefix."""
+    of_manager = rest.pop("remote.log.metadata.manager.impl.prefix", _OF_MANAGER).strip()
+    for name in KEYS:
+        if not name.startswith(_OF_MANAGER):
+            continue
+        theirs = of_manager + name.removeprefix(_OF_MANAGER)
+        if theirs != name and theirs in rest:
+            rest[name] = rest.pop(theirs)
+
+
+def _take_formats(take: Callable[[str], str], of_plugin: str) -> list[str]:
+    """Return an obstacle for each setting with which the plugin transforms segments."""
+    obstacles = []
     for name, verb in _UNREADABLE.items():
         if take(name).lower() not in ("", "false"):
-            result.obstacles.append(
+            obstacles.append(
                 f"the plugin {verb} segments ({of_plugin}{name}), which raftlog can't read: "
                 f"{_COPY_FIRST}"
             )
     if take("segment.format").lower() not in ("", "kafka"):
-        result.obstacles.append(
+        obstacles.append(
             f"the plugin converts segments ({of_plugin}segment.format), which raftlog can't read: "
             f"{_COPY_FIRST}"
         )
-    take("chunk.size")  # raftlog reads segments whatever their chunks are.
-    return result
+    return obstacles
 
 
 def _take_s3(rest: dict[str, str], take: Callable[[str], str]) -> list[str]:
-    """Translate the server and the credentials.
+    """Translate the S3 endpoint and the credentials into `rest`. Return the obstacles.
 
-    Return obstacles. Kafka ignores raftlog's settings, so its file may have them already.
+    Kafka ignores raftlog's settings, so its file may have them already. Those take precedence.
     """
     found = {ours: value for ours, theirs in _S3_NAMES.items() if (value := take(theirs))}
     provider = take(_PROVIDER)

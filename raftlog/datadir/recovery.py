@@ -1,9 +1,17 @@
-"""Decides whether and where a lost metadata quorum is recovered.
+"""Decides whether a lost metadata quorum is recovered, and from which node's log.
 
-`quorum/recovery.py` writes the new log.
+A recovery discards whatever the chosen log lacks. So it is planned only if no controller leads, no
+majority of the voters is known to have its log, and no controller is known to have a more complete
+log. To find out, it reads the logs of the given nodes, and asks the running controllers.
 
-It compares the logs of the nodes whose files it gets with those of the controllers that run, on any
-machine. Call `plan_recovery`, show the plan, then call `recover`.
+The steps are:
+
+1. `plan_recovery` chooses the log. It changes nothing.
+2. The caller shows the plan to the operator.
+3. `recover` locks the node, checks that its log is unchanged, and writes the new log with
+   `raftlog.quorum.repair.recovery`.
+
+`undo` restores the former log, as long as the node has not led the recovered quorum.
 """
 
 from __future__ import annotations
@@ -69,7 +77,7 @@ class StoredNode(NamedTuple):
         return f"{self.settings.metadata_directory}/{METADATA_TOPIC}-0"
 
     def identity(self) -> checkpoints.MetaProperties | None:
-        """Return None if the disk is empty. Raises StorageError."""
+        """Return the node's `meta.properties`, or None on an empty disk. Raises StorageError."""
         for directory in (*self.settings.log_dirs, self.settings.metadata_directory):
             if self.files.exists(path := f"{directory}/{checkpoints.META_PROPERTIES}"):
                 return checkpoints.read(self.files, path, checkpoints.MetaProperties.parse)
@@ -100,13 +108,15 @@ class Plan(NamedTuple):
     log: StoredLog = StoredLog()
     voters: VoterSet = VoterSet()
     is_repeated: bool = False  # The node was recovered already, and was not started since.
-    # They have logs on these disks, and are not in the metadata log.
+    # Topics that have logs on these disks, but are not in the metadata log.
     unknown_topics: Sequence[str] = ()
-    newer_partitions: Sequence[str] = ()  # They have had a leader that is not in the metadata log.
-    # A damaged log has lost them, or partitions of them. The disks have them.
+    # Partitions whose logs have a newer leader epoch than the metadata log.
+    newer_partitions: Sequence[str] = ()
+    # Topics that a damaged metadata log has lost, wholly or in part, and that the disks have.
     rebuilt_topics: Sequence[str] = ()
-    unlimited_topics: Sequence[str] = ()  # Their settings may be lost, so they keep all records.
-    # They have remote segments, so their tiering is switched on again.
+    # Topics whose settings may be lost, so that they get unlimited retention.
+    unlimited_topics: Sequence[str] = ()
+    # Topics that have remote segments, so that tiered storage is switched on again.
     tiered_topics: Sequence[str] = ()
 
     @property
@@ -121,7 +131,7 @@ class Plan(NamedTuple):
 class StoredQuorum(NamedTuple):
     """The voters in a metadata log.
 
-    `controllers` has their addresses, and those of the nodes that get their votes again after a
+    `controllers` has their addresses, and those of the nodes that become voters again after a
     recovery.
     """
 
@@ -135,20 +145,14 @@ def stored_quorum(directories: Sequence[str]) -> StoredQuorum | None:
     Return None if only the settings have the voters. Raises StorageError.
     """
     files = OsFiles()
-    logs = {
-        path: read_stored_log(files, path)
-        for path in (f"{each}/{METADATA_TOPIC}-0" for each in directories)
-        if files.exists(path)
-    }
+    paths = (f"{directory}/{METADATA_TOPIC}-0" for directory in directories)
+    logs = {path: read_stored_log(files, path) for path in paths if files.exists(path)}
     newest = max(logs.values(), key=lambda log: log.rank, default=StoredLog())
     if newest.voters is None:
         return None
-    awaited = [
-        member
-        for path in logs
-        if (recovery := _recovery_in(files, path))
-        for member in recovery.awaited
-    ]
+
+    recoveries = filter(None, (_recovery_in(files, path) for path in logs))
+    awaited = [member for recovery in recoveries for member in recovery.awaited]
     return StoredQuorum(
         newest.voters.ids,
         {member.node_id: member.addresses[0] for member in (*awaited, *newest.voters.members)},
@@ -156,17 +160,18 @@ def stored_quorum(directories: Sequence[str]) -> StoredQuorum | None:
 
 
 async def plan_recovery(nodes: Sequence[StoredNode], network: Network | None = None) -> Plan:
-    """Find the most complete metadata log.
+    """Find the most complete metadata log, and plan the recovery from it. Changes nothing.
 
-    Changes nothing. Raises RecoveryRefused if it is not one of `nodes`; StorageError, ConfigError.
+    Raises:
+        RecoveryRefused: The most complete log is not on one of `nodes`, or can't be used.
+        StorageError, ConfigError.
     """
     cluster_id = _cluster_id(nodes)
     logs = [(node, _log_of(node)) for node in nodes]
-    node, log = max(
-        logs,
-        key=lambda each: (each[1].rank, each[0].settings.is_controller, -each[0].settings.node_id),
-    )
+    node, log = max(logs, key=_preference)
     settings = node.settings
+
+    # If the node was recovered and has not started since, the command is only being repeated.
     recovery = _recovery_in(node.files, node.directory)
     if recovery is not None and recovery.is_unused(node.files, node.directory) and not log.gaps:
         return Plan(
@@ -176,6 +181,7 @@ async def plan_recovery(nodes: Sequence[StoredNode], network: Network | None = N
             voters=VoterSet(recovery.awaited),
             is_repeated=True,
         )
+
     voters = log.voters or voters_of_settings(
         settings.voters, settings.controller_listener_names[0]
     )
@@ -184,30 +190,49 @@ async def plan_recovery(nodes: Sequence[StoredNode], network: Network | None = N
         *addresses_of_settings(settings),
     ]
     answers = await _ask(settings, network or OsNetwork(), addresses, cluster_id=cluster_id)
-    found = _merged(
-        voters, answers, [_found_in(*each) for each in logs if each[0].settings.is_controller]
-    )
+    stored = [_found_in(each, its_log) for each, its_log in logs if each.settings.is_controller]
+    found = _merged(voters, answers, stored)
+
+    reason = _why_not_lost(voters, found, answers)
+    if reason is not None:
+        return Plan(found, reason)
+    _check_is_most_complete(node, log, found, answers)
+    return _compared_with_disks(Plan(found, node=node, log=log, voters=voters), nodes)
+
+
+def _preference(candidate: tuple[StoredNode, StoredLog]) -> tuple[object, ...]:
+    """Prefer the most complete log, then a controller, then the lowest node id."""
+    node, log = candidate
+    return log.rank, node.settings.is_controller, -node.settings.node_id
+
+
+def _why_not_lost(
+    voters: VoterSet, found: Sequence[Found], answers: Mapping[Address, MetadataLogStatus | str]
+) -> str | None:
+    """Return why the quorum needs no recovery, or None if it is lost."""
     for answer in answers.values():
         if isinstance(answer, MetadataLogStatus) and answer.leader_id != NO_NODE:
-            return Plan(
-                found, f"the quorum is not lost: node {answer.leader_id} is the active controller"
-            )
+            return f"the quorum is not lost: node {answer.leader_id} is the active controller"
     able = sorted(each.node_id for each in found if each.may_vote)
     if voters.is_majority(able):
-        return Plan(
-            found,
-            (
-                "the quorum is not lost: a majority of the voters has its metadata log "
-                f"({', '.join(map(str, able))}). Start these nodes"
-            ),
+        return (
+            "the quorum is not lost: a majority of the voters has its metadata log "
+            f"({', '.join(map(str, able))}). Start these nodes"
         )
-    _check_is_most_complete(node, log, found, answers)
+    return None
+
+
+def _compared_with_disks(plan: Plan, nodes: Sequence[StoredNode]) -> Plan:
+    """Return the plan with what the partitions' directories have and the metadata log lacks.
+
+    Topics are rebuilt only if the log is damaged. Otherwise they are only reported.
+    """
     replicas = [
         replica
         for each in nodes
         for replica in stored_replicas(each.files, each.settings.log_dirs, each.settings.node_id)
     ]
-    plan = Plan(found, node=node, log=log, voters=voters)
+    log = plan.log
     if log.gaps:
         seen = {each.settings.node_id for each in nodes}
         archived = _archived_topics(nodes, log.image)
@@ -237,6 +262,7 @@ def recover(plan: Plan, *, now_ms: int) -> str:
     node = plan.node
     assert node is not None
     with stopped(node):
+        # The node was not locked while the plan was made, so it may have run since.
         if read_stored_log(node.files, node.directory).rank != plan.log.rank:
             raise RecoveryRefused(
                 f"the metadata log of node {node.settings.node_id} has changed meanwhile; "
@@ -262,9 +288,10 @@ def recover(plan: Plan, *, now_ms: int) -> str:
 
 
 def undo(node: StoredNode) -> bool:
-    """Give a node its former log again.
+    """Restore the metadata log that a node had before its recovery.
 
-    Return False if it was not recovered. Raises RecoveryRefused if it has led since; StorageError.
+    Return False if the node was not recovered.
+    Raises RecoveryRefused if it has led the quorum since, and StorageError.
     """
     recovery = Recovery.read(node.files, node.directory)
     if recovery is None:
@@ -309,7 +336,10 @@ def _archived_topics(nodes: Sequence[StoredNode], image: MetadataImage) -> set[T
 
 
 def _cluster_id(nodes: Sequence[StoredNode]) -> str:
-    """Raises RecoveryRefused unless the nodes belong to one cluster, and their directories to them."""
+    """Return the id of the nodes' cluster.
+
+    Raises RecoveryRefused unless they belong to one cluster, and each directory to its node.
+    """
     clusters = set()
     for node in nodes:
         if (identity := node.identity()) is not None:
@@ -338,12 +368,10 @@ async def _ask(
     login = PeerLogin(settings, settings.controller_listener_names[0])
 
     async def ask(address: Address) -> MetadataLogStatus:
-        host = address.host
-        port = address.port
         connection = await PeerConnection.open(
             network,
-            host,
-            port,
+            address.host,
+            address.port,
             client_id="raftlog-recovery",
             timeout_ms=QUESTION_TIMEOUT_MS,
             login=login,
@@ -351,12 +379,15 @@ async def _ask(
         return await ask_log_status(connection, cluster_id=cluster_id, node_id=settings.node_id)
 
     answers = await ask_all(ask, addresses)
-    await asyncio.sleep(0)  # The connections close.
+    await asyncio.sleep(0)  # Let the connections close.
     return answers
 
 
 def _log_of(node: StoredNode) -> StoredLog:
-    """Read a node's log. If the only controller has none, its partitions show that it was lost."""
+    """Read a node's metadata log.
+
+    If the only controller has partitions but no metadata log, the result is a wholly lost log.
+    """
     settings = node.settings
     log = read_stored_log(node.files, node.directory)
     is_alone = [voter.node_id for voter in settings.voters] == [settings.node_id]
@@ -366,7 +397,8 @@ def _log_of(node: StoredNode) -> StoredLog:
         or not any(stored_replicas(node.files, settings.log_dirs, settings.node_id))
     ):
         return log
-    # A broker's epoch is the offset of its registration.
+
+    # A broker's epoch is the offset of its registration, so the log reached at least that far.
     inventories = filter(
         None, (inventory.read(node.files, directory) for directory in settings.log_dirs)
     )
@@ -375,7 +407,10 @@ def _log_of(node: StoredNode) -> StoredLog:
 
 
 def _recovery_in(files: Files, directory: str) -> Recovery | None:
-    """Return None also if the file is damaged. The next start or recovery writes it again."""
+    """Return the record of a recovery, or None if it is missing or damaged.
+
+    The next start or recovery writes a damaged one again.
+    """
     try:
         return Recovery.read(files, directory)
     except StorageError:
@@ -400,17 +435,15 @@ def _merged(
     found = {}
     for voter in voters.members:
         address = voter.addresses[0]
-        answer = answers[voter.addresses[0]]
+        answer = answers[address]
         problem = answer if isinstance(answer, str) else f"node {answer.node_id} is at its address"
         found[voter.node_id] = Found(
             voter.node_id, f"{address.host}:{address.port}", problem=problem
         )
     for address, answer in answers.items():
         if isinstance(answer, MetadataLogStatus):
-            place, may_vote = (
-                f"{address.host}:{address.port}",
-                answer.end_offset > 0 and not answer.has_lost_log,
-            )
+            place = f"{address.host}:{address.port}"
+            may_vote = answer.end_offset > 0 and not answer.has_lost_log
             found[answer.node_id] = Found(
                 answer.node_id,
                 place,
@@ -431,7 +464,7 @@ def _check_is_most_complete(
     found: Sequence[Found],
     answers: Mapping[Address, MetadataLogStatus | str],
 ) -> None:
-    """Raises RecoveryRefused."""
+    """Raise RecoveryRefused unless the node is a controller with the most complete known log."""
     node_id = node.settings.node_id
     for answer in answers.values():
         if isinstance(answer, MetadataLogStatus) and answer.end_offset < 0:

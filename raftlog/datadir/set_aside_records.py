@@ -1,10 +1,10 @@
-"""Reads records that a replica has set aside, and finds out which of them a partition still lacks.
+"""Reads the records that a replica has set aside, and finds those that a partition still lacks.
 
-For `raftlog log restore` and `doctor`.
+`raftlog log restore` and `raftlog doctor` use it. The node may be running.
 
-The node may be running. Records are recognised by timestamp, key, value and headers, so that it
-does not matter who has written them
-again: an earlier run, a run with the copy of another replica, or the producer itself.
+A record is recognized by its *fingerprint*: a hash of its timestamp, key, value and headers. So it
+does not matter who has written it again: an earlier restore, a restore from another replica, or the
+producer itself. That makes a restore safe to repeat.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class StoredSetAside(NamedTuple):
 
     @classmethod
     def at(cls, path: str) -> StoredSetAside:
-        """Raises StorageError if it is no such directory."""
+        """Read the description of a directory. Raises StorageError if it is no such directory."""
         path = absolute_path(path)
         files = OsFiles()
         if not os.path.isdir(native_path(path)):
@@ -69,7 +69,7 @@ class StoredSetAside(NamedTuple):
         )
 
     def siblings(self) -> list[StoredSetAside]:
-        """Return all directories of this partition in the same place that can be read."""
+        """Return this partition's readable set-aside directories in the same log directory."""
         found = []
         with contextlib.suppress(StorageError):
             for path in paths_in(os.path.dirname(self.path)):
@@ -80,21 +80,22 @@ class StoredSetAside(NamedTuple):
     def batches(self, damages: dict[str, str]) -> Batches:
         """Yield the batches that can be read.
 
-        `damages` gets the files whose rest can't be. Raises OSError, StorageError.
+        If the rest of a file can't be read, its path and the reason are added to `damages`.
+        Raises OSError, StorageError.
         """
         for path in segments_in(self.path):
             with open(path, "rb", opener=open_file) as file:
                 scan = Scan(0, os.fstat(file.fileno()).st_size, crc=True)
                 while (wanted := scan.wanted()) is not None:
-                    file.seek(wanted[0])
-                    yield from (
-                        (header, batch) for _, header, batch in scan.feed(file.read(wanted[1]))
-                    )
+                    position, size_bytes = wanted
+                    file.seek(position)
+                    for _, header, batch in scan.feed(file.read(size_bytes)):
+                        yield header, batch
             if scan.problem is not None:
                 damages[path] = f"damaged at byte {scan.position}: {scan.problem}"
 
     def shortage(self) -> str | None:
-        """Say what is missing if the segments are smaller than they were.
+        """Describe the missing offsets if the segments are smaller than they were, else None.
 
         Gaps alone prove nothing: compaction leaves some.
         """
@@ -102,6 +103,7 @@ class StoredSetAside(NamedTuple):
         size_bytes = set_aside_logs.size_of(OsFiles(), self.path)
         if size_bytes >= about.size_bytes:
             return None
+
         gaps: list[str] = []
         offset = about.start_offset
         for header, _ in self.batches({}):
@@ -109,12 +111,12 @@ class StoredSetAside(NamedTuple):
                 gaps.append(f"{offset} to {header.base_offset - 1}")
             offset = max(offset, header.end_offset)
         if offset < about.end_offset or not gaps:
-            gaps.append(
-                f"{offset} to {about.end_offset - 1 if offset < about.end_offset else 'the end'}"
-            )
-        shown = ", ".join(gaps[:GAPS_SHOWN_MAX]) + (
-            " and more" if len(gaps) > GAPS_SHOWN_MAX else ""
-        )
+            last = about.end_offset - 1 if offset < about.end_offset else "the end"
+            gaps.append(f"{offset} to {last}")
+
+        shown = ", ".join(gaps[:GAPS_SHOWN_MAX])
+        if len(gaps) > GAPS_SHOWN_MAX:
+            shown += " and more"
         return (
             f"has only {size_bytes:,} of its {about.size_bytes:,} bytes, and lacks offsets {shown}"
         )
@@ -126,7 +128,7 @@ class StoredSetAside(NamedTuple):
                 yield from map(fingerprint, unpack(header, batch, mib_max=batch_mib_max))
 
     def mark_restored(self, target: TopicPartition) -> None:
-        """End the alarm. Raises StorageError."""
+        """Mark the directory as restored, which ends the warnings about it. Raises StorageError."""
         mark = {
             "topic": target.topic,
             "partition": target.partition,
@@ -137,7 +139,7 @@ class StoredSetAside(NamedTuple):
         )
 
     def remove(self) -> None:
-        """Raises StorageError."""
+        """Delete the directory. Raises StorageError."""
         asyncio.run(set_aside_logs.remove(OsFiles(), self.path))
 
 
@@ -149,10 +151,10 @@ def discard_records(
 ) -> None:
     """Delete directories with records that were set aside.
 
-    Raises StorageError before it deletes anything if one is another directory.
+    If some records were not restored, `confirm` is called with a question first. It must raise an
+    error to refuse.
 
-    If some records were not restored, `confirm` gets a question first, and must raise an error to
-    refuse.
+    Raises StorageError, before anything is deleted, if a directory has no set-aside records.
     """
     found = list({stored.path: stored for stored in map(StoredSetAside.at, directories)}.values())
     if unrestored := [stored for stored in found if not stored.is_restored]:
@@ -179,7 +181,7 @@ def segments_in(directory: str) -> list[str]:
 
 @dataclass(slots=True, kw_only=True)
 class Counts:
-    """What has become of the records."""
+    """The outcome of a restore, in numbers of records."""
 
     written: int = 0
     present: int = 0  # The partition has them already.
@@ -191,7 +193,7 @@ class Counts:
 class _Seen(NamedTuple):
     """A record of the target, without its value.
 
-    `place` is None if it says nothing about the record's age.
+    `place` is its leader epoch and offset, or None if these do not show when it was first written.
     """
 
     fingerprint: bytes
@@ -201,9 +203,12 @@ class _Seen(NamedTuple):
 
 
 class Restoration:
-    """Call `see` with the batches of the target, then write what `missing` yields.
+    """Compares set-aside records with the target partition.
 
-    Keeps about 200 bytes for each record in memory.
+    Call `see` with the batches of the target, then write what `missing` yields. An aborted record
+    is never written. In a compacted topic, neither is a record that would replace a newer value.
+
+    It keeps about 200 bytes for each record in memory.
     """
 
     def __init__(self, stored: StoredSetAside, *, is_compacted: bool, batch_mib_max: int) -> None:
@@ -217,13 +222,14 @@ class Restoration:
         self._present = Counter[bytes]()
         # The newest timestamp of each key in the target.
         self._newest_ms: dict[bytes | None, int] = {}
-        # The same, if the target is the records' own partition.
+        # The newest leader epoch and offset of each key, if the target is the original partition.
         self._newest_place: dict[bytes | None, tuple[LeaderEpoch, Offset]] = {}
         # For each key, the last record of the files that the target has.
         self._last_present: dict[bytes | None, Offset] = {}
-        self._keys: set[bytes | None] = set()
-        # The last first. True: committed.
+        self._keys: set[bytes | None] = set()  # Empty unless the target is compacted.
+        # Each producer's transaction markers, the last one first. True means committed.
         self._markers: dict[ProducerId, list[tuple[Offset, bool]]] = defaultdict(list)
+
         for header, batch in self._stored.batches(self.damages):
             if header.is_control:
                 if (is_committed := self._outcome(header, batch)) is not None:
@@ -239,9 +245,9 @@ class Restoration:
     def see(self, batches: Batches, *, is_own: bool, set_aside_too: Container[bytes] = ()) -> None:
         """Note the committed records of the target. Raises CorruptMessage, MessageTooLarge.
 
-        In the records' own partition, the place of a record tells that it is newer, whatever its
-        timestamp. This does not hold for those that came back from other directories:
-        `set_aside_too` has their fingerprints.
+        `is_own` says that the target is the original partition. There, a record's leader epoch and
+        offset show that it is newer, whatever its timestamp. This does not hold for records that
+        were restored from other directories. `set_aside_too` has their fingerprints.
         """
         ongoing: dict[ProducerId, list[_Seen]] = defaultdict(list)
         for header, batch in batches:
@@ -249,22 +255,28 @@ class Restoration:
                 records = ongoing.pop(header.producer_id, [])
                 self._note(records if self._outcome(header, batch) else ())
                 continue
-            seen = (
-                _Seen(
-                    mark,
-                    each.key,
-                    each.timestamp_ms,
-                    (header.leader_epoch, each.offset)
-                    if is_own and mark not in set_aside_too
-                    else None,
-                )
-                for each in unpack(header, batch, mib_max=self._batch_mib_max)
-                if (mark := fingerprint(each)) in self._offsets or each.key in self._keys
-            )
+            seen = self._relevant(header, batch, is_own=is_own, set_aside_too=set_aside_too)
             if header.is_transactional:
                 ongoing[header.producer_id] += seen
             else:
                 self._note(seen)
+
+    def _relevant(
+        self,
+        header: BatchHeader,
+        batch: memoryview,
+        *,
+        is_own: bool,
+        set_aside_too: Container[bytes],
+    ) -> Iterator[_Seen]:
+        """Yield the target's records that equal a set-aside record, or may supersede one."""
+        for record in unpack(header, batch, mib_max=self._batch_mib_max):
+            mark = fingerprint(record)
+            if mark not in self._offsets and record.key not in self._keys:
+                continue
+            has_place = is_own and mark not in set_aside_too
+            place = (header.leader_epoch, record.offset) if has_place else None
+            yield _Seen(mark, record.key, record.timestamp_ms, place)
 
     def _note(self, records: Iterable[_Seen]) -> None:
         for record in records:
@@ -283,9 +295,7 @@ class Restoration:
                 self._last_present[record.key] = max(offset, self._last_present.get(record.key, -1))
 
     def see_written(self, fingerprints: Counter[bytes]) -> None:
-        """Note records that were written, but that `see` can't recognise because the topic has
-        given them new timestamps.
-        """
+        """Note written records that `see` can't recognize, because they got new timestamps."""
         self._present |= fingerprints
 
     def missing(self, *, with_undecided: bool) -> Iterator[tuple[BatchHeader, Record]]:
@@ -301,7 +311,10 @@ class Restoration:
             for record in self._records(header, batch):
                 if is_committed is False:
                     counts.aborted += 1
-                elif self._present[mark := fingerprint(record)] > 0:
+                    continue
+                mark = fingerprint(record)
+                if self._present[mark] > 0:
+                    # Each record in the target accounts for only one of several equal records.
                     self._present[mark] -= 1
                     counts.present += 1
                 elif self._is_superseded(header, record):
@@ -313,24 +326,30 @@ class Restoration:
                     yield header, record
 
     def _is_superseded(self, header: BatchHeader, record: Record) -> bool:
+        """True if the target is compacted, and has a newer record with the same key."""
         if not self._is_compacted:
             return False
         place = self._newest_place.get(record.key)
-        if place is not None and (place[0] > header.leader_epoch or place[1] >= record.offset):
-            return True
+        if place is not None:
+            leader_epoch, offset = place
+            if leader_epoch > header.leader_epoch or offset >= record.offset:
+                return True
         return (
             self._newest_ms.get(record.key, -2) >= record.timestamp_ms
             or self._last_present.get(record.key, -1) > record.offset
         )
 
     def _is_committed(self, header: BatchHeader) -> bool | None:
-        """None if the files do not have the end of the batch's transaction."""
+        """Return whether a batch was committed, or None if the files lack its marker."""
         if not header.is_transactional:
             return True
         markers = self._markers[header.producer_id]
         while markers and markers[-1][0] < header.base_offset:
             markers.pop()
-        return markers[-1][1] if markers else None
+        if not markers:
+            return None
+        _, is_committed = markers[-1]
+        return is_committed
 
     def _records(self, header: BatchHeader, batch: memoryview) -> Iterator[Record]:
         return (
@@ -344,12 +363,11 @@ class Restoration:
 
         Compaction may have emptied the batch.
         """
-        kind = next(
-            map(control_type_of, unpack(header, control_batch, mib_max=self._batch_mib_max)), None
-        )
-        return (
-            kind == ControlType.COMMIT if kind in (ControlType.ABORT, ControlType.COMMIT) else None
-        )
+        records = unpack(header, control_batch, mib_max=self._batch_mib_max)
+        kind = next(map(control_type_of, records), None)
+        if kind not in (ControlType.ABORT, ControlType.COMMIT):
+            return None
+        return kind == ControlType.COMMIT
 
 
 def fingerprint(record: Record) -> bytes:

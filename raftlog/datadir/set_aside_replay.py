@@ -1,6 +1,8 @@
 """Writes records that a replica has set aside to a topic again.
 
-`raftlog.datadir.set_aside_records` decides which ones.
+For each directory, it reads the target partition, writes the records that the target lacks, and
+only then marks the directory as restored. So an interrupted restore can be repeated.
+`set_aside_records.py` decides which records are lacking.
 """
 
 from __future__ import annotations
@@ -54,27 +56,28 @@ def restore_records(
     on_restored: Callable[[Restored], object] | None = None,
     warn: Callable[[str], object] = warnings.warn,
 ) -> list[Restored]:
-    """Write the records in these directories that their partitions lack, the oldest directory
-    first.
+    """Write the set-aside records that their partitions lack, the oldest directory first.
 
-    Raises ClientError, RaftlogError.
+    Args:
+        topic, partition: The target. The default is the partition that had the records.
+        write_open_transactions: Whether to write the records of transactions without a known end.
+            With None, such records are reported as a problem.
+        batch_mib_max: The largest size of a decompressed batch.
+        on_restored: Called with each result as soon as it is known.
+        warn: Called with a line for each created topic and each skipped directory.
 
-    Records of transactions without a known end are a problem, unless `write_open_transactions` is
-    True or False. `on_restored` gets each result at once. `warn` is told of created topics and
-    skipped directories.
+    Raises:
+        ClientError, RaftlogError.
     """
-    # Names have no order.
+    # Sort by time, because the names of the directories do not show their order.
     given = sorted(map(StoredSetAside.at, directories), key=lambda each: each.about.time_ms)
     restorer = Restorer(brokers, given, warn, batch_mib_max=batch_mib_max or UNPACKED_MIB_MAX)
+    is_default = topic is None and partition is None and not write_open_transactions
+
     results = []
     for stored in given:
         target = target_of(stored, topic, partition)
-        if (
-            stored.is_restored
-            and topic is None
-            and partition is None
-            and not write_open_transactions
-        ):
+        if stored.is_restored and is_default:
             warn(
                 f"{stored.path} was restored before; to compare it with a topic again, give --topic"
             )
@@ -86,6 +89,7 @@ def restore_records(
             shortage = stored.shortage()
         except OSError as error:
             raise file_error(error.filename or stored.path, error) from None
+
         problems = [
             f"{path} is {damage}; the rest of it was not restored"
             for path, damage in damages.items()
@@ -101,6 +105,7 @@ def restore_records(
                 f"{counted(counts.undecided, 'record')} were committed; "
                 "repeat the command with --open-transactions write or --open-transactions skip"
             )
+
         results.append(Restored(stored.path, target, counts, tuple(problems)))
         if on_restored is not None:
             on_restored(results[-1])
@@ -135,7 +140,7 @@ class Restorer:
         self._batch_mib_max = batch_mib_max
         self._brokers = brokers
         self._tell = tell
-        # Written to topics with LogAppendTime.
+        # The fingerprints of the records that were written to topics with LogAppendTime.
         self._restamped: dict[TopicPartition, Counter[bytes]] = defaultdict(Counter)
 
     def restore(
@@ -152,20 +157,20 @@ class Restorer:
         }
         is_compacted = "compact" in configs["cleanup.policy"]
         is_own = target == stored.about.name
+
         try:
             restoration = Restoration(
                 stored, is_compacted=is_compacted, batch_mib_max=self._batch_mib_max
             )
         except MessageTooLarge as error:
             raise ClientError(f"{stored.path} was not restored: {error}") from None
+
+        # Compare the records with the target.
         client = PartitionClient(self._brokers, target)
         offsets = client.offsets()
-        if (
-            topic_id == stored.about.topic_id
-            and is_own
-            and stored.about.start_offset <= offsets.stop
-        ):
-            # Equal records before it are other records.
+        is_same_log = is_own and topic_id == stored.about.topic_id
+        if is_same_log and stored.about.start_offset <= offsets.stop:
+            # Skip what comes before the set-aside offsets. An equal record there is another record.
             offsets = range(max(offsets.start, stored.about.start_offset), offsets.stop)
         try:
             restoration.see(
@@ -176,19 +181,18 @@ class Restorer:
         except MessageTooLarge as error:
             raise ClientError(f"{stored.path} can't be compared with {target}: {error}") from None
         restoration.see_written(self._restamped[target])
+
+        # Write what the target lacks.
         size_bytes_max = min(BATCH_BYTES_MAX, int(configs["max.message.bytes"]) // 2)
-        for compression, records in _batched(
-            restoration.missing(with_undecided=with_undecided), size_bytes_max
-        ):
+        missing = restoration.missing(with_undecided=with_undecided)
+        for compression, records in _batched(missing, size_bytes_max):
             client.write(records, compression)
             if configs["message.timestamp.type"] == "LogAppendTime":
                 self._restamped[target].update(map(fingerprint, records))
         return restoration.counts, restoration.damages
 
     def _others(self, stored: StoredSetAside) -> set[bytes]:
-        """Return the fingerprints of the records in the other known directories of the same
-        partition.
-        """
+        """Return the fingerprints in the partition's other known set-aside directories."""
         others = {
             each.path: each
             for each in (*self._given, *stored.siblings())
@@ -203,7 +207,7 @@ class Restorer:
     def _prepare(self, target: TopicPartition, *, may_extend: bool) -> str:
         """Create the topic or the partition if it is missing, as after a loss of metadata.
 
-        Return the topic's id.
+        Return the topic's id, or "" if the topic was created.
         """
         brokers = self._brokers
         name = target.topic
@@ -229,6 +233,14 @@ class Restorer:
         return format_uuid(topic.topic_id)
 
 
+def _size_bound(record: Record) -> int:
+    """Return an upper bound for the bytes that a record takes in a batch."""
+    size_bytes = len(record.key or b"") + len(record.value or b"") + RECORD_OVERHEAD_BYTES
+    for name, value in record.headers:
+        size_bytes += len(name.encode()) + len(value or b"") + RECORD_OVERHEAD_BYTES
+    return size_bytes
+
+
 def _batched(
     records: Iterable[tuple[BatchHeader, Record]], size_bytes_max: int
 ) -> Iterator[tuple[Compression, list[Record]]]:
@@ -237,22 +249,14 @@ def _batched(
     compression = 0
     size_bytes = 0
     for header, record in records:
-        parts = (
-            record.key,
-            record.value,
-            *(part for name, value in record.headers for part in (name.encode(), value)),
-        )
-        record_bytes = sum(len(part or b"") for part in parts) + RECORD_OVERHEAD_BYTES * (
-            1 + len(record.headers)
-        )
-        if batch and (
-            header.compression != compression or size_bytes + record_bytes > size_bytes_max
-        ):
+        record_bytes = _size_bound(record)
+        fits = header.compression == compression and size_bytes + record_bytes <= size_bytes_max
+        if batch and not fits:
             yield Compression(compression), batch
             batch = []
             size_bytes = 0
         batch.append(record)
         compression = header.compression
-        size_bytes = size_bytes + record_bytes
+        size_bytes += record_bytes
     if batch:
         yield Compression(compression), batch

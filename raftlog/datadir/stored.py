@@ -48,7 +48,7 @@ IDENTITY: Final = "partition.metadata"
 INDEX_ENTRY_BYTES: Final = 8
 # Only this much of the newest segment is read. The rest was checked when it was written.
 TAIL_BYTES_MAX: Final = 1 << 20
-# How the keys of the records begin that a coordinator writes after a rebalance.
+# The key prefixes of the records that a group coordinator writes after a rebalance.
 GENERATION_KEYS: Final = (b"\0\2", b"\0\3", b"\0\x14")
 
 
@@ -63,7 +63,7 @@ class Segment(NamedTuple):
 class PartitionFiles(NamedTuple):
     """The files of one partition.
 
-    `began_s` is when it came to this directory: its identity was written then.
+    `began_s` is when the partition was created in this directory: the time of `partition.metadata`.
     """
 
     path: str
@@ -78,7 +78,7 @@ class PartitionFiles(NamedTuple):
 
     @property
     def is_stray(self) -> bool:
-        """True if the node found it at a start, but it was not the node's any more."""
+        """True if the node found this log at a start, but no longer hosted the replica."""
         return self.path.endswith(STRAY_SUFFIX)
 
     @property
@@ -87,9 +87,9 @@ class PartitionFiles(NamedTuple):
 
 
 class StoredMetadata(NamedTuple):
-    """What the metadata log says.
+    """The result of replaying the metadata log.
 
-    `problem` is why the rest of it can't be read, `newest_ms` the latest time in it.
+    `newest_ms` is the latest timestamp in it. If the replay stopped early, `problem` says why.
     """
 
     image: MetadataImage = MetadataImage()
@@ -99,7 +99,7 @@ class StoredMetadata(NamedTuple):
 
 
 def identity_of(directory: Path) -> MetaProperties | None:
-    """Return whose log directory it is, None if it is new.
+    """Return the `meta.properties` of a log directory, or None if the directory is new.
 
     Raises ValueError if its file is damaged, OSError.
     """
@@ -127,8 +127,7 @@ def is_of_raftlog(directory: Path) -> bool:
 
 
 def missing_voters(directory: Path) -> Missing | None:
-    """Return what the controller with this log directory has noted while it had no majority, if
-    that was its last state.
+    """Return the controller's note on missing voters, if it last ran without a majority.
 
     Raises OSError.
     """
@@ -139,8 +138,9 @@ def missing_voters(directory: Path) -> Missing | None:
 
 
 def stored_voters(directory: Path) -> frozenset[NodeId]:
-    """Return the voters in the metadata log of a log directory, none if only the settings have
-    them.
+    """Return the voters in the metadata log of a log directory.
+
+    The result is empty if only the settings have the voters.
     """
     voters = read_stored_log(OsFiles(), str(directory / f"{METADATA_TOPIC}-0")).voters
     return frozenset() if voters is None else voters.ids
@@ -157,15 +157,12 @@ def read_metadata(directory: Path) -> StoredMetadata:
     image = MetadataImage()
     newest_ms = 0
     level = 0
-    latest = max(
-        (match for match in map(SNAPSHOT.fullmatch, os.listdir(path)) if match),
-        key=lambda match: match[0],
-        default=None,
-    )
+    latest = _latest_snapshot(path)
 
     def readable(values: Iterable[bytes | None]) -> Iterator[MetadataRecord]:
-        """Without the features' levels: a log of a newer release can be read as long as its records
-        are known.
+        """Decode the records, but leave out the feature levels.
+
+        That way, a log of a newer release can be read as long as its records are known.
         """
         nonlocal level
         for record in (decode(value) for value in values if value is not None):
@@ -176,12 +173,11 @@ def read_metadata(directory: Path) -> StoredMetadata:
 
     try:
         if latest is not None:
-            values = decode_snapshot(
-                (path / latest[0]).read_bytes(), path=str(path / latest[0])
-            ).records
-            image, _ = apply_batch(
-                image, readable(values), offset=int(latest[1]), epoch=int(latest[2])
-            )
+            snapshot = path / latest.group()
+            end_offset, epoch = map(int, latest.groups())
+            values = decode_snapshot(snapshot.read_bytes(), path=str(snapshot)).records
+            image, _ = apply_batch(image, readable(values), offset=end_offset, epoch=epoch)
+
         for segment in sorted(path.glob(f"*{LOG_SUFFIX}")):
             scan = Scan(0, segment.stat().st_size, crc=True)
             for _, header, batch in _batches(segment, scan):
@@ -204,8 +200,14 @@ def read_metadata(directory: Path) -> StoredMetadata:
     return StoredMetadata(image, newest_ms)
 
 
+def _latest_snapshot(path: Path) -> re.Match[str] | None:
+    """Return the match of SNAPSHOT for the newest snapshot in a metadata log, or None."""
+    matches = filter(None, map(SNAPSHOT.fullmatch, os.listdir(path)))
+    return max(matches, key=lambda match: match.group(), default=None)
+
+
 def partitions_in(directory: Path) -> list[PartitionFiles]:
-    """Return the partitions in a log directory, with those that are no longer the node's.
+    """Return the partitions in a log directory, including the stray ones.
 
     A running node may delete some meanwhile.
     """
@@ -213,18 +215,16 @@ def partitions_in(directory: Path) -> list[PartitionFiles]:
     with os.scandir(native_path(directory)) as entries:
         for entry in entries:
             match = PARTITION.fullmatch(entry.name.removesuffix(STRAY_SUFFIX))
-            if (
-                match
-                and match[1] != METADATA_TOPIC
-                and entry.is_dir()
-                and not is_trash(OsFiles(), str(directory), entry.name)
-            ):
-                with contextlib.suppress(FileNotFoundError):
-                    found.append(
-                        _files_of(
-                            os.path.join(directory, entry.name), match[1], entry.stat().st_uid
-                        )
-                    )
+            if match is None:
+                continue
+            topic, _ = match.groups()
+            if topic == METADATA_TOPIC or not entry.is_dir():
+                continue
+            if is_trash(OsFiles(), str(directory), entry.name):
+                continue
+            with contextlib.suppress(FileNotFoundError):
+                path = os.path.join(directory, entry.name)
+                found.append(_files_of(path, topic, entry.stat().st_uid))
     return sorted(found)
 
 
@@ -284,9 +284,9 @@ def begins_inside(segment: Segment, previous: Segment) -> bool:
 
 
 def _indexed_position(index: Path, size_bytes: int) -> int:
-    """The last position in an offset index that is in the segment.
+    """Return the last position in an offset index that lies inside the segment, or 0.
 
-    The file may have millions of zeros after its entries.
+    It uses a binary search, because the file may have millions of zeros after its entries.
     """
     try:
         with open(index, "rb", opener=open_file) as file:
@@ -314,9 +314,9 @@ def _batches(path: Path, scan: Scan) -> Iterator[Found]:
 
 
 def _is_unfinished(path: Path, scan: Scan) -> bool:
-    """True if a scan has ended at a batch that is not whole.
+    """True if a scan has ended at a batch that the end of the file cuts off.
 
-    It is being written, or the node died meanwhile and will cut it off.
+    The batch is still being written, or the node died while writing it and will truncate it.
     """
     left_bytes = path.stat().st_size - scan.position
     with open(path, "rb", opener=open_file) as file:
@@ -329,11 +329,11 @@ def _is_unfinished(path: Path, scan: Scan) -> bool:
 
 
 def generations_in(batch: Buffer) -> Iterator[tuple[str, int, int]]:
-    """Yield (group, generation, time in ms) for each rebalance that a batch of `__consumer_offsets`
-    records.
+    """Yield the group, generation and time in ms of each rebalance in a batch of the offsets topic.
 
-    The members of share groups never stop for one. The generation of a streams group is the time of
-    the assignment: its epoch also rises when one task moves to where its state was restored.
+    Share groups are left out, because their members never stop for a rebalance. For a streams
+    group, the time of the assignment serves as the generation. Its epoch would not do, because that
+    also rises when one task moves to where its state was restored.
     """
     for record in decode_batch(batch):
         if record.key is None or record.value is None or record.key[:2] not in GENERATION_KEYS:

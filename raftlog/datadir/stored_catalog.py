@@ -18,9 +18,9 @@ _PARTITION: Final = re.compile(rf"{REMOTE_METADATA_TOPIC}-(\d+)")
 
 
 def stored_catalog(files: Files, directories: Sequence[str]) -> Catalog:
-    """Return the broker's snapshot, with the later records of its `__remote_log_metadata`.
+    """Return the broker's snapshot of the catalog, updated from its `__remote_log_metadata`.
 
-    After a crash the snapshot is old. Raises StorageError.
+    The update is needed because the snapshot is out of date after a crash. Raises StorageError.
     """
     snapshots = [Catalog()]
     for path in filter(files.exists, (f"{directory}/{SNAPSHOT_FILE}" for directory in directories)):

@@ -1,7 +1,7 @@
 """Finds local records that Apache Kafka would delete without uploading them, for `migration.py`.
 
 Kafka continues after the highest offset that was ever tiered, even if that segment was deleted
-since, as when tiering was switched off.
+since, as when tiered storage was switched off.
 Source: Kafka's RemoteLogLeaderEpochState.
 """
 
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
-from raftlog.core.archive.segments import ArchiveName
+from raftlog.core.archive.segments import ArchiveName, RemotePartition
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.datadir.stored import PartitionFiles, partitions_in
@@ -27,8 +27,9 @@ from raftlog.text.shell import shell_command
 def tiered_gaps(
     directories: Sequence[str], settings: Settings, image: MetadataImage
 ) -> tuple[list[str], list[str]]:
-    """Return the obstacles, and the notes on topics that are not known to be uploaded now.
+    """Return the obstacles and the notes for the topics that have such records.
 
+    A topic is an obstacle if it is known to be uploading. Otherwise it gets a note.
     Raises OSError, StorageError.
     """
     obstacles = []
@@ -61,8 +62,9 @@ def tiered_gaps(
 
 
 def _gap_ends(directories: Sequence[str]) -> dict[TopicName, dict[int, Offset]]:
-    """Return where Kafka would continue each partition that has earlier records on this node and in
-    no remote segment.
+    """Return the offset at which Kafka would continue to upload, for each partition with a gap.
+
+    A partition has a gap if this node has records before that offset which no remote segment has.
     """
     files = OsFiles()
     logs = {
@@ -77,51 +79,56 @@ def _gap_ends(directories: Sequence[str]) -> dict[TopicName, dict[int, Offset]]:
         for name, remote in catalog.partitions.items()
         if remote.deleted_ends or remote.mark_count
     }
+
     found: dict[TopicName, dict[int, Offset]] = defaultdict(dict)
-    for directory, some in logs.items():
+    for directory, directory_logs in logs.items():
         starts = (
             checkpoints.OffsetCheckpoints(files, directory).read(checkpoints.LOG_STARTS)
             if topics
             else {}
         )
-        for log in some:
-            paths = (
-                f"{log.path}/{checkpoints.PARTITION_METADATA}",
-                f"{log.path}/{checkpoints.LEADER_EPOCHS}",
-            )
-            if log.topic not in topics or not all(map(files.exists, paths)):
+        for log in directory_logs:
+            id_path = f"{log.path}/{checkpoints.PARTITION_METADATA}"
+            epochs_path = f"{log.path}/{checkpoints.LEADER_EPOCHS}"
+            if log.topic not in topics or not all(map(files.exists, (id_path, epochs_path))):
                 continue
-            remote = catalog.of(
-                ArchiveName(
-                    log.topic,
-                    checkpoints.read(files, paths[0], checkpoints.parse_partition_metadata),
-                    _index(log),
-                )
-            )
-            epochs = checkpoints.read(files, paths[1], EpochCache.from_text)
-            bases = (
-                int(stem)
-                for segment in log.segments
-                if (stem := Path(segment.path).stem).isdecimal()
-            )
-            start_offset = max(
-                min(bases, default=0), starts.get(TopicPartition(log.topic, _index(log)), 0)
-            )
-            marked = filter(remote.is_marked, remote.finished)
-            ends = [
-                *remote.deleted_ends.items(),
-                *((each.epochs[-1][0], each.end_offset) for each in marked),
-            ]
-            end_offset = max(
-                (min(end, epochs.end_offset_for(epoch, end)[1]) for epoch, end in ends), default=0
-            )
+            index = _index(log)
+            topic_id = checkpoints.read(files, id_path, checkpoints.parse_partition_metadata)
+            remote = catalog.of(ArchiveName(log.topic, topic_id, index))
+            epochs = checkpoints.read(files, epochs_path, EpochCache.from_text)
+
+            start_offset = max(_first_offset(log), starts.get(TopicPartition(log.topic, index), 0))
+            end_offset = _deleted_end(remote, epochs)
             parts = remote.parts_from(
                 start_offset, epochs, end_offset=remote.end_offset_max, is_whole=True
             )
-            if max((part.end_offset for part in parts), default=start_offset) < end_offset:
-                found[log.topic][_index(log)] = end_offset
+            archived_end = max((part.end_offset for part in parts), default=start_offset)
+            if archived_end < end_offset:
+                found[log.topic][index] = end_offset
     return found
 
 
+def _first_offset(log: PartitionFiles) -> Offset:
+    """Return the base offset of the log's first segment."""
+    stems = (Path(segment.path).stem for segment in log.segments)
+    return min((int(stem) for stem in stems if stem.isdecimal()), default=0)
+
+
+def _deleted_end(remote: RemotePartition, epochs: EpochCache) -> Offset:
+    """Return how far in this log the deleted and the marked remote segments reach."""
+    ends = list(remote.deleted_ends.items())
+    for segment in filter(remote.is_marked, remote.finished):
+        last_epoch, _ = segment.epochs[-1]
+        ends.append((last_epoch, segment.end_offset))
+
+    own_ends = []
+    for epoch, end_offset in ends:
+        # After an unclean election, the epoch ends earlier in this log.
+        _, epoch_end = epochs.end_offset_for(epoch, end_offset)
+        own_ends.append(min(end_offset, epoch_end))
+    return max(own_ends, default=0)
+
+
 def _index(log: PartitionFiles) -> int:
-    return int(log.name.rpartition("-")[2])
+    _, _, index = log.name.rpartition("-")
+    return int(index)

@@ -1,5 +1,6 @@
-"""Unpacks batches for `raftlog log dump` and `raftlog log restore`, up to a limit: a few kilobytes
-may expand to gigabytes.
+"""Decompresses batches for `raftlog log dump` and `raftlog log restore`.
+
+The size is limited, because a few kilobytes may expand to gigabytes.
 """
 
 from __future__ import annotations

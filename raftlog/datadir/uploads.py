@@ -1,4 +1,4 @@
-"""Asks the store for the segments that a stopped node has uploaded.
+"""Checks that the archive's store still has the segments that a stopped node has uploaded.
 
 The node's catalog only says what was once uploaded. The store may have lost it since.
 """
@@ -29,7 +29,7 @@ def unconfirmed_uploads(
     uploads: Sequence[Upload],
     open_store: Callable[[], ObjectStore],
 ) -> dict[Upload, str]:
-    """Return the uploads that the store has not shown, each with the reason.
+    """Return the uploads that the store has not confirmed, each with the reason.
 
     `open_store` raises ConfigError. It is called only if there are uploads.
     """
@@ -47,10 +47,10 @@ async def _ask_for_all(store: ObjectStore, uploads: Sequence[Upload]) -> dict[Up
     reasons = {}
     try:
         for start in range(0, len(uploads), SEGMENTS_AT_ONCE):
-            some = uploads[start : start + SEGMENTS_AT_ONCE]
-            questions = (_ask_for(store, upload) for upload in some)
-            errors = await asyncio.gather(*questions, return_exceptions=True)
-            for upload, error in zip(some, errors, strict=True):
+            chunk = uploads[start : start + SEGMENTS_AT_ONCE]
+            requests = (_ask_for(store, upload) for upload in chunk)
+            errors = await asyncio.gather(*requests, return_exceptions=True)
+            for upload, error in zip(chunk, errors, strict=True):
                 if isinstance(error, ObjectMissing | ObjectDamaged | ObjectUnreadable):
                     reasons[upload] = f"the archive has no intact copy: {error}"
                 elif error is not None:
