@@ -1,30 +1,49 @@
-"""Builds the data of a new cluster from an archive.
+"""Builds a new cluster from an archive, as `raftlog restore` does.
 
-Start with `restore/procedure.py`, which has the order of the steps.
+Start with `_Restorer.run` in procedure.py, which has the steps in their order.
 
-docs/reference/archive-reference.md explains the terms: moment, cut, copy, piece, head, state,
-generation.
+Terms (docs/reference/archive-reference.md has the details):
 
-survey.py        reads the archive
-moments.py       chooses the moment, and its metadata
-topics.py        PURE chooses the topics
-partitions.py    what each partition has: the records of the moment, and the later ones
-histories.py     PURE which of several histories of a log counts
-segments.py      the remote segments of a log, whole or damaged
-heads.py         the heads of a log's copy
-sources.py       reads the batches of one object, also of a damaged one
-batch_headers.py PURE corrects a wrong offset or leader epoch in a damaged object
-unreadable.py    treats an object with a read error as damaged
-downloads.py     downloads a range of a log, around its holes
-verification.py  checks all moments for --verify
-workers.py       works on several partitions at a time
-plan.py          the logs of the new cluster
-groups.py        PURE fresh logs for groups
-rewinds.py       PURE without a moment: moves groups back that would skip input
-transactions.py  PURE ends open transactions, and finds the torn ones
-schemas.py       PURE skips schema ids
-metadata.py      PURE the first metadata: replicas, leader epochs, producer ids
-expiry.py        PURE finds the records that have passed their retention since the loss
-logs.py          writes the logs
-report.py        PURE what the user is told
+- A moment is a consistent restore point of the whole cluster. Its cut of a partition records the
+  start offset, the end offset and the leader epochs at that point.
+- A backup is the archived form of a partition that is not tiered. It consists of pieces, which
+  hold the records, and heads, which list the pieces that make up the log.
+- A state is an archived snapshot of the cluster's metadata.
+- A link is one entry in the chain that names the archive's owner. Each takeover raises the
+  generation. A take is a takeover from a clone of the cluster, by `archive.claim=take`.
+
+The files, by step. Those marked PURE do not use the store, the network or a clock.
+
+The procedure
+    procedure.py         the entry points, and the order of the steps
+    target_directory.py  the options, and the directory and settings of the new nodes
+    access.py            the keys, passwords and security settings of the new cluster
+    workers.py           runs a step for several partitions at a time
+
+Reading the archive
+    survey.py            lists the archive, and calls the other files of this group
+    moments.py           chooses the moment and its metadata
+    topics.py            PURE: chooses the topics
+    partitions.py        decides which offsets a partition gets, and from which objects
+    histories.py         PURE: compares and joins the leader epoch histories of a log
+    segments.py          finds the intact and the damaged remote segments of a partition
+    heads.py             reads the heads of a backup, and rebuilds lost ones
+    downloads.py         downloads a range of a log, and records its holes
+    sources.py           reads the batches of one object, even a damaged one
+    batch_headers.py     PURE: corrects a wrong offset or leader epoch in a damaged object
+    unreadable.py        treats an object with a read error as damaged
+    verification.py      checks all moments, for --verify
+
+Planning the new cluster
+    plan.py              decides the content of each new log
+    groups.py            PURE: builds new logs for consumer groups and share groups
+    rewinds.py           PURE: moves groups back that would skip input, if there is no moment
+    transactions.py      PURE: aborts open transactions, and finds the torn ones
+    schemas.py           PURE: skips schema ids that may be in use
+    expiry.py            PURE: finds the records that have passed their retention since the loss
+
+Writing and reporting
+    logs.py              writes the logs
+    metadata.py          PURE: the first metadata, with replicas, leader epochs and producer ids
+    report.py            PURE: builds the report for the user
 """

@@ -1,9 +1,9 @@
-"""Who may use a restored cluster.
+"""Sets up the keys, passwords and security settings of a restored cluster.
 
-One that was closed comes back as with `--secure`, and keeps its users and ACLs.
+A cluster that used TLS, logins or ACLs comes back as with `--secure`, and keeps its users and ACLs.
 
-The archive has neither keys nor passwords. So the nodes and the administrator get new ones, and the
-former credentials of these names end.
+The archive has neither keys nor passwords. So the nodes and the administrator get new ones, and
+their former credentials stop working.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
 PLAINTEXT: Final = 0  # A security protocol in the registration of a broker.
 
 
-def was_closed(state: State) -> bool:
+def was_secured(state: State) -> bool:
     """Return True if the lost cluster had an authorizer, or a listener with TLS or a login."""
     endpoints = (
         endpoint
@@ -60,7 +60,7 @@ def was_closed(state: State) -> bool:
 class Access:
     """The protection of a restored cluster.
 
-    `former` is a copy of the folder `security` of the lost one.
+    `former` is a copy of the lost cluster's folder `security`, if the user has given one.
     """
 
     protection: Protection
@@ -68,12 +68,13 @@ class Access:
 
     @classmethod
     def create(cls, folder: Path, *, former: Path | None) -> Access:
-        """Create the folder `security`, with the authority of the former one and the secrets that
-        clients have.
+        """Create the folder `security`.
+
+        With `former`, it keeps the certificate authority and the secrets that clients depend on.
 
         Raises ClientError.
         """
-        Protection(folder)
+        Protection(folder)  # Creates new secrets. Those from `former` replace some of them.
         if former is not None:
             passwords = read_properties(former / PASSWORDS_FILE)
             try:
@@ -98,14 +99,9 @@ class Access:
     def settings(self, state: State) -> dict[str, str]:
         """Return the settings with which the users can do what they could before."""
         former = state.head.settings
-        used = {
-            MECHANISM,
-            *(
-                name
-                for name, number in MECHANISMS.items()
-                if any(number == each for _, each in state.image.scram)
-            ),
-        }
+        with_credentials = {number for _, number in state.image.scram}
+        used = {name for name, number in MECHANISMS.items() if number in with_credentials}
+        used.add(MECHANISM)
         supers = dict.fromkeys(
             (f"User:{NODE}", f"User:{ADMIN}", *super_users_of(former.get(SUPER_USERS, "")))
         )
@@ -117,23 +113,23 @@ class Access:
             return settings | {
                 name: former[name] for name in (ALLOW_EVERYONE, REGISTRY_ACLS) if name in former
             }
-        return settings | (
-            {ALLOW_EVERYONE: "true"} if was_closed(state) else {REGISTRY_ACLS: "true"}
-        )
+        if was_secured(state):
+            # The former cluster had no authorizer, so it had no ACLs that allow anything.
+            return settings | {ALLOW_EVERYONE: "true"}
+        return settings | {REGISTRY_ACLS: "true"}
 
     def image(self, state: State) -> MetadataImage:
         """Return the archived metadata with the new credentials.
 
-        A user `app` that was deleted does not return.
+        If the former cluster had deleted the user `app`, it is not created again.
         """
         image = state.image
-        is_new = not was_closed(state)
+        is_new = not was_secured(state)
         has_program = any(user == PROGRAM for user, _ in image.scram)
-        renewed = (
-            NODE,
-            ADMIN,
-            *([PROGRAM] if is_new or (has_program and self.former is None) else []),
-        )
+        renewed = [NODE, ADMIN]
+        if is_new or (has_program and self.former is None):
+            renewed.append(PROGRAM)
+
         users = [
             FirstUser(
                 name,
@@ -144,7 +140,9 @@ class Access:
             for name in renewed
         ]
         scram = {
-            key: credential for key, credential in image.scram.items() if key[0] not in renewed
+            (user, mechanism): credential
+            for (user, mechanism), credential in image.scram.items()
+            if user not in renewed
         }
         image = replace(image, scram=scram, tokens=EMPTY if self.former is None else image.tokens)
         records = user_records(users)

@@ -1,9 +1,11 @@
 """PURE. Corrects the offset or the leader epoch of a batch in a damaged object.
 
-The checksum of a batch covers neither field, and an offset can move within a gap of compaction
-without breaking the order. A group could then skip the batch. The manifest has a checksum for each
-block, which tells what a field must have been if it is the only wrong one. For almost all fields
-that value is impossible, so the wrong field stands out.
+The checksum of a batch covers neither field. A damaged offset can move a batch within a gap that
+compaction has left, without breaking the order. A group could then skip the batch.
+
+The manifest has a checksum for each block. Assuming that one field is the only wrong one, that
+checksum gives the value that the field must have had. For almost all fields this value is
+impossible, which identifies the wrong field.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ class Block(NamedTuple):
 
 
 class _Correction(NamedTuple):
-    place: int  # This counts the batches of the object.
+    place: int  # The index of the batch in the object.
     position: int
     header: bytes
 
@@ -60,9 +62,9 @@ def spans_of(headers: Sequence[BatchHeader], manifest: Manifest) -> list[range]:
 
 
 def corrected(content: bytes, headers: Sequence[BatchHeader], manifest: Manifest) -> bytes:
-    """Return an object in which each block that exactly one wrong field explains is right again.
+    """Return the object with each damaged block corrected, if exactly one correction is possible.
 
-    `headers` are those of all its batches, whose own checksums are right.
+    `headers` has the headers of all its batches. Their own checksums must be right.
     """
     _, segment = manifest.described()
     spans = spans_of(headers, manifest)

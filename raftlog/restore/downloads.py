@@ -1,9 +1,10 @@
 """Downloads a range of a log into a folder.
 
-So it is checked before the archive is taken over, and is read from the store once.
+The download comes before the takeover of the archive, so that damage is found while nothing has
+changed yet. The second plan and all replicas reuse the file, so the store is read only once.
 
-Each offset comes from the first source that has it whole. Where none has, the log gets a hole, and
-continues after it.
+Each offset comes from the first source that has it intact. If no source has it, the log gets a hole
+and continues after it. Transactions that are open at a hole are aborted there.
 """
 
 from __future__ import annotations
@@ -36,15 +37,15 @@ from raftlog.restore.transactions import abort_markers
 from raftlog.storage.segments.markers import end_marker
 
 AGES_MAX: Final = 256  # The offsets of a download are divided into this many ranges.
-OBJECT_BYTES_MAX: Final = 2**31  # Of a segment.
+OBJECT_BYTES_MAX: Final = 2**31  # The largest possible segment.
 
 _LENGTH: Final = struct.Struct(">I")
 
 
 class Age(NamedTuple):
-    """A range of a log.
+    """The oldest and the newest timestamp in a range of a log.
 
-    Each of its batches or segments counts with its newest timestamp, as it does for the retention.
+    Each batch or segment counts with its largest timestamp, as it does for retention.
     """
 
     end_offset: Offset
@@ -68,10 +69,10 @@ class Wanted(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class Download:
-    """The batches of a range.
+    """The downloaded batches of a range.
 
-    Each iteration yields them from the first on, several at a time. `producers` are as of their
-    end.
+    Each iteration reads the file from its start, and yields several batches at a time. `producers`
+    is the producer state after the last batch.
     """
 
     path: Path
@@ -91,7 +92,14 @@ class Download:
                 yield file.read(_LENGTH.unpack(length)[0])
 
 
+class _RankedSource(NamedTuple):
+    rank: int  # A lower rank is better.
+    source: Source
+
+
 class Downloads:
+    """The downloads of all partitions. Each is reused while its range and sources stay the same."""
+
     def __init__(self, store: ObjectStore, folder: Path) -> None:
         self._store = store
         self._folder = folder
@@ -101,7 +109,7 @@ class Downloads:
     async def get(self, name: ArchiveName, wanted: Wanted, *, is_kept: bool) -> Download:
         """Return the batches of a range.
 
-        Unless it `is_kept`, they are only checked. Raises StoreError, OSError.
+        Without `is_kept`, the batches are checked but not stored. Raises StoreError, OSError.
         """
         request = (wanted.start_offset, wanted.end_offset, tuple(wanted.sources))
         former_request, download = self._done.pop(name, (None, None))
@@ -144,14 +152,14 @@ class _Downloader:
         self._wanted = wanted
         self._file = file
         self._skipped = skipped  # These objects count as whole without a read.
-        self._offset = wanted.start_offset  # All before it is written, or is a hole.
+        self._offset = wanted.start_offset  # Each lower offset is written, or is in a hole.
         self._ages: dict[int, Age] = {}
         self._last_epoch = (
             NO_LEADER_EPOCH if wanted.after is None else wanted.after.epochs.latest_epoch
         )
-        # Sources that begin later, each with its rank. The next one comes last.
-        self._ahead: list[tuple[int, Source]] = []
-        self._begun: list[tuple[int, Source]] = []
+        # The sources that start after `_offset`. The one that starts next is last in the list.
+        self._ahead: list[_RankedSource] = []
+        self._begun: list[_RankedSource] = []  # The sources that start at or before `_offset`.
         self._source_count = 0
         self._failed: set[Source] = set()
         self._changed: dict[Source, Manifest] = {}  # Those that have failed with a wrong checksum.
@@ -165,24 +173,25 @@ class _Downloader:
         return self._result
 
     def _add_sources(self, sources: Sequence[Source]) -> None:
-        self._ahead += enumerate(sources, self._source_count)
-        self._ahead.sort(key=lambda ranked: -ranked[1].start_offset)
+        self._ahead += (
+            _RankedSource(rank, source) for rank, source in enumerate(sources, self._source_count)
+        )
+        self._ahead.sort(key=lambda ranked: -ranked.source.start_offset)
         self._source_count += len(sources)
 
     def _holding(self) -> list[Source]:
         """Return the sources that may have the next offset, the best first."""
-        while self._ahead and self._ahead[-1][1].start_offset <= self._offset:
+        while self._ahead and self._ahead[-1].source.start_offset <= self._offset:
             self._begun.append(self._ahead.pop())
-        self._begun = [
-            (rank, source) for rank, source in self._begun if source.end_offset > self._offset
-        ]
-        return [source for _, source in sorted(self._begun, key=lambda ranked: ranked[0])]
+        self._begun = [ranked for ranked in self._begun if ranked.source.end_offset > self._offset]
+        return [ranked.source for ranked in sorted(self._begun, key=lambda ranked: ranked.rank)]
 
     async def _advance(self) -> None:
-        """Try the best way that is left to get the next offset.
+        """Try the best remaining way to get the next offset.
 
-        That is an intact source, then the spare sources, then the intact batches of a damaged one.
-        If none has the offset, a hole reaches to the next source. Each call uses one way up.
+        The ways are, in this order: read an intact source, add the spare sources, salvage a damaged
+        source, and leave a hole up to the next source. Each call either advances the offset or uses
+        up one way, so the download always ends.
         """
         holding = self._holding()
         whole = [
@@ -196,11 +205,11 @@ class _Downloader:
             self._has_spares = True
             self._add_sources(await self._wanted.spares())
         elif holding:
-            self._begun = [(rank, source) for rank, source in self._begun if source != holding[0]]
+            self._begun = [ranked for ranked in self._begun if ranked.source != holding[0]]
             await self._salvage(holding[0])
         else:
             next_offset = (
-                self._ahead[-1][1].start_offset if self._ahead else self._wanted.end_offset
+                self._ahead[-1].source.start_offset if self._ahead else self._wanted.end_offset
             )
             self._skip_to(min(next_offset, self._wanted.end_offset))
 
@@ -212,9 +221,8 @@ class _Downloader:
             and source.key not in self._skipped
         ):
             try:
-                async with aclosing(
-                    read_whole(self._store, source.key, source.size_bytes)
-                ) as parts:  # type: ignore[type-var]
+                reader = read_whole(self._store, source.key, source.size_bytes)
+                async with aclosing(reader) as parts:  # type: ignore[type-var]
                     async for batches in parts:
                         self._write(
                             batch
@@ -232,9 +240,9 @@ class _Downloader:
         self._reach(end_offset)
 
     async def _salvage(self, source: Source) -> None:
-        """Take the whole batches of a damaged source.
+        """Write the intact batches of a damaged source.
 
-        Damage at its end is left to the other sources.
+        Damage at its end does not become a hole here, because other sources may have those offsets.
         """
         end_offset = min(source.end_offset, self._wanted.end_offset)
         try:
@@ -245,6 +253,7 @@ class _Downloader:
             )
         except (ObjectMissing, ObjectDamaged):
             return
+
         is_after_damage = False
         first_offset = self._offset
         manifest = self._changed.get(source)
@@ -269,8 +278,10 @@ class _Downloader:
             self._result.used.append(source)
 
     def _is_of_log(self, header: BatchHeader, source: Source) -> bool:
-        """No checksum covers the offset and the leader epoch of a batch, and a segment may be from
-        another history.
+        """Return True if a salvaged batch fits the history of the log.
+
+        The checksum of a batch covers neither its offset nor its leader epoch, and a segment may be
+        from another history.
         """
         epochs = self._wanted.epochs
         if header.end_offset <= source.start_offset:
@@ -284,13 +295,15 @@ class _Downloader:
             self._offset = self._result.end_offset = offset
 
     def _skip_to(self, offset: Offset) -> None:
+        """Record a hole up to `offset`. Adjacent holes are merged."""
+        if offset <= self._offset:
+            return
         holes = self._result.holes
-        if offset > self._offset:
-            start_offset = (
-                holes.pop().start if holes and holes[-1].stop == self._offset else self._offset
-            )
-            holes.append(range(start_offset, offset))
-            self._offset = offset
+        start_offset = self._offset
+        if holes and holes[-1].stop == self._offset:
+            start_offset = holes.pop().start
+        holes.append(range(start_offset, offset))
+        self._offset = offset
 
     def _write(self, batches: Iterable[Batch]) -> None:
         result = self._result
@@ -304,35 +317,36 @@ class _Downloader:
             self._file.writelines((_LENGTH.pack(sum(map(len, contents))), *contents))
 
     def _abort_in(self, hole: range, *, before: BatchHeader) -> list[bytes]:
-        """Return markers for the transactions that are open at a hole.
+        """Return abort markers, with offsets in the hole, for the transactions that are open there.
 
-        It may have had theirs, and a later commit must not count for them.
+        Their own markers may have been lost in the hole. Without new ones, the producer's next
+        commit marker would commit them, too. The hole has room for one marker for each offset.
         """
         markers = abort_markers(
             self._result.producers, now_ms=before.max_timestamp_ms, fences=False
         )
         epoch: LeaderEpoch = max(self._last_epoch, 0)
         numbered = []
-        for offset, marker in zip(
-            range(hole.start, min(hole.stop, before.base_offset)), markers, strict=False
-        ):
-            content = (
-                patch(parse_header(marker).length, base_offset=offset, leader_epoch=epoch)
-                + marker[EPOCH_END:]
-            )
+        free_offsets = range(hole.start, min(hole.stop, before.base_offset))
+        for offset, marker in zip(free_offsets, markers, strict=False):
+            prefix = patch(parse_header(marker).length, base_offset=offset, leader_epoch=epoch)
+            content = prefix + marker[EPOCH_END:]
             self._note(Batch(parse_header(content), memoryview(content)))
             numbered.append(content)
         self._result.aborted_count += len(numbered)
         return numbered
 
     def _note(self, batch: Batch) -> None:
+        """Update the offsets, the ages and the producer state for a batch that is written."""
         header = batch.header
         result = self._result
         wanted = self._wanted
         result.first_offset = min(result.first_offset, header.base_offset)
         self._reach(header.end_offset)
         self._last_epoch = header.leader_epoch
-        number = header.end_offset // (1 + (wanted.end_offset - wanted.start_offset) // AGES_MAX)
+
+        offsets_per_age = 1 + (wanted.end_offset - wanted.start_offset) // AGES_MAX
+        number = header.end_offset // offsets_per_age
         time_ms = header.max_timestamp_ms
         former = self._ages.get(number, Age(0, time_ms, time_ms))
         self._ages[number] = Age(

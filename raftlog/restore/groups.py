@@ -1,18 +1,18 @@
-"""PURE.
-
-The groups of a restored cluster: fresh logs of `__consumer_offsets` and `__share_group_state`, made
-from their copies.
+"""PURE. Builds new logs for `__consumer_offsets` and `__share_group_state` from their backups.
 
 Groups keep their type, their epochs and their offsets as of the moment, and lose their members.
-Each offset lies within its restored partition. Past the end, the group would skip the records that
-are written there next. Below the start, or without an offset, clients jump to the end. So a group
-that has committed only after the moment begins at the start.
+
+No group may skip records, so each committed offset must lie within its restored partition. With an
+offset past the end, the group would skip the records that are written next. With an offset below
+the start, or with none, clients jump to the end. For the same reason, a group that has committed
+only after the moment begins at the start.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
@@ -74,7 +74,7 @@ class MovedGroup:
 
 
 class EarlierOffset(NamedTuple):
-    """An offset that counts in place of the archived one. None: the start of the partition."""
+    """An offset that replaces the archived one. A `value` of None means the partition's start."""
 
     value: OffsetValue | None
     reason: _Reason
@@ -83,7 +83,7 @@ class EarlierOffset(NamedTuple):
 class GroupLog(NamedTuple):
     """A partition of one of the two topics, and where it ended at the moment.
 
-    None: all its batches count.
+    If `moment_end` is None, all its batches count.
     """
 
     batches: BackupBatches
@@ -121,7 +121,10 @@ def restore_groups(
     unwritten: Container[tuple[TopicName, int]] = (),
     now_ms: int,
 ) -> RestoredGroups:
-    """Take each partition of the two topics, and the offsets of the restored partitions.
+    """Return the new logs of the two topics, and the groups whose offsets have moved.
+
+    `offsets` and `share_states` have each partition of the two topics. `logs` has the offset range
+    of each restored partition.
 
     `earlier` replaces archived offsets. `unwritten` are the partitions that got their first record
     after the moment. Raises CorruptMessage, InvalidRecord.
@@ -135,7 +138,9 @@ def restore_groups(
         for key, value in newest_values(backup.batches).items()
         if isinstance(value, OffsetValue)
     }
+    # An offset that was first committed after the moment gets None, which means the start.
     archived |= dict.fromkeys(key for key in last if key not in archived)
+
     by_name = {(name.topic, name.partition): log for name, log in logs.items()}
     values: dict[ValueKey, Struct] = {}
     moved: list[MovedGroup] = []
@@ -150,15 +155,19 @@ def restore_groups(
             values[kind, key], move = _offset(
                 key, chosen, last.get((kind, key)), log, now_ms=now_ms
             )
-            moved += [move] if move.offset != move.former_offset else []
+            if move.offset != move.former_offset:
+                moved.append(move)
         elif isinstance(value, GroupValue):
+            # A classic group continues as an empty group in its next generation.
             values[kind, key] = GroupValue(
                 value.protocol_type, value.generation + 1, None, None, now_ms, ()
             )
         elif value is not None and not isinstance(key, ByMember | RegexKey):
             values[kind, key] = value
+
     snapshots = _share_snapshots(share_states, values, logs, moved, now_ms=now_ms)
     _note_share_states(values, snapshots, {name.topic_id: name.topic for name in logs})
+
     group_records = (
         (key.group_id, codec.encode(CoordinatorRecord(key, value)))
         for (_, key), value in values.items()
@@ -175,13 +184,13 @@ def restore_groups(
 
 
 def newest_values(backup: BackupBatches) -> dict[ValueKey, Struct]:
-    """Return what a log adds up to, without its open transactions."""
+    """Return the latest value of each key in a log, ignoring open transactions."""
     newest = LatestPerKey()
     for part in backup:
         at_once(newest.read(part))
     at_once(newest.finish())
     records = (codec.decode(record.key, record.value) for record in newest.survivors())
-    # An offset has two kinds of keys.
+    # An offset has two stored key formats, so two surviving records may decode to the same key.
     values = {
         (type(record.key), record.key): record.value for record in records if record is not None
     }
@@ -191,11 +200,10 @@ def newest_values(backup: BackupBatches) -> dict[ValueKey, Struct]:
 def _offset(
     key: OffsetKey, chosen: EarlierOffset, last: Struct | None, log: range, *, now_ms: int
 ) -> tuple[OffsetValue, MovedGroup]:
-    """Return a committed offset whose retention begins now.
+    """Return a committed offset that lies within `log`, and whose retention begins now.
 
-    `last` is the newest that the archive has.
-
-    If it is moved, it has no leader epoch: that belonged to another record.
+    `last` is the newest value in the archive. An offset that is moved loses its leader epoch,
+    because that belonged to another record.
     """
     value = chosen.value or OffsetValue(log.start, NO_LEADER_EPOCH, "", now_ms)
     former_offset = last.offset if isinstance(last, OffsetValue) else value.offset
@@ -207,28 +215,20 @@ def _offset(
         value = replace(value, offset=log.start, leader_epoch=NO_LEADER_EPOCH)
         reason = "start"
     if value.expire_timestamp_ms != NO_TIMESTAMP_MS:
-        value = replace(
-            value,
-            expire_timestamp_ms=min(
-                value.expire_timestamp_ms - value.commit_timestamp_ms + now_ms, 2**63 - 1
-            ),
-        )
-    return replace(value, commit_timestamp_ms=now_ms), MovedGroup(
-        *key, former_offset, value.offset, reason
-    )
+        retention_ms = value.expire_timestamp_ms - value.commit_timestamp_ms
+        value = replace(value, expire_timestamp_ms=min(now_ms + retention_ms, 2**63 - 1))
+    move = MovedGroup(*key, former_offset, value.offset, reason)
+    return replace(value, commit_timestamp_ms=now_ms), move
 
 
 def _share_shard(backups: Iterable[BackupBatches]) -> ShareShard:
+    """Replay the logs of `__share_group_state`."""
     shard = ShareShard()
-    for record in (
-        record
-        for backup in backups
-        for part in backup
-        for _, batch in iterate_batches(part)
-        for record in iterate_records(batch)
-    ):
-        if (decoded := share.decode(record.key or b"", record.value)) is not None:
-            shard.replay(decoded, record.offset)
+    for part in chain.from_iterable(backups):
+        for _, batch in iterate_batches(part):
+            for record in iterate_records(batch):
+                if (decoded := share.decode(record.key or b"", record.value)) is not None:
+                    shard.replay(decoded, record.offset)
     return shard
 
 
@@ -252,16 +252,12 @@ def _share_snapshots(
     }
     snapshots = {}
     for key, last in {**states, **last_states}.items():
-        name, known = (
-            names.get((key.topic_id, key.partition)),
-            values.get((ShareStatesKey, ShareStatesKey(key.group_id))),
-        )
-        if (
-            name is None
-            or key.group_id in other_groups
-            or (isinstance(known, ShareStates) and key.topic_id in known.deleting)
-        ):
+        name = names.get((key.topic_id, key.partition))
+        known = values.get((ShareStatesKey, ShareStatesKey(key.group_id)))
+        is_being_deleted = isinstance(known, ShareStates) and key.topic_id in known.deleting
+        if name is None or key.group_id in other_groups or is_being_deleted:
             continue
+
         state = states.get(key, last)
         end_offset = logs[name].stop
         start_offset = min(state.start_offset, end_offset)
@@ -270,10 +266,9 @@ def _share_snapshots(
             for one in state.combine()
             if one.first_offset < end_offset
         ]
-        if last.start_offset != share.NO_OFFSET and (
-            key not in states or state.start_offset == share.NO_OFFSET
-        ):
-            # It began after the moment, and would begin at the end again.
+        had_started = key in states and state.start_offset != share.NO_OFFSET
+        if last.start_offset != share.NO_OFFSET and not had_started:
+            # The group began to read after the moment. Without a start, it would jump to the end.
             start_offset = logs[name].start
             batches = []
         if start_offset != last.start_offset:
@@ -290,19 +285,20 @@ def _share_snapshots(
                     reason,
                 )
             )
+
         finished_count = sum(
             one.last_offset - one.first_offset + 1
             for one in batches
             if one.delivery_state in FINISHED
         )
+        if start_offset == share.NO_OFFSET:
+            finished_count = share.NO_COUNT
         snapshots[key] = share.Snapshot(
             snapshot_epoch=0,
             state_epoch=state.state_epoch,
             leader_epoch=state.leader_epoch,
             start_offset=start_offset,
-            delivery_complete_count=share.NO_COUNT
-            if start_offset == share.NO_OFFSET
-            else finished_count,
+            delivery_complete_count=finished_count,
             create_timestamp_ms=state.created_ms,
             write_timestamp_ms=now_ms,
             batches=tuple(batches),
@@ -315,9 +311,9 @@ def _note_share_states(
     snapshots: Mapping[share.SharePartition, share.Snapshot],
     names: Mapping[TopicId, str],
 ) -> None:
-    """Make each share group know exactly the states that are restored.
+    """Make the metadata of each share group list exactly the share partitions that are restored.
 
-    The two topics were copied at different times.
+    The two topics were backed up at different times, so they may disagree.
     """
     states: dict[GroupId, dict[TopicId, set[int]]] = {
         key.group_id: {} for kind, key in values if kind is ShareGroupKey
@@ -325,7 +321,7 @@ def _note_share_states(
     for key, snapshot in snapshots.items():
         states.setdefault(key.group_id, {}).setdefault(key.topic_id, set()).add(key.partition)
         group = values.get((ShareGroupKey, ShareGroupKey(key.group_id)))
-        # A lower epoch could not change the state.
+        # A group with a lower epoch than its state would not be allowed to change that state.
         if not isinstance(group, ShareGroupValue) or group.epoch < snapshot.state_epoch:
             values[ShareGroupKey, ShareGroupKey(key.group_id)] = ShareGroupValue(
                 snapshot.state_epoch
@@ -343,7 +339,7 @@ def _logs(
 ) -> list[list[bytes]]:
     """Return the batches of each partition.
 
-    Each record comes with the text that chooses its partition.
+    Each record comes with the coordinator key that determines its partition.
     """
     logs: list[list[list[Record]]] = [[] for _ in range(partition_count)]
     room_bytes = [0] * partition_count

@@ -1,6 +1,7 @@
-"""Reads the heads of a copy.
+"""Reads the heads of a backup.
 
-A head only lists pieces, so one that is missing or damaged is rebuilt from their manifests.
+A head lists the pieces that make up a log, and holds no records. So a head that is missing or
+damaged can be rebuilt from the manifests of the pieces.
 
 Each coroutine raises StoreError.
 """
@@ -22,9 +23,9 @@ from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 
 
 class Heads:
-    """The heads of one copy.
+    """The heads of one partition's backup.
 
-    `stamps` has those of the listing, the oldest first. `notice` gets a line for each one that is
+    `stamps` names the listed heads, oldest first. `notice` gets a line for each head that must be
     rebuilt.
     """
 
@@ -54,7 +55,8 @@ class Heads:
     async def after_last(self) -> Head | None:
         """Return a head for the pieces that are newer than all heads, or None.
 
-        Only a broker's report proves that they had one.
+        Such pieces may be from an interrupted upload. So call this only if a broker's report proves
+        that they had a head.
         """
         if not self._pieces or (self.stamps and self.stamps[-1] > self._pieces[0]):
             return None
@@ -63,7 +65,7 @@ class Heads:
         return await self._rebuild(last._replace(counter=last.counter + 1))
 
     async def before(self, stamp: Stamp | None) -> list[Head]:
-        """Return the older heads that are whole, the newest first. None: all heads."""
+        """Return the intact heads before `stamp`, or all if it is None, newest first."""
         found = []
         for older in reversed(self.stamps):
             with suppress(ObjectMissing, ObjectDamaged):
@@ -72,26 +74,31 @@ class Heads:
         return found
 
     async def _rebuild(self, stamp: Stamp) -> Head | None:
-        """Go back from the last piece before a head.
+        """Rebuild a head from the pieces that were uploaded before it, or return None.
 
-        Each piece replaces the older ones that it overlaps.
+        Begin with the newest piece, and add each older one that ends where the chain starts. Other
+        pieces are skipped, because a newer piece replaces the older ones that it overlaps.
         """
         found: list[tuple[Stamp, RemoteSegment]] = []
         start_offset = None
-        for piece in (
+        older = (
             each for each in self._pieces if each < stamp and each.generation == stamp.generation
-        ):
+        )
+        for piece in older:
             segment = await self._described(piece)
             if segment is not None and start_offset in (None, segment.end_offset):
                 found.append((piece, segment))
                 start_offset = segment.start_offset
         if not found:
             return None
+
         found.reverse()
         epochs = EpochCache()
-        for entry in (entry for _, segment in found for entry in segment.epochs):
-            epochs.assign(*entry)
-        (_, first), (_, last) = found[0], found[-1]
+        for _, segment in found:
+            for entry in segment.epochs:
+                epochs.assign(*entry)
+        _, first = found[0]
+        _, last = found[-1]
         return Head(
             stamp=stamp,
             start_offset=first.start_offset,
@@ -117,9 +124,9 @@ class Heads:
 
 
 def sources_of(name: ArchiveName, head: Head, epochs: EpochCache) -> Iterator[Source]:
-    """Yield the pieces of a head, as far as they agree with a log.
+    """Yield the pieces of a head, as far as their leader epochs agree with `epochs`.
 
-    They are adjacent, because the gaps between them are compacted.
+    The sources are adjacent. A gap between two pieces comes from compaction, and is not a loss.
     """
     as_segment = RemoteSegment(b"", head.start_offset, head.end_offset, 0, 0, 0, head.epochs)
     end_offset = (
@@ -132,8 +139,8 @@ def sources_of(name: ArchiveName, head: Head, epochs: EpochCache) -> Iterator[So
             min(start_offset, piece.start_offset),
             min(piece.end_offset, end_offset),
             piece.size_bytes,
-            True,
+            is_piece=True,
         )
         start_offset = piece.end_offset
     if start_offset < end_offset:
-        yield Source(None, start_offset, end_offset, 0, True)
+        yield Source(None, start_offset, end_offset, size_bytes=0, is_piece=True)

@@ -1,8 +1,8 @@
 """PURE. Decides which history of a log is restored: its leader epochs, and its end.
 
-Objects of several histories may lie side by side: after an unclean election, or after a restore
-that has cut the log. Two records with the same offset and leader epoch are the same. The history of
-the moment counts, and after it the one with the highest leader epoch.
+The archive may have objects of several diverging histories: after an unclean election, or after a
+restore that has truncated the log. Two records with the same offset and leader epoch are the same
+record. Up to the moment, the history of the moment wins. After it, the highest leader epoch wins.
 """
 
 from __future__ import annotations
@@ -18,22 +18,35 @@ Entries: TypeAlias = Sequence[tuple[LeaderEpoch, Offset]]
 
 
 class History(NamedTuple):
-    """A log as an object describes it. It knows nothing of the offsets before its first epoch."""
+    """A log as one object describes it. The offsets before its first epoch are unknown."""
 
     entries: Entries
     end_offset: Offset
 
     @property
+    def first_epoch(self) -> LeaderEpoch:
+        if not self.entries:
+            return NO_LEADER_EPOCH
+        epoch, _ = self.entries[0]
+        return epoch
+
+    @property
     def last_epoch(self) -> LeaderEpoch:
-        return self.entries[-1][0] if self.entries else NO_LEADER_EPOCH
+        if not self.entries:
+            return NO_LEADER_EPOCH
+        epoch, _ = self.entries[-1]
+        return epoch
 
     @property
     def start_offset(self) -> Offset:
-        return self.entries[0][1] if self.entries else self.end_offset
+        if not self.entries:
+            return self.end_offset
+        _, offset = self.entries[0]
+        return offset
 
     @property
     def rank(self) -> tuple[LeaderEpoch, Offset]:
-        """Orders the ends of logs: the later leader counts, and then the longer log."""
+        """The sort key of logs: the later leader epoch wins, and then the longer log."""
         return self.last_epoch, self.end_offset
 
     def epochs(self) -> EpochCache:
@@ -50,17 +63,15 @@ class History(NamedTuple):
         if not self.entries or not earlier.entries:
             return True
         epoch = self.epochs().epoch_at(earlier.end_offset - 1)
-        return (
-            self.entries[0][0] >= earlier.last_epoch
-            if epoch == NO_LEADER_EPOCH
-            else epoch == earlier.last_epoch
-        )
+        if epoch == NO_LEADER_EPOCH:
+            return self.first_epoch >= earlier.last_epoch
+        return epoch == earlier.last_epoch
 
 
 def joined(earlier: History, later: History, others: Iterable[Entries]) -> History:
-    """Return a log that continues another one.
+    """Return the history `earlier`, extended to the end of `later`.
 
-    `others` tell the epochs between the two, whose records `later` has deleted.
+    `later` may start after the end of `earlier`. `others` supply the epochs of that gap.
     """
     between = [
         (epoch, max(offset, earlier.end_offset))
@@ -68,7 +79,7 @@ def joined(earlier: History, later: History, others: Iterable[Entries]) -> Histo
         for epoch, offset in entries
         if offset < later.start_offset
         and earlier.last_epoch < epoch
-        and (not later.entries or epoch <= later.entries[0][0])
+        and (not later.entries or epoch <= later.first_epoch)
     ]
     after = [
         (epoch, max(offset, earlier.end_offset))
@@ -81,7 +92,7 @@ def joined(earlier: History, later: History, others: Iterable[Entries]) -> Histo
 
 
 def overlaid(history: History, last: History) -> History:
-    """Return a log whose end is replaced by a range that knows only its own epochs."""
+    """Return `history` with its end replaced by `last`, which has the epochs of one segment."""
     return History(_cache_of([*history.entries, *last.entries]).entries(), last.end_offset)
 
 

@@ -1,8 +1,10 @@
-"""PURE. The first metadata of a restored cluster: that of the archive, for other brokers.
+"""PURE. Builds the first metadata of a restored cluster: the archived metadata, on new brokers.
 
-The archive lacks the last decisions of the lost cluster, and clients may know them. So all leader
-epochs and producer ids that they can have used are skipped. No partition has a leader at first. The
-controller elects one when all its replicas have reported their equal logs.
+The archive lacks the last decisions of the lost cluster, but clients may have seen them. So the new
+cluster skips all leader epochs and producer ids that the lost one may have used.
+
+No partition has a leader at first. The controller elects one when all replicas of the partition
+have reported their logs, which are equal.
 """
 
 from __future__ import annotations
@@ -34,13 +36,17 @@ from raftlog.quorum.repair.recovery import PRODUCER_IDS_SKIPPED
 from raftlog.text.display import counted
 
 PRODUCER_ID_MAX: Final = 2**62
-# The lost cluster may itself have skipped one, in the recovery of its quorum.
+# Two, because the lost cluster may itself have skipped one gap in a recovery of its quorum.
 GAPS_PER_GENERATION: Final = 2
-DROPPED_CONFIGS: Final = frozenset(  # They are about the former brokers.
+# These configs apply only to the former brokers.
+DROPPED_CONFIGS: Final = frozenset(
     {
-        *("leader.replication.throttled.replicas", "follower.replication.throttled.replicas"),
-        *("leader.replication.throttled.rate", "follower.replication.throttled.rate"),
-        *("replica.alter.log.dirs.io.max.bytes.per.second", "cordoned.log.dirs"),
+        "leader.replication.throttled.replicas",
+        "follower.replication.throttled.replicas",
+        "leader.replication.throttled.rate",
+        "follower.replication.throttled.rate",
+        "replica.alter.log.dirs.io.max.bytes.per.second",
+        "cordoned.log.dirs",
     }
 )
 
@@ -64,8 +70,10 @@ class Numbers(NamedTuple):
 def numbers_after(
     epoch_max: LeaderEpoch, next_producer_id: ProducerId, *, generations: int
 ) -> Numbers:
-    """Skip a gap for each owner since the state was written: an earlier restore from it may have
-    run, and archived nothing.
+    """Return a leader epoch and a producer id that no earlier owner of the archive has used.
+
+    Gaps are skipped for each owner since the state was written, because a cluster from an earlier
+    restore may have run without archiving anything. Raises StoreError if a number would overflow.
     """
     gaps = GAPS_PER_GENERATION * generations
     leader_epoch = (round(epoch_max / EPOCHS_SKIPPED) + gaps) * EPOCHS_SKIPPED
@@ -87,7 +95,7 @@ def place(
 ) -> dict[TopicName, list[tuple[NodeId, ...]]]:
     """Return the replicas of each partition.
 
-    The nodes lead in turn, and the followers of a leader change with each round.
+    Leaders are assigned round-robin, and the followers of a leader change with each round.
     """
     placed: dict[TopicName, list[tuple[NodeId, ...]]] = {}
     count = 0
@@ -105,7 +113,7 @@ def place(
 
 
 def notices_of(image: MetadataImage, topics: Sequence[NewTopic], node_count: int) -> Iterator[str]:
-    """Say what the new cluster does not take over as it was."""
+    """Yield notices about replication factors, and about configs that are lowered or dropped."""
     if fewer := sum(max(topic.factors) > node_count for topic in topics):
         yield (
             f"the replication factor of {counted(fewer, 'topic')} is lowered to {node_count}, "
@@ -114,32 +122,30 @@ def notices_of(image: MetadataImage, topics: Sequence[NewTopic], node_count: int
     common = image.configs.get((r.RESOURCE_BROKER, ""), EMPTY)
     if any(
         _fitted(configs, node_count).get(MIN_ISR_CONFIG) != configs.get(MIN_ISR_CONFIG)
-        for configs in (common, *(each[3] for each in topics))
+        for configs in (common, *(topic.configs for topic in topics))
     ):
         yield f"{MIN_ISR_CONFIG} is lowered to {node_count} where it was higher"
-    if node_count > 1 and (
-        single := sum(
-            min(topic.factors) == 1 and not topic.name.startswith("__") for topic in topics
-        )
-    ):
+
+    single = sum(min(topic.factors) == 1 and not topic.name.startswith("__") for topic in topics)
+    if single and node_count > 1:
         yield (
             f"the replication factor of {counted(single, 'topic')} stays 1; "
             "`raftlog topics reassign` changes it"
         )
-    if dropped := sorted(
-        {
-            name
-            for (kind, node), configs in image.configs.items()
-            if kind == r.RESOURCE_BROKER and node
-            for name in configs
-        }
-    ):
-        yield f"configs of single brokers are dropped: {', '.join(dropped)}"
+
+    dropped: set[str] = set()
+    for (kind, node), configs in image.configs.items():
+        if kind == r.RESOURCE_BROKER and node:
+            dropped.update(configs)
+    if dropped:
+        yield f"configs of single brokers are dropped: {', '.join(sorted(dropped))}"
 
 
 def _fitted(configs: Mapping[str, str], node_count: int) -> dict[str, str]:
+    """Return the configs without DROPPED_CONFIGS, and with a minimum ISR that can be reached."""
     fitted = {name: value for name, value in configs.items() if name not in DROPPED_CONFIGS}
-    if (text := fitted.get(MIN_ISR_CONFIG, "").strip()).isdecimal() and int(text) > node_count:
+    min_isr = fitted.get(MIN_ISR_CONFIG, "").strip()
+    if min_isr.isdecimal() and int(min_isr) > node_count:
         fitted[MIN_ISR_CONFIG] = str(node_count)
     return fitted
 
@@ -152,8 +158,10 @@ def first_records(
     *,
     node_count: int,
 ) -> Iterator[r.MetadataRecord]:
-    """Yield the features, users, ACLs, quotas, tokens and other configs of `image`, and `topics` in
-    place of its own.
+    """Yield the first records of the metadata log.
+
+    The features, users, ACLs, quotas, tokens and cluster-wide configs come from `image`. Its topics
+    are replaced by `topics`, and its nodes are left out.
     """
     yield from replace(
         image,
@@ -167,15 +175,18 @@ def first_records(
     yield r.ProducerIdsRecord(
         broker_id=NO_NODE, broker_epoch=NO_BROKER_EPOCH, next_producer_id=numbers.producer_id
     )
+
     for (kind, resource), configs in image.configs.items():
-        if kind != r.RESOURCE_TOPIC and not (kind == r.RESOURCE_BROKER and resource):
-            # No state should have others.
+        is_single_broker = kind == r.RESOURCE_BROKER and bool(resource)
+        if kind != r.RESOURCE_TOPIC and not is_single_broker:
+            # A state should have only broker configs that may be archived. Drop any others.
             kept = {
                 name: value
                 for name, value in configs.items()
                 if kind != r.RESOURCE_BROKER or is_archived(name)
             }
             yield from _config_records(kind, resource, _fitted(kept, node_count))
+
     has_elr = bool(image.features.get(ELR_FEATURE))
     for topic in topics:
         yield r.TopicRecord(name=topic.name, topic_id=topic.topic_id)

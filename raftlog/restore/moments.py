@@ -1,5 +1,9 @@
 """Chooses the moment of a restore, and the metadata that goes with it.
 
+A restore uses the newest intact moment that is not after `--at`. A newer moment that is missing or
+damaged counts as a loss. Without `--at`, the newest state replaces the metadata of the moment, so
+that later topics, configs and ACLs are restored, too.
+
 Each coroutine raises StoreError.
 """
 
@@ -29,17 +33,18 @@ NO_MOMENT: Final = (
 )
 
 At: TypeAlias = int | Literal["latest"] | None
-"""A time in milliseconds, or the newest moment, at which all partitions are cut.
+"""Where all partitions are cut: at a time in milliseconds, or at the newest moment.
 
-None: the newest moment, and all later records.
+None means that they are not cut: the restore has the newest moment and all later records.
 """
 
 
 @dataclass(slots=True, kw_only=True)
 class Basis:
-    """`state` is the metadata of the new cluster, and `earlier` that of the moment.
+    """The moment and the metadata on which a restore is based.
 
-    `losses` are about objects that could not be used.
+    `state` is the metadata for the new cluster, and `earlier` is the metadata of the moment.
+    `losses` describe the objects that could not be used.
     """
 
     state: State
@@ -52,7 +57,7 @@ class Basis:
 async def restorable_moments(store: ObjectStore) -> list[MomentId]:
     """Return the moments, the oldest first.
 
-    Those from before `archive.claim=take` may be of another copy of the cluster.
+    Moments from before `archive.claim=take` are left out, because a clone may have written them.
     """
     owner = await read_last_whole_link(store, notice=lambda _: None)
     taken_generation = 0 if owner is None else owner.taken_generation
@@ -73,7 +78,7 @@ def _up_to(moments: Sequence[MomentId], at: At) -> list[MomentId]:
 
 
 def _passed_over(moments: Sequence[MomentId], at: At) -> list[str]:
-    """Name the moment that a time would choose if all clocks had been right, unless it does."""
+    """Return a notice if the last moment before `at` is skipped because a clock was wrong."""
     if not isinstance(at, int):
         return []
     by_clock = [each for each in moments if each.time_ms <= at]
@@ -89,7 +94,10 @@ def _passed_over(moments: Sequence[MomentId], at: At) -> list[str]:
 
 
 async def choose_basis(store: ObjectStore, at: At, reports: Sequence[Progress] = ()) -> Basis:
-    """`reports` were read before this call.
+    """Choose the moment and the metadata.
+
+    `reports` must have been read before this call. Then each moment that they name was written
+    before the moments are listed here, so one that is not listed is really missing.
 
     Raises InvalidArgument if the archive has no such moment.
     """
@@ -114,26 +122,23 @@ async def choose_basis(store: ObjectStore, at: At, reports: Sequence[Progress] =
 
 
 def _missing(moments: Sequence[MomentId], reports: Sequence[Progress]) -> list[str]:
-    """Name the newest moment that a broker has known, if it is gone."""
+    """Return a loss if the newest moment that a broker has reported is not in the archive."""
     generation = max((report.generation for report in reports), default=0)
-    known = max(
-        (
-            report.moment
-            for report in reports
-            if report.moment is not None and report.moment.generation == generation
-        ),
-        default=None,
-    )
-    return (
-        [f"{known.key} is missing"]
-        if known is not None and (not moments or moments[-1] < known)
-        else []
-    )
+    reported = [
+        report.moment
+        for report in reports
+        if report.moment is not None and report.moment.generation == generation
+    ]
+    newest = max(reported, default=None)
+    if newest is None or (moments and moments[-1] >= newest):
+        return []
+    return [f"{newest.key} is missing"]
 
 
 async def _newest_whole(
     store: ObjectStore, moments: Sequence[MomentId], losses: list[str]
 ) -> Basis | None:
+    """Return the newest intact moment. Add a line to `losses` for each newer one."""
     for moment_id in reversed(moments):
         try:
             moment = await read_moment(store, moment_id)
@@ -146,7 +151,7 @@ async def _newest_whole(
 
 
 async def _with_later_metadata(store: ObjectStore, found: Basis | None) -> Basis:
-    """Take the newest state, if it is newer than the moment."""
+    """Replace the metadata of the moment with the newest state, if that is newer."""
     losses: list[str] = []
     if found is None:
         state = await read_state(store, notice=losses.append)
@@ -161,9 +166,10 @@ async def _with_later_metadata(store: ObjectStore, found: Basis | None) -> Basis
     except ObjectDamaged as error:
         found.losses.append(f"{error}. The metadata of the moment is used")
         return found
+    # Compare again: if the newest state is damaged, `read_state` has returned an older one.
     if (state.head.stamp.generation, state.head.stamp.offset) <= (own.generation, own.offset):
         return found
-    # An earlier release has run since, and has deleted what the moment needs.
+    # A release without moments has run since, and has deleted objects that the moment needs.
     if not state.head.has_moments:
         return Basis(state=state, losses=found.losses, notices=[NO_MOMENT])
     found.state = state
@@ -192,9 +198,5 @@ def holder_notices(basis: Basis, reports: Sequence[Progress]) -> list[str]:
     ]
     if not held:
         return []
-    return [
-        (
-            "the next moment was held back, "
-            f"because {max(held, key=lambda report: report.written_ms).moment_holder}"
-        )
-    ]
+    newest = max(held, key=lambda report: report.written_ms)
+    return [f"the next moment was held back, because {newest.moment_holder}"]

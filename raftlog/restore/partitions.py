@@ -1,13 +1,17 @@
-"""Decides what one restored partition has.
+"""Decides which offsets one restored partition has, and where its records come from.
 
-It begins where it began at the moment, and has all records of the moment. Later records follow, if
-they are wanted. Remote segments stay in the archive as long as they follow each other whole. All
-other records are downloaded, from any object that has them.
+The partition starts at its start offset of the moment, and has all records of the moment. Later
+records follow unless --at is given. Remote segments stay in the archive as long as they are intact
+and contiguous. All other records are downloaded, from any object that has them.
 
-`_Chooser.run` has the steps. It first decides which offsets the log must have, from the cut, the
-heads, the manifests and the brokers' reports. Only then does it look for their records. So a
-missing object shows as a hole in that range, and can't be taken for records that the retention has
-removed.
+`_Chooser.run` has the steps:
+
+1. Choose the history of the log: its leader epochs and its end.
+2. Decide which offsets the log must have, from the cut, the heads, the manifests and the reports.
+3. Find the records of those offsets.
+
+Step 2 comes before step 3 on purpose. A missing object then shows as a hole in the range, and can't
+be mistaken for records that retention has deleted.
 """
 
 from __future__ import annotations
@@ -44,22 +48,25 @@ class Kind(NamedTuple):
     is_excluded: bool
     is_kept: bool  # False if its downloads are only checked.
     tombstones_ms: int | None = None  # `delete.retention.ms`, if it is compacted.
-    is_only_checked: bool = False  # Only its losses matter, so no whole object is read twice.
+    is_only_checked: bool = False  # Only the losses matter, so no intact object is read twice.
 
 
 class Goal(NamedTuple):
-    """What is known of a partition. Without a cut, it is restored as the archive last had it."""
+    """The point to which a partition is restored.
+
+    Without a cut, that is its last archived state.
+    """
 
     moment: MomentId | None = None
     cut: Cut | None = None
     keeps_later: bool = True  # The records after the cut are restored, too.
     position: Position | None = None  # From the last report of its leader.
-    take: Take | None = None  # After `archive.claim=take`, it tells whose segments are whose.
+    take: Take | None = None  # After `archive.claim=take`, it identifies the clone's segments.
 
 
 @dataclass(slots=True)
 class RestoredPartition:
-    """The log of a partition from `start_offset` to `end_offset`, before the restore appends to it."""
+    """A partition's log from `start_offset` to `end_offset`, before the restore appends to it."""
 
     name: ArchiveName
     segments: Segments
@@ -68,13 +75,13 @@ class RestoredPartition:
     moment_end: Offset | None = None  # Where it ended at the moment.
     lineage: Lineage | None = None  # The first part of the log, which stays in the archive.
     download: Download | None = None  # The rest, which goes to the disks.
-    head: Head | None = None  # The newest one that is used.
-    # The segments that the new cluster knows, and deletes in time.
+    head: Head | None = None  # The newest head that is used.
+    # The remote segments that the new cluster adopts. Its retention deletes them later.
     handed_over: list[Described] = field(default_factory=list)
     start_offset: Offset = 0
     end_offset: Offset = 0
     complete_ms: int = 0  # It has all that was committed at this time. 0: unknown.
-    # The highest one that the archive shows, also in records that are left out.
+    # The highest leader epoch in the archive, including the records that are left out.
     epoch_max: LeaderEpoch = NO_LEADER_EPOCH
     losses: list[str] = field(default_factory=list)  # Why it lacks records that were archived.
     notices: list[str] = field(default_factory=list)
@@ -99,11 +106,9 @@ class RestoredPartition:
 
         None if no broker has reported on it.
         """
-        return (
-            None
-            if self.position is None or self.is_excluded
-            else max(0, self.position.high_watermark - self.end_offset)
-        )
+        if self.position is None or self.is_excluded:
+            return None
+        return max(0, self.position.high_watermark - self.end_offset)
 
     @property
     def unused_keys(self) -> list[str]:
@@ -154,7 +159,7 @@ class _Chooser:
         goal: Goal,
     ) -> None:
         self._found = RestoredPartition(segments.name, segments, goal.position, kind.is_excluded)
-        # About objects. They count as losses only if records are lost.
+        # Missing or damaged objects. They count as losses only if records are lost.
         self._problems: list[str] = []
         self._heads = Heads(store, segments.name, listing, notice=self._problems.append)
         self._downloads = downloads
@@ -163,7 +168,7 @@ class _Chooser:
         self._kind = kind
         self._goal = goal
         self._has_diverged = False  # A leader after the moment has lost records of the moment.
-        # The former cluster has deleted the records below it, perhaps after the moment.
+        # The former cluster has deleted the records below this offset, perhaps after the moment.
         self._deleted_end: Offset = 0
 
     async def run(self) -> RestoredPartition:
@@ -175,7 +180,8 @@ class _Chooser:
             *stamp_epochs,
             NO_LEADER_EPOCH if position is None else position.leader_epoch,
         )
-        # 1. Choose the history of the log, which is its leader epochs and its end.
+
+        # 1. Choose the history of the log.
         heads = await self._read_heads()
         history = await self._choose_history(heads)
         found.epoch_max = max(found.epoch_max, history.last_epoch)
@@ -183,14 +189,16 @@ class _Chooser:
             position is not None
             and position.leader_epoch // EPOCHS_SKIPPED < history.last_epoch // EPOCHS_SKIPPED
         ):
-            # It is from before an earlier restore, which has given the same offsets to other
-            # records.
+            # The report is older than an earlier restore, which has reused its offsets for other
+            # records. Each restore skips EPOCHS_SKIPPED leader epochs or more, which shows this.
             found.position = None
         if found.is_excluded:
             self._leave_empty(history)
             return found
+
         # 2. Decide which offsets it must have.
         self._set_range(history, heads)
+
         # 3. Find their records. Each offset that no object has is a loss.
         await self._fill(history.epochs(), heads)
         found.head = heads[-1] if heads else None
@@ -210,7 +218,7 @@ class _Chooser:
             found.notices += problems
 
     def _leave_empty(self, history: History) -> None:
-        """Let an excluded partition begin at its highest known offset, so that none is used again."""
+        """Start an excluded partition at its highest known offset, so that no offset is reused."""
         position = self._found.position
         cut = self._goal.cut
         ends = (
@@ -223,8 +231,10 @@ class _Chooser:
     # --- Which log ---
 
     async def _read_heads(self) -> list[Head]:
-        """Return the heads that are used, the oldest first: that of the moment and the later ones,
-        or else the newest.
+        """Return the heads to use, oldest first.
+
+        With a cut, these are the head of the moment and, unless --at is given, the later ones.
+        Without a cut, it is the newest head.
         """
         goal = self._goal
         heads = [
@@ -242,9 +252,10 @@ class _Chooser:
             and goal.position.archived_end > max(known_end, self._segments.end_offset)
         ):
             rebuilt = await self._heads.after_last()
-            heads += [] if rebuilt is None else [rebuilt]
-        # A head from before a take may be the other cluster's. Segments are safer, if there are
-        # any.
+            if rebuilt is not None:
+                heads.append(rebuilt)
+
+        # A head from before a take may belong to the clone. Prefer segments, if there are any.
         if (
             goal.cut is None
             and heads
@@ -274,17 +285,19 @@ class _Chooser:
         return stamps
 
     async def _choose_history(self, heads: Sequence[Head]) -> History:
-        """Return the log of the moment, followed by the best later log that has all its records.
+        """Return the history of the moment, extended by the best later history that contains it.
 
-        A log that lacks some of them never counts, because the groups of the moment rely on them.
+        A later history that lacks records of the moment is never used, because the group offsets of
+        the moment rely on those records.
         """
         cut = self._goal.cut
         moment = self._goal.moment
         at_moment = History((), 0) if cut is None else History(cut.epochs, cut.end_offset)
         if not self._goal.keeps_later:
             return at_moment
+
         generation = 0 if cut is None or moment is None else moment.generation
-        # A head and the indexes of a whole segment each tell the epochs of the whole log.
+        # A head has the epochs of the whole log, and so have the indexes of an intact segment.
         candidates = [History(head.epochs, head.end_offset) for head in heads]
         of_segments = await self._segments.newest_history(generation=generation, base=at_moment)
         if of_segments is not None:
@@ -292,13 +305,14 @@ class _Chooser:
         fitting = [each for each in candidates if each.continues(at_moment)]
         later = max(fitting, key=lambda each: each.rank, default=at_moment)
         self._deleted_end = later.start_offset if later is not at_moment else 0
-        # A damaged segment tells only its own epochs. It still extends the log, or its loss would
-        # not show.
-        for last in sorted(
-            self._segments.damaged_ranges(generation=generation), key=lambda each: each.rank
-        ):
+
+        # A damaged segment has only its own epochs. It must still extend the log, or its loss would
+        # go unnoticed.
+        damaged = self._segments.damaged_ranges(generation=generation)
+        for last in sorted(damaged, key=lambda each: each.rank):
             if last.rank > later.rank and last.continues(at_moment):
                 later = overlaid(later, last)
+
         segments = self._segments.described(generation=generation)
         known = [*candidates, *(History(each.epochs, each.end_offset) for each in segments)]
         rejected = (each for each in known if not each.continues(at_moment))
@@ -308,21 +322,23 @@ class _Chooser:
         return joined(at_moment, later, [each.entries for each in known])
 
     def _set_range(self, history: History, heads: Sequence[Head]) -> None:
-        """Begin at the cut's start, or else at the last known start.
+        """Set the offsets that the log must have.
 
-        End at the last archived record.
+        It starts at the start of the cut, or else at the last known log start offset. It ends where
+        the history ends, or where the leader has reported that the archive ends.
         """
         found = self._found
         cut = self._goal.cut
         position = self._found.position
         if cut is None and heads and not (self._kind.is_tiered and self._segments.whole):
             self._deleted_end = max(self._deleted_end, heads[-1].start_offset)
-        elif cut is None:  # A copy has only the records that were on the disk.
+        elif cut is None:
+            # A backup has only the records that were on the disk. Segments may start earlier.
             self._deleted_end = min(self._deleted_end, self._segments.known_start)
         found.end_offset = history.end_offset
         if position is not None:
             self._deleted_end = max(self._deleted_end, position.start_offset)
-            # The report may know an end whose objects are all gone. They must show as a loss.
+            # The newest objects may all be gone. Only the report then shows that loss.
             if (
                 self._goal.keeps_later
                 and position.leader_epoch >= history.last_epoch
@@ -332,14 +348,20 @@ class _Chooser:
         found.start_offset = self._deleted_end if cut is None else cut.start_offset
         found.end_offset = max(found.end_offset, found.start_offset)
         found.moment_end = None if cut is None else cut.end_offset
+        self._report_other_histories(history)
+
+    def _report_other_histories(self, history: History) -> None:
+        """Add a notice if archived records are left out because their history has diverged."""
+        found = self._found
         if self._has_diverged:
             found.notices.append(
                 "after the moment, a leader has lost records of it. They are restored, "
                 "and that leader's later records are left out"
             )
-        elif cut is None and (
-            others := self._segments.disagreeing(history.epochs(), found.start_offset)
-        ):
+            return
+        if self._goal.cut is not None:
+            return
+        if others := self._segments.disagreeing(history.epochs(), found.start_offset):
             offsets = f"{others.start} to {others.stop - 1}"
             found.notices.append(
                 f"the archive also has other records at the offsets {offsets}, "
@@ -355,25 +377,29 @@ class _Chooser:
         segments = self._segments
         await segments.verify(start_offset=found.start_offset, end_offset=found.end_offset)
         heads = _without_outdated(heads, kind.tombstones_ms)
-        # The first source of an offset wins. So the moment's head comes before later, compacted
-        # ones.
+        # The first source of an offset wins. The head of the moment comes first, because later
+        # heads may be more compacted.
         sources = [source for head in heads for source in sources_of(found.name, head, epochs)]
         sources += segments.sources(epochs, end_offset=found.end_offset)
+
         holes = []
         if kind.is_tiered:
             if self._missing_start(sources):
                 sources += await self._spares(heads, epochs)
-            if hole := self._missing_start(sources):  # Then the segments after it need no download.
+            # Start after a hole at the beginning, so that the later segments need no download.
+            if hole := self._missing_start(sources):
                 holes.append(hole)
                 found.start_offset = hole.stop
             found.lineage = await segments.lineage(
                 epochs, start_offset=found.start_offset, end_offset=found.end_offset
             )
+
         local_offset = (
             found.start_offset if found.lineage is None else found.lineage.last.end_offset
         )
         if local_offset < found.end_offset:
             holes += await self._download(local_offset, epochs, heads, sources)
+
         found.losses += self._losses(holes)
         if self._goal.keeps_later:
             found.losses += segments.unknown_ends(found.end_offset)
@@ -422,17 +448,15 @@ class _Chooser:
         starts = [
             source.start_offset for source in sources if source.end_offset > found.start_offset
         ]
-        return range(
-            found.start_offset,
-            min(
-                (start for start in starts if start < found.end_offset), default=found.start_offset
-            ),
+        first_offset = min(
+            (start for start in starts if start < found.end_offset), default=found.start_offset
         )
+        return range(found.start_offset, first_offset)
 
     async def _spares(self, heads: Sequence[Head], epochs: EpochCache) -> list[Source]:
-        """Return the pieces of the other heads.
+        """Return the pieces of older heads, as a fallback for missing or damaged objects.
 
-        They may have been merged since, or replaced by segments.
+        These pieces may have been merged since, or replaced by segments.
         """
         take = self._goal.take
         older = await self._heads.before(heads[0].stamp if heads else None)
@@ -444,7 +468,7 @@ class _Chooser:
         )
 
     def _fit_to(self, download: Download) -> None:
-        """Let the log begin after a hole at its start, and end before one at its end."""
+        """Shrink the log, so that it neither starts nor ends with a hole."""
         found = self._found
         found.end_offset = download.end_offset
         if (
@@ -476,15 +500,15 @@ class _Chooser:
     def _is_handed_over(self, segment: RemoteSegment, local_offset: Offset) -> bool:
         """Return True if the new cluster may rely on a remote segment.
 
-        It may also rely on those whose records were downloaded, unless the download has added abort
-        markers at a hole. The indexes of later segments do not know those.
+        This includes segments whose records were downloaded, unless the download has added abort
+        markers at a hole. The indexes of later segments do not contain those markers.
         """
         download = self._found.download
         is_same = download is None or not download.aborted_count
         return segment.end_offset <= (self._found.end_offset if is_same else local_offset)
 
     def _complete_ms(self) -> int:
-        """Return the latest time up to which the log is known to have all committed records, or 0."""
+        """Return the time up to which the log is known to have all committed records, or 0."""
         found = self._found
         moment = self._goal.moment
         times_ms = [0]
@@ -510,11 +534,11 @@ class _Chooser:
 
 
 def _without_outdated(heads: Sequence[Head], tombstones_ms: int | None) -> Sequence[Head]:
-    """Drop the heads before an upload that may lack tombstones for their records.
+    """Drop the heads whose records could bring deleted keys back.
 
-    Otherwise deleted keys would come back.
-
-    That is an upload of the whole log, at least `delete.retention.ms` after the head before it.
+    Suppose the whole log was uploaded again, `delete.retention.ms` or more after the previous head.
+    Compaction may then have removed a key together with its tombstone. The earlier heads still have
+    the key, and no later head would delete it.
     """
     first = 0
     for place, (before, head) in enumerate(pairwise(heads), 1):

@@ -1,8 +1,11 @@
-"""Turns a survey into the logs of the new cluster. It needs no store.
+"""Turns a survey into the logs of the new cluster, without using the store.
 
-Users' topics and the schemas keep their archived records, and get markers that abort the open
-transactions. Internal topics get fresh logs: the groups as of the moment, no transactions, and in
-`__remote_log_metadata` the segments that stay in the archive.
+User topics and schema topics keep their archived records, followed by markers that abort the open
+transactions. Internal topics get new logs:
+
+- The two topics of the groups have the groups as of the moment.
+- `__transaction_state` is empty.
+- `__remote_log_metadata` describes the segments that stay in the archive.
 """
 
 from __future__ import annotations
@@ -43,16 +46,14 @@ from raftlog.restore.transactions import (
 )
 
 RECORDS_PER_BATCH: Final = 500
-# After the deletion of a topic, coordinators are taken to have removed its offsets within this
-# time.
+# We assume that coordinators remove the offsets of a deleted topic within this time.
 TOMBSTONES_MS_MAX: Final = 30_000
 
 
 class NewLog(NamedTuple):
-    """One log: what the archive has of it, if that is used, and then batches that get the next
-    offsets.
+    """One log of the new cluster: its archived records, if any, and then the appended batches.
 
-    They are iterated once.
+    The appended batches get their offsets when they are written. They can be iterated only once.
     """
 
     name: ArchiveName
@@ -71,9 +72,9 @@ class Plan:
 def make_plan(
     survey: Survey, remote_metadata: NewTopic | None, *, generation: int, now_ms: int
 ) -> Plan:
-    """`generation` is that of the new cluster.
+    """Plan all logs. `generation` is the generation of the new cluster.
 
-    Raises ObjectDamaged if the records of an internal topic make no sense.
+    Raises ObjectDamaged if the records of an internal topic can't be decoded.
     """
     try:
         return _make_plan(survey, remote_metadata, generation=generation, now_ms=now_ms)
@@ -87,23 +88,28 @@ def _make_plan(
     survey: Survey, remote_metadata: NewTopic | None, *, generation: int, now_ms: int
 ) -> Plan:
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
-    ends = {_short(each.name): each.archived_end() for each in own if not each.is_excluded}
+    ends = {
+        _topic_partition(each.name): each.archived_end() for each in own if not each.is_excluded
+    }
     last = _last_transactions(survey, ends)
     rewound = _rewound(survey, last)
     groups = _restored_groups(survey, own, rewound, now_ms=now_ms)
-    if _continue_after_groups(own, groups):  # Then those groups need not move.
+    if _continue_after_groups(own, groups):
+        # Some empty logs have moved up to their groups, so those groups can keep their offsets.
         groups = _restored_groups(survey, own, rewound, now_ms=now_ms)
+
     logs = []
     schemas = []
     for each in own:
         appended: list[bytes] = []
         if not each.is_excluded and each.source != "empty":
-            appended = abort_markers(ends[_short(each.name)].producers, now_ms=now_ms)
+            appended = abort_markers(ends[_topic_partition(each.name)].producers, now_ms=now_ms)
         if each.name.topic in survey.schemas and each.name.partition == 0:
             restored = _restored_schemas(each, generation=generation, now_ms=now_ms)
             schemas.append(restored)
             appended.append(restored.gap)
         logs.append(NewLog(each.name, each, appended))
+
     logs += _coordinator_logs(survey, groups)
     if remote_metadata is not None:
         logs += _remote_metadata_logs(remote_metadata, own, now_ms=now_ms)
@@ -112,7 +118,10 @@ def _make_plan(
 
 
 def _rewound(survey: Survey, last: LastTransactions | None) -> Rewound:
-    """Return the groups that must go back. A moment needs none: no offset in it is ahead."""
+    """Return the group offsets that must move back.
+
+    With a moment there are none, because its group offsets are never ahead of its records.
+    """
     if survey.moment is not None or last is None:
         return Rewound({}, {})
     offsets = survey.partitions.get(GROUP_METADATA_TOPIC, [])
@@ -133,7 +142,9 @@ def _restored_groups(
         {each.name: range(each.start_offset, each.end_offset) for each in read},
         earlier=rewound.offsets,
         unwritten={
-            _short(each.name) for each in read if each.moment_end == 0 and each.end_offset > 0
+            _topic_partition(each.name)
+            for each in read
+            if each.moment_end == 0 and each.end_offset > 0
         },
         now_ms=now_ms,
     )
@@ -142,14 +153,14 @@ def _restored_groups(
 def _restored_schemas(
     partition: RestoredPartition, *, generation: int, now_ms: int
 ) -> RestoredSchemas:
-    """Skip schema ids once for each owner since the last upload, because each may have used some."""
+    """Skip schema ids once for each owner since the last upload: each may have used some."""
     uploaded_generation = 1 if partition.head is None else partition.head.stamp.generation
     generations = max(1, generation - uploaded_generation)
     return restore_schemas(partition.batches, generations=generations, now_ms=now_ms)
 
 
 def _coordinator_logs(survey: Survey, groups: RestoredGroups) -> Iterator[NewLog]:
-    """Yield the fresh logs of the internal topics. That of the transactions stays empty."""
+    """Yield the new logs of the internal topics. `__transaction_state` stays empty."""
     fresh = {
         GROUP_METADATA_TOPIC: dict(enumerate(groups.offsets)),
         SHARE_STATE_TOPIC: dict(enumerate(groups.share_states)),
@@ -174,7 +185,7 @@ def _remote_metadata_logs(
         )
 
 
-def _short(name: ArchiveName) -> TopicPartition:
+def _topic_partition(name: ArchiveName) -> TopicPartition:
     return TopicPartition(name.topic, name.partition)
 
 
@@ -185,9 +196,10 @@ def _group_logs(partitions: Sequence[RestoredPartition]) -> list[GroupLog]:
 def _recent_deletions(
     survey: Survey, offsets: Sequence[RestoredPartition]
 ) -> dict[tuple[TopicName, int], int]:
-    """Return the deletions whose tombstones a copy of `__consumer_offsets` may lack.
+    """Return the topic deletions whose tombstones a backup of `__consumer_offsets` may lack.
 
-    Its offsets know a topic only by its name.
+    The keys are the name of the deleted topic and the partition of `__consumer_offsets`. Committed
+    offsets name a topic without its id, so they could be applied to a later topic with that name.
     """
     restored_ids = {topic.topic_id for topic in survey.chosen.topics.values()}
     return {
@@ -205,19 +217,17 @@ def _last_transactions(
     """Return None if all partitions are cut at a moment, where no transaction is torn."""
     if not survey.keeps_later:
         return None
-    # A coordinator may mean a later topic.
+    # Leave out the topics of --deleted: a coordinator may refer to a later topic with that name.
     current = {name: end for name, end in ends.items() if name.topic not in survey.chosen.undeleted}
     for each in survey.partitions.get(GROUP_METADATA_TOPIC, ()):
         end = each.archived_end()
-        if (
-            survey.moment is not None
-            and each.moment_end is not None
-            and each.moment_end < each.end_offset
-        ):
+        has_later_records = each.moment_end is not None and each.moment_end < each.end_offset
+        # The groups are restored as of the moment, so their later records do not count.
+        if survey.moment is not None and has_later_records:
             at_moment = GroupLog(each.batches, each.moment_end).at_moment
             end = ArchivedEnd(producers_of(at_moment), survey.moment.time_ms, end.cut_ms)
         if not each.is_excluded:
-            current[_short(each.name)] = end
+            current[_topic_partition(each.name)] = end
     coordinators = (
         CoordinatorBackup(each.batches, each.complete_ms)
         for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ())
@@ -226,16 +236,15 @@ def _last_transactions(
 
 
 def _continue_after_groups(partitions: Sequence[RestoredPartition], groups: RestoredGroups) -> bool:
-    """Let the empty logs of excluded topics begin where their groups are.
+    """Start the empty logs of excluded topics at the highest offset that a group has committed.
 
-    Return True if one has moved.
+    Return True if any log has moved.
     """
-    excluded = {_short(each.name): each for each in partitions if each.is_excluded}
+    excluded = {_topic_partition(each.name): each for each in partitions if each.is_excluded}
     moved: dict[TopicPartition, Offset] = {}
     for each in groups.moved_groups:
-        if (
-            name := TopicPartition(each.topic, each.partition)
-        ) in excluded and each.reason == "end":
+        name = TopicPartition(each.topic, each.partition)
+        if name in excluded and each.reason == "end":
             moved[name] = max(moved.get(name, 0), excluded[name].end_offset, each.former_offset)
     for name, offset in moved.items():
         excluded[name].empty_at(offset)

@@ -1,9 +1,19 @@
-"""Makes a new cluster from an archive, as `raftlog restore` does.
+"""Builds a new cluster from an archive, as `raftlog restore` does.
 
     result = restore_cluster(RestoreOptions(archive="s3://bucket/shop", directory=Path("new")))
 
-`_Restorer.run` has the steps. The takeover is the only one that changes the archive, so all that
-can be checked is checked before it.
+`_Restorer.run` has the steps:
+
+1. Prepare the keys and settings of the new nodes.
+2. Read the archive and plan the new logs. Stop at any loss that the options do not accept.
+3. Take the archive over, so that the former cluster can't change it. Then plan again.
+4. Write the logs, and then the first metadata.
+5. Report.
+
+The takeover is the only step that changes the archive, so everything that can be checked is checked
+before it. A dry run skips steps 3 and 4; `--read-only` and `--download` skip step 3. The new nodes
+can't start until all steps have succeeded (see target_directory.py), so a restore that has failed
+can simply be repeated.
 """
 
 from __future__ import annotations
@@ -77,7 +87,7 @@ from raftlog.storage.archive.archived_cluster import (
 from raftlog.storage.stores.opening import open_store
 from raftlog.text.display import counted, duration_text, iso_time
 
-from .access import Access, was_closed, without_access
+from .access import Access, was_secured, without_access
 from .target_directory import (
     READ_ONLY,
     RestoreOptions,
@@ -90,12 +100,13 @@ from .target_directory import (
 __all__ = ["Restore", "RestoreOptions", "moments_of", "restore_cluster"]
 
 LOSSES_NAMED_MAX: Final = 3
-# The settings that a cluster without an archive does not get.
-OF_ARCHIVE: Final = ("archive.", "log.remote.", "log.local.retention.")
-SILENCE_MS_MIN: Final = 5000  # A keeper with a short period may still be this late.
-LOOK_MS: Final = 1000  # Between two looks at the claim.
+# A cluster without an archive gets no settings that begin with these.
+ARCHIVE_SETTING_PREFIXES: Final = ("archive.", "log.remote.", "log.local.retention.")
+# Even with a short renewal period, the archive coordinator may renew its claim this late.
+SILENCE_MS_MIN: Final = 5000
+CLAIM_POLL_MS: Final = 1000
 FUTURE_MS_MAX: Final = 60_000  # A time for --at may come from a clock that is this far ahead.
-TAKEN: Final = (
+TAKEN_OVER_ADVICE: Final = (
     "The archive may be taken over already, so repeat the restore. "
     f"To give it back to its former cluster instead, {RUN_TAKE} there"
 )
@@ -103,10 +114,10 @@ TAKEN: Final = (
 
 @dataclass(frozen=True, kw_only=True)
 class Restore:
-    """The result.
+    """The result of a restore.
 
-    A dry run has no `cluster_id` and no commands, and says if a restore `needs_choice` about
-    expired records.
+    A dry run has no `cluster_id` and no `start_commands`. It sets `needs_choice` if a real restore
+    would need --keep-expired or --drop-expired.
     """
 
     findings: Findings
@@ -121,9 +132,15 @@ def restore_cluster(
 ) -> Restore:
     """Write the directories of a new cluster.
 
-    It can be repeated after any failure. `on_progress` gets events, too. Raises ClientError.
+    The call can be repeated after any failure.
 
-    A KeyboardInterrupt gets a note if the archive may be taken over.
+    Args:
+        options: The archive, the new directory, and what to restore.
+        on_progress: Receives the progress of each step, and messages for the user.
+
+    Raises:
+        ClientError: The restore has failed. The message says so if the archive may have been taken
+            over already. A KeyboardInterrupt gets the same text as a note.
     """
     restorer = None
     try:
@@ -131,36 +148,37 @@ def restore_cluster(
             options.archive, options.settings, tell=lambda text: on_progress(Progress(text))
         )
         check_outside(options.directory, pairs[URL])
+
         with contextlib.ExitStack() as stack:
-            folder = (
-                Path(stack.enter_context(tempfile.TemporaryDirectory()))
-                if options.dry_run
-                else stack.enter_context(filling(options.directory))
-            )
-            runner, store = (
-                stack.enter_context(asyncio.Runner()),
-                open_store(settings_of_store(pairs)),
-            )
+            if options.dry_run:
+                folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            else:
+                folder = stack.enter_context(filling(options.directory))
+            runner = stack.enter_context(asyncio.Runner())
+            store = open_store(settings_of_store(pairs))
             stack.callback(lambda: runner.run(store.close()))
             if options.accept_loss or options.dry_run:
                 store = UnreadableAsDamaged(store)
+
             restorer = _Restorer(options, runner, store, folder, on_progress)
             return restorer.run(pairs)
     except KeyboardInterrupt as interrupt:
-        if restorer is not None and restorer.is_taken:
-            interrupt.add_note(TAKEN)
+        if restorer is not None and restorer.may_have_taken_over:
+            interrupt.add_note(TAKEN_OVER_ADVICE)
         raise
     except (RaftlogError, ClientError, OSError) as error:
-        known = (
-            file_error(error.filename or options.directory, error)
-            if isinstance(error, OSError)
-            else error
-        )
-        if isinstance(error, ObjectUnreadable):
-            known = ClientError(f"{error}. If this lasts, restore the rest with --accept-loss")
-        if restorer is not None and restorer.is_taken:
-            raise ClientError(f"{known}. {TAKEN}") from None
-        raise known if isinstance(known, ClientError) else ClientError(str(known)) from None
+        explained = _as_client_error(error, options.directory)
+        if restorer is not None and restorer.may_have_taken_over:
+            raise ClientError(f"{explained}. {TAKEN_OVER_ADVICE}") from None
+        raise explained from None
+
+
+def _as_client_error(error: Exception, directory: Path) -> ClientError:
+    if isinstance(error, ObjectUnreadable):
+        return ClientError(f"{error}. If this lasts, restore the rest with --accept-loss")
+    if isinstance(error, OSError):
+        return file_error(error.filename or directory, error)
+    return error if isinstance(error, ClientError) else ClientError(str(error))
 
 
 def moments_of(
@@ -170,8 +188,7 @@ def moments_of(
     at: At = None,
     on_progress: OnProgress = lambda _: None,
 ) -> list[int]:
-    """Return the times of the moments up to `at` that can be restored, in milliseconds, the oldest
-    first.
+    """Return the times of the restorable moments up to `at`, in milliseconds, oldest first.
 
     Raises ClientError.
     """
@@ -204,16 +221,30 @@ def _no_archive(url: str) -> ClientError:
 
 @dataclass(frozen=True, kw_only=True)
 class _NewCluster:
-    """The configuration of the cluster that a restore writes. A dry run has no nodes."""
+    """The configuration of the cluster that a restore writes."""
 
-    nodes: list[Settings]
-    settings: Settings  # What the first node has, or would have.
+    nodes: list[Settings]  # Empty in a dry run.
+    settings: Settings  # The settings that the first node has, or would have.
+    former_state: State  # The archived state on which the settings are based.
     start_commands: list[str]
     access: Access | None  # None for a cluster without TLS and logins.
     remote_metadata: NewTopic | None  # `__remote_log_metadata`. None without an archive.
 
 
+@dataclass(frozen=True, kw_only=True)
+class _Planned:
+    """One reading of the archive, and the plan that follows from it."""
+
+    survey: Survey
+    plan: Plan
+    generation: int  # The generation of the new cluster.
+    expired: list[ExpiredTopic]
+    expired_at_ms: int  # The time for which `expired` was computed.
+
+
 class _Restorer:
+    """Runs one restore. Read `run` first; the other methods follow in the order of its steps."""
+
     def __init__(
         self,
         options: RestoreOptions,
@@ -222,7 +253,7 @@ class _Restorer:
         folder: Path,
         on_progress: OnProgress,
     ) -> None:
-        self.is_taken = False
+        self.may_have_taken_over = False
         self._options = options
         self._run = runner.run
         self._store = store
@@ -233,83 +264,85 @@ class _Restorer:
         self._link_notices: list[str] = []
         self._link_losses: list[str] = []
 
-    def run(self, of_store: Mapping[str, str]) -> Restore:
-        options = self._options
-        store = self._store
-        # 1. Prepare the nodes. Their settings depend on those of the former cluster.
-        owner = self._read_owner(of_store[URL])
-        self._refuse_future()
-        state = self._run(choose_basis(store, options.at)).state
-        cluster = self._prepare(state, of_store)
+    def run(self, archive_settings: Mapping[str, str]) -> Restore:
+        owner = self._read_owner(archive_settings[URL])
+        self._refuse_future_time()
+        cluster = self._prepare_nodes(archive_settings)
+
         surveyor = self._surveyor(cluster.settings)
+        planned = self._plan(surveyor, cluster, owner.generation + 1)
+        needs_choice = self._require_expiry_choice(planned.expired)
 
-        # 2. Read the archive, and stop at a loss that the options do not accept.
-        generation = owner.generation + 1
-        survey, plan = self._plan(surveyor, cluster.remote_metadata, generation)
-        # Both plans use this time, so that nothing else expires after the takeover.
-        now_ms = self._environment.clock.wall_ms()
-        expired = expired_topics(survey, now_ms=now_ms, keeps=options.keep_expired)
-        needs_choice = self._check_expired(expired)
-
-        # 3. Take the archive over, and plan again: until then, its owner could upload and delete.
-        cluster_id: str | None = None
-        link: Link | None = None
-        if cluster.nodes:
-            cluster_id = found_cluster_id(Path(cluster.settings.metadata_directory))
-        if cluster_id is not None and options.takes_over:
+        cluster_id = _read_cluster_id(cluster)  # None in a dry run.
+        link = None
+        if cluster_id is not None and self._options.takes_over:
             link = self._take_over(cluster_id, owner)
-            generation = link.generation
-            survey, plan = self._plan(surveyor, cluster.remote_metadata, generation)
-            expired = expired_topics(survey, now_ms=now_ms, keeps=options.keep_expired)
+            # Plan again. Until the takeover, the former cluster could still upload and delete.
+            # Keep the time of the first plan, so that no more records count as expired meanwhile.
+            planned = self._plan(surveyor, cluster, link.generation, planned.expired_at_ms)
 
-        # 4. Write the logs and the first metadata of the nodes.
-        if options.keep_expired:
-            _remove_retentions(survey, expired)
-        image = survey.state.image if cluster.access is None else cluster.access.image(survey.state)
+        if self._options.keep_expired:
+            _remove_retentions(planned)
+        image = _with_new_credentials(planned.survey.state, cluster.access)
         if cluster_id is not None:
-            self._write(
-                cluster,
-                survey,
-                plan,
-                image,
-                cluster_id=cluster_id,
-                link=link,
-                generation=generation,
+            self._write_nodes(cluster, planned, image, cluster_id=cluster_id, link=link)
+
+        return self._report(cluster, planned, image, cluster_id, needs_choice=needs_choice)
+
+    # --- 1. Prepare the nodes ---
+
+    def _read_owner(self, url: str) -> Link:
+        """Return the newest intact link, which names the archive's owner."""
+        owner = self._run(read_last_whole_link(self._store, notice=self._link_notices.append))
+        if owner is None:
+            raise ClientError(self._link_notices[0]) if self._link_notices else _no_archive(url)
+        has_first_link = self._run(link_numbers(self._store))[:1] == [0]
+        if not has_first_link:
+            self._link_losses.append(
+                f"{link_key(0)} is missing, as if {url} had only what was written while its drive "
+                "was not mounted"
+            )
+        return owner
+
+    def _refuse_future_time(self) -> None:
+        """Raise InvalidArgument if --at is in the future.
+
+        A user who types `--at 23:50` after midnight means yesterday. Today's 23:50 would select the
+        newest moment, which contains the mistake that the user wants to undo.
+        """
+        at = self._options.at
+        if not isinstance(at, int) or at <= self._environment.clock.wall_ms() + FUTURE_MS_MAX:
+            return
+        # If a moment is at least as late, the cluster's clock was ahead, and the time is valid.
+        moments = self._run(restorable_moments(self._store))
+        if all(moment.time_ms < at for moment in moments):
+            raise InvalidArgument(
+                f"--at {iso_time(at)} is in the future. Give a date, a line of --list, or `latest`"
             )
 
-        # 5. Report.
-        notices = self._access_notices(state, cluster.access)
-        notices += self._notices(survey, image, expired, now_ms=now_ms)
-        return Restore(
-            findings=findings_of(
-                survey, plan, survey.state.image, notices, expired, takes_over=options.takes_over
-            ),
-            cluster_id=cluster_id,
-            start_commands=cluster.start_commands,
-            is_secure=cluster.access is not None,
-            needs_choice=needs_choice,
-        )
-
-    def _prepare(self, state: State, of_store: Mapping[str, str]) -> _NewCluster:
-        """Write the keys and the settings of the nodes. A dry run only works the settings out."""
+    def _prepare_nodes(self, archive_settings: Mapping[str, str]) -> _NewCluster:
+        """Write the keys and settings of the nodes. A dry run only computes the settings."""
         options = self._options
-        access = self._access(state)
-        pairs = self._new_settings(state, access, of_store)
+        state = self._run(choose_basis(self._store, options.at)).state
+        access = self._create_access(state)
+        pairs = self._new_settings(state, access, archive_settings)
+
         nodes: list[Settings] = []
         commands: list[str] = []
         if options.dry_run:
-            of_records = {
+            relevant = {
                 name: value
                 for name, value in pairs.items()
                 if is_carried(name) or key_of(name) is None
             }
-            settings = load(ANY_NODE, overrides=cluster_settings(self._node_count) | of_records)
+            settings = load(ANY_NODE, overrides=cluster_settings(self._node_count) | relevant)
         else:
             configs, commands = prepare_nodes(
                 options, options.directory, pairs, is_secure=access is not None
             )
             nodes = [load(overrides=read_properties(config)) for config in configs]
             settings = nodes[0]
+
         remote_metadata = None
         if not options.download:
             remote_metadata = own_topic(
@@ -318,25 +351,49 @@ class _Restorer:
         return _NewCluster(
             nodes=nodes,
             settings=settings,
+            former_state=state,
             start_commands=commands,
             access=access,
             remote_metadata=remote_metadata,
         )
 
+    def _create_access(self, state: State) -> Access | None:
+        """Create the keys and passwords, or return None if the new cluster is not secured."""
+        options = self._options
+        is_requested = options.secure or options.security is not None
+        if options.insecure or not (is_requested or was_secured(state)):
+            return None
+        parent = self._folder if options.dry_run else options.directory
+        try:
+            return Access.create(parent / FOLDER, former=options.security)
+        except ConfigError as error:  # A package is missing.
+            if is_requested:
+                raise
+            raise ClientError(
+                "the former cluster used TLS, logins or ACLs, "
+                f"and only --insecure restores it without TLS; {error}"
+            ) from None
+
     def _new_settings(
-        self, state: State, access: Access | None, of_store: Mapping[str, str]
+        self, state: State, access: Access | None, archive_settings: Mapping[str, str]
     ) -> dict[str, str]:
         """Return the settings that all nodes share. Each source overrides those before it."""
         pairs = _former_settings(state)
         if access is not None:
             pairs.update(access.settings(state))
         pairs.update(self._options.settings)
-        pairs.update(of_store)
+        pairs.update(archive_settings)
         if self._options.download:
-            return {name: value for name, value in pairs.items() if not name.startswith(OF_ARCHIVE)}
+            return {
+                name: value
+                for name, value in pairs.items()
+                if not name.startswith(ARCHIVE_SETTING_PREFIXES)
+            }
         if self._options.read_only:
             pairs[READ_ONLY] = "true"
         return pairs
+
+    # --- 2. Read the archive, and plan ---
 
     def _surveyor(self, settings: Settings) -> Surveyor:
         options = self._options
@@ -357,206 +414,105 @@ class _Restorer:
             on_progress=self._on_progress,
         )
 
-    def _notices(
-        self, survey: Survey, image: MetadataImage, expired: list[ExpiredTopic], *, now_ms: int
-    ) -> list[str]:
-        options = self._options
-        topics = list(survey.chosen.topics.values())
-        return [
-            *notices_of(image, topics, self._node_count),
-            *expiry_notices(
-                survey,
-                expired,
-                keeps=options.keep_expired,
-                read_only=not options.takes_over,
-                now_ms=now_ms,
-            ),
-            *self._link_notices,
-            *self._archive_notices(survey),
-        ]
-
-    def _read_owner(self, url: str) -> Link:
-        owner = self._run(read_last_whole_link(self._store, notice=self._link_notices.append))
-        if owner is None:
-            raise ClientError(self._link_notices[0]) if self._link_notices else _no_archive(url)
-        if self._run(link_numbers(self._store))[:1] != [0]:
-            self._link_losses.append(
-                f"{link_key(0)} is missing, as if {url} had only what was written while its drive "
-                "was not mounted"
-            )
-        return owner
-
-    def _refuse_future(self) -> None:
-        """After midnight, `--at 23:50` means yesterday.
-
-        The newest moment would have the mistake.
-        """
-        at = self._options.at
-        if not isinstance(at, int) or at <= self._environment.clock.wall_ms() + FUTURE_MS_MAX:
-            return
-        listed = self._run(restorable_moments(self._store))
-        if all(each.time_ms < at for each in listed):  # Otherwise the clocks differ.
-            raise InvalidArgument(
-                f"--at {iso_time(at)} is in the future. Give a date, a line of --list, or `latest`"
-            )
-
-    def _archive_notices(self, survey: Survey) -> list[str]:
-        """Say whether the new cluster depends on the archive."""
-        if self._options.download:
-            return [
-                (
-                    "the new cluster has all records on its disks, and no backup. "
-                    "Start it with --archive and an empty place to get one"
-                )
-            ]
-        if not (remote := [each.name for each in survey.all() if each.lineage is not None]):
-            return []
-        where = (
-            f"records of {counted(len(remote), 'partition')}, such as {remote[0]}, "
-            "are only in the archive"
-        )
-        limit = "" if self._options.takes_over else ", as long as its owner keeps them"
-        return [
-            f"{where}, where the new cluster reads them{limit}. --download puts them on its disks"
-        ]
-
-    def _check_expired(self, expired: list[ExpiredTopic]) -> bool:
-        """Raise ClientError if the options must say what becomes of expired records, and do not.
-
-        A dry run returns True instead.
-        """
-        options = self._options
-        urgent = [each for each in expired if each.needs_choice]
-        if not urgent or options.keep_expired or options.drop_expired or not options.takes_over:
-            return False
-        if options.dry_run:
-            return True
-        advice = (
-            "Add --keep-expired, which sets retention.ms=-1 for all topics with records, "
-            "or --drop-expired"
-        )
-        raise ClientError(
-            f"{expired_text(urgent)}. The new cluster would delete them, also from the archive. "
-            f"{advice}"
-        )
-
-    def _access(self, state: State) -> Access | None:
-        options = self._options
-        if options.insecure or not (
-            options.secure or options.security is not None or was_closed(state)
-        ):
-            return None
-        try:
-            return Access.create(
-                (self._folder if options.dry_run else options.directory) / FOLDER,
-                former=options.security,
-            )
-        except ConfigError as error:  # A package is missing.
-            if options.secure or options.security is not None:
-                raise
-            raise ClientError(
-                "the former cluster was closed, and only --insecure restores it without TLS; "
-                f"{error}"
-            ) from None
-
-    def _access_notices(self, state: State, access: Access | None) -> list[str]:
-        options = self._options
-        if access is not None:
-            return [
-                access.notice(
-                    options.directory / ("" if options.voters is None else "node-*") / FOLDER
-                )
-            ]
-        return (
-            [
-                (
-                    "the former cluster was closed, "
-                    "but with --insecure this one asks for no login and applies no ACL"
-                )
-            ]
-            if was_closed(state)
-            else []
-        )
-
     def _plan(
-        self, surveyor: Surveyor, remote_metadata: NewTopic | None, generation: int
-    ) -> tuple[Survey, Plan]:
-        """Read the archive, and raise an error if it can't be restored as the options ask."""
+        self,
+        surveyor: Surveyor,
+        cluster: _NewCluster,
+        generation: int,
+        expired_at_ms: int | None = None,
+    ) -> _Planned:
+        """Read the archive and plan the logs. Raise an error if the options can't be satisfied.
+
+        Expired records are computed for `expired_at_ms`, by default the present time.
+        """
+        survey = self._survey(surveyor)
+        self._refuse_unaccepted_loss(survey)
+        self._refuse_case_conflict(survey)
+        _refuse_unusable_metadata(survey, generation)
+
+        clock = self._environment.clock
+        plan = make_plan(
+            survey, cluster.remote_metadata, generation=generation, now_ms=clock.wall_ms()
+        )
+        if expired_at_ms is None:
+            expired_at_ms = clock.wall_ms()
+        return _Planned(
+            survey=survey,
+            plan=plan,
+            generation=generation,
+            expired=expired_topics(survey, now_ms=expired_at_ms, keeps=self._options.keep_expired),
+            expired_at_ms=expired_at_ms,
+        )
+
+    def _survey(self, surveyor: Surveyor) -> Survey:
         survey = self._run(surveyor.survey())
-        # A listing may lack an object that a running cluster has written during it.
+        # A listing may miss an object that a running cluster writes at the same time. So a loss
+        # counts only after a second reading.
         if survey.losses or survey.damaged_moments:
             survey = self._run(surveyor.survey())
         survey.general_losses.extend(self._link_losses)
-        if (
-            (losses := survey.losses)
-            and not self._options.accept_loss
-            and not self._options.dry_run
-        ):
-            more = (
-                f"; and {counted(len(losses) - LOSSES_NAMED_MAX, 'other problem')}"
-                if len(losses) > LOSSES_NAMED_MAX
-                else ""
-            )
-            advice = (
-                "Put missing objects back, or restore the rest with --accept-loss. "
-                "--dry-run shows where each partition would begin and end"
-            )
-            raise ClientError(
-                f"the archive is incomplete: {'; '.join(losses[:LOSSES_NAMED_MAX])}{more}. {advice}"
-            )
-        if (
-            (twins := survey.chosen.twins())
-            and not self._options.dry_run
-            and ignores_case(self._folder)
-        ):
-            problem = (
-                f"the disk of {self._options.directory} ignores case, "
-                f"so it can't have both the topics {' and '.join(twins)}"
-            )
-            raise ClientError(
-                f"{problem}. Choose another disk, or leave one of them out with --topic"
-            )
-        for name, level in survey.state.image.features.items():
-            check_level(r.FeatureLevelRecord(name=name, feature_level=level))
-        _numbers(survey, generation)  # It raises an error if epochs or producer ids would overflow.
-        return survey, make_plan(
-            survey, remote_metadata, generation=generation, now_ms=self._environment.clock.wall_ms()
+        return survey
+
+    def _refuse_unaccepted_loss(self, survey: Survey) -> None:
+        losses = survey.losses
+        if not losses or self._options.accept_loss or self._options.dry_run:
+            return
+        named = "; ".join(losses[:LOSSES_NAMED_MAX])
+        if len(losses) > LOSSES_NAMED_MAX:
+            named += f"; and {counted(len(losses) - LOSSES_NAMED_MAX, 'other problem')}"
+        raise ClientError(
+            f"the archive is incomplete: {named}. "
+            "Put missing objects back, or restore the rest with --accept-loss. "
+            "--dry-run shows where each partition would begin and end"
         )
+
+    def _refuse_case_conflict(self, survey: Survey) -> None:
+        """Raise ClientError if two topics would share a directory on a case-insensitive disk."""
+        twins = survey.chosen.twins()
+        if twins and not self._options.dry_run and ignores_case(self._folder):
+            raise ClientError(
+                f"the disk of {self._options.directory} ignores case, "
+                f"so it can't have both the topics {' and '.join(twins)}. "
+                "Choose another disk, or leave one of them out with --topic"
+            )
+
+    def _require_expiry_choice(self, expired: list[ExpiredTopic]) -> bool:
+        """Raise ClientError if the user must choose --keep-expired or --drop-expired, and has not.
+
+        A dry run returns True instead of raising. In all other cases, the result is False.
+        """
+        options = self._options
+        urgent = [topic for topic in expired if topic.needs_choice]
+        has_chosen = options.keep_expired or options.drop_expired
+        # A cluster that does not own the archive can't delete records from it.
+        if not urgent or has_chosen or not options.takes_over:
+            return False
+        if options.dry_run:
+            return True
+        raise ClientError(
+            f"{expired_text(urgent)}. The new cluster would delete them, also from the archive. "
+            "Add --keep-expired, which sets retention.ms=-1 for all topics with records, "
+            "or --drop-expired"
+        )
+
+    # --- 3. Take the archive over ---
 
     def _take_over(self, cluster_id: str, first_seen: Link) -> Link:
         """Make the new cluster the owner. `first_seen` was the newest link when the restore began.
 
-        Without --yes, it raises ClientError if the present owner is still renewing its claim.
+        Without --yes, raises ClientError if the present owner is still renewing its claim.
         """
-        try:
-            self._run(check_writable(self._store))
-        except StoreError as error:
-            advice = (
-                "Nothing was taken over. Give this user write access, or restore with --read-only"
-            )
-            raise ClientError(f"the archive can't be written: {error}. {advice}") from None
         environment = self._environment
+        self._refuse_unwritable_store()
+
         silence_ms = _silence_ms(first_seen)
         age_ms = max(0, environment.clock.wall_ms() - first_seen.written_ms)
-        if age_ms < silence_ms:
-            used = (
-                f"the cluster {first_seen.cluster_id} has used this archive "
-                f"{duration_text(age_ms / 1000)} ago, and may still be running"
-            )
-            wait = (
-                f"Waiting {duration_text(max(1, (silence_ms - age_ms) / 1000))} to find out; "
-                "--yes skips that"
-            )
-            self._on_progress(
-                Progress(f"{used}. {'It loses the archive now' if self._options.yes else wait}")
-            )
-        if first_seen.returns_to is not None and first_seen.cluster_id != cluster_id:
-            restored = f"the cluster {first_seen.cluster_id} was restored from this archive"
-            back = f"To use that one instead, do not start this one, and {RUN_TAKE} there"
-            self._on_progress(Progress(f"{restored}, has not run yet, and loses it now. {back}"))
+        self._warn_about_owner(first_seen, cluster_id, age_ms=age_ms, silence_ms=silence_ms)
         if not self._options.yes:
-            self._run(self._check_unused(first_seen, wait_ms=silence_ms - age_ms))
-        self.is_taken = True  # It is set first, because a write that fails may have had its effect.
+            self._run(self._refuse_running_owner(first_seen, wait_ms=silence_ms - age_ms))
+
+        # Set this before the writes: one that reports a failure may still have taken effect.
+        self.may_have_taken_over = True
         self._run(repair_links(self._store))
         return self._run(
             take_over(
@@ -567,18 +523,44 @@ class _Restorer:
             )
         )
 
-    async def _check_unused(self, first_seen: Link, *, wait_ms: int) -> None:
-        """Raise ClientError if the claim was renewed since the restore began, or is renewed within
-        `wait_ms`.
-        """
+    def _refuse_unwritable_store(self) -> None:
+        try:
+            self._run(check_writable(self._store))
+        except StoreError as error:
+            raise ClientError(
+                f"the archive can't be written: {error}. "
+                "Nothing was taken over. Give this user write access, or restore with --read-only"
+            ) from None
+
+    def _warn_about_owner(
+        self, owner: Link, cluster_id: str, *, age_ms: int, silence_ms: int
+    ) -> None:
+        """Tell the user if the owner may be running, or is a restored cluster that has not run."""
+        if age_ms < silence_ms:
+            used = (
+                f"the cluster {owner.cluster_id} has used this archive "
+                f"{duration_text(age_ms / 1000)} ago, and may still be running"
+            )
+            if self._options.yes:
+                action = "It loses the archive now"
+            else:
+                wait = duration_text(max(1, (silence_ms - age_ms) / 1000))
+                action = f"Waiting {wait} to find out; --yes skips that"
+            self._on_progress(Progress(f"{used}. {action}"))
+        if owner.returns_to is not None and owner.cluster_id != cluster_id:
+            restored = f"the cluster {owner.cluster_id} was restored from this archive"
+            advice = f"To use that one instead, do not start this one, and {RUN_TAKE} there"
+            self._on_progress(Progress(f"{restored}, has not run yet, and loses it now. {advice}"))
+
+    async def _refuse_running_owner(self, first_seen: Link, *, wait_ms: int) -> None:
+        """Raise ClientError if a link newer than `first_seen` exists or appears in `wait_ms`."""
         clock = self._environment.clock
         end_ms = clock.monotonic_ms() + wait_ms
         while True:
+            # Read the clock first, so that the last read of the link begins after the deadline.
             left_ms = end_ms - clock.monotonic_ms()
-            if (
-                owner := await read_last_whole_link(self._store, notice=lambda _: None)
-                or first_seen
-            ) != first_seen:
+            owner = await read_last_whole_link(self._store, notice=lambda _: None) or first_seen
+            if owner != first_seen:
                 raise ClientError(
                     f"the cluster {owner.cluster_id} is using this archive, "
                     "and could not archive any more after a restore. "
@@ -586,18 +568,18 @@ class _Restorer:
                 )
             if left_ms <= 0:
                 return
-            await clock.sleep_ms(min(left_ms, LOOK_MS))
+            await clock.sleep_ms(min(left_ms, CLAIM_POLL_MS))
 
-    def _write(
+    # --- 4. Write the nodes ---
+
+    def _write_nodes(
         self,
         cluster: _NewCluster,
-        survey: Survey,
-        plan: Plan,
+        planned: _Planned,
         image: MetadataImage,
         *,
         cluster_id: str,
         link: Link | None,
-        generation: int,
     ) -> None:
         """Write the logs, and then the metadata as `bootstrap.checkpoint`.
 
@@ -605,16 +587,17 @@ class _Restorer:
         """
         environment = self._environment
         nodes = cluster.nodes
-        numbers = _numbers(survey, generation)
-        topics = dict(survey.chosen.topics)
+        numbers = _first_numbers(planned.survey, planned.generation)
+        topics = dict(planned.survey.chosen.topics)
         if cluster.remote_metadata is not None:
             topics[REMOTE_METADATA_TOPIC] = cluster.remote_metadata
         placed = place(topics.values(), self._options.node_ids)
+
         self._run(
             write_logs(
                 environment,
                 nodes,
-                plan.logs,
+                planned.plan.logs,
                 topics,
                 placed,
                 cluster_id=cluster_id,
@@ -622,10 +605,12 @@ class _Restorer:
                 on_progress=self._on_progress,
             )
         )
-        records = [
-            *first_records(image, topics.values(), placed, numbers, node_count=len(nodes)),
-            *([] if link is None else [link.first_record]),
-        ]
+
+        records = list(
+            first_records(image, topics.values(), placed, numbers, node_count=len(nodes))
+        )
+        if link is not None:
+            records.append(link.first_record)
         encoded = [r.encode(record, metadata_version=image.metadata_version) for record in records]
         for node in nodes:
             write_bootstrap_checkpoint(
@@ -635,29 +620,121 @@ class _Restorer:
                 now_ms=environment.clock.wall_ms(),
             )
 
+    # --- 5. Report ---
 
-def _remove_retentions(survey: Survey, expired: list[ExpiredTopic]) -> None:
-    topics = survey.chosen.topics
-    for each in expired:
-        topics[each.topic] = keeping_all(topics[each.topic], survey)
+    def _report(
+        self,
+        cluster: _NewCluster,
+        planned: _Planned,
+        image: MetadataImage,
+        cluster_id: str | None,
+        *,
+        needs_choice: bool,
+    ) -> Restore:
+        options = self._options
+        survey = planned.survey
+        notices = [
+            *self._access_notices(cluster),
+            *notices_of(image, list(survey.chosen.topics.values()), self._node_count),
+            *expiry_notices(
+                survey,
+                planned.expired,
+                keeps=options.keep_expired,
+                read_only=not options.takes_over,
+                now_ms=planned.expired_at_ms,
+            ),
+            *self._link_notices,
+            *self._archive_notices(survey),
+        ]
+        findings = findings_of(
+            survey,
+            planned.plan,
+            survey.state.image,
+            notices,
+            planned.expired,
+            takes_over=options.takes_over,
+        )
+        return Restore(
+            findings=findings,
+            cluster_id=cluster_id,
+            start_commands=cluster.start_commands,
+            is_secure=cluster.access is not None,
+            needs_choice=needs_choice,
+        )
+
+    def _access_notices(self, cluster: _NewCluster) -> list[str]:
+        options = self._options
+        if cluster.access is not None:
+            parent = options.directory if options.voters is None else options.directory / "node-*"
+            return [cluster.access.notice(parent / FOLDER)]
+        if was_secured(cluster.former_state):
+            notice = (
+                "the former cluster used TLS, logins or ACLs, "
+                "but with --insecure this one asks for no login and applies no ACL"
+            )
+            return [notice]
+        return []
+
+    def _archive_notices(self, survey: Survey) -> list[str]:
+        """Say whether the new cluster depends on the archive."""
+        if self._options.download:
+            notice = (
+                "the new cluster has all records on its disks, and no backup. "
+                "Start it with --archive and an empty place to get one"
+            )
+            return [notice]
+        remote = [partition.name for partition in survey.all() if partition.lineage is not None]
+        if not remote:
+            return []
+        where = (
+            f"records of {counted(len(remote), 'partition')}, such as {remote[0]}, "
+            "are only in the archive"
+        )
+        limit = "" if self._options.takes_over else ", as long as its owner keeps them"
+        return [
+            f"{where}, where the new cluster reads them{limit}. --download puts them on its disks"
+        ]
+
+
+def _read_cluster_id(cluster: _NewCluster) -> str | None:
+    """Return the id that the prepared nodes have, or None in a dry run."""
+    if not cluster.nodes:
+        return None
+    return found_cluster_id(Path(cluster.settings.metadata_directory))
+
+
+def _refuse_unusable_metadata(survey: Survey, generation: int) -> None:
+    """Raise an error for an unsupported feature level, or if epochs or ids would overflow."""
+    for name, level in survey.state.image.features.items():
+        check_level(r.FeatureLevelRecord(name=name, feature_level=level))
+    _first_numbers(survey, generation)
+
+
+def _remove_retentions(planned: _Planned) -> None:
+    """Set retention.ms=-1 for the topics in `planned.expired`."""
+    topics = planned.survey.chosen.topics
+    for expired in planned.expired:
+        topics[expired.topic] = keeping_all(topics[expired.topic], planned.survey)
+
+
+def _with_new_credentials(state: State, access: Access | None) -> MetadataImage:
+    return state.image if access is None else access.image(state)
 
 
 def _silence_ms(link: Link) -> int:
-    """Return the time within which a running cluster adds the next link.
+    """Return the time within which a running owner writes the link after this one.
 
-    A restored one that has never run adds none.
+    It is 0 for a restored cluster that has never run, because that renews nothing.
     """
-    return (
-        max(SILENCE_MS_MIN, int(min(link.period_ms, PERIOD_MS_MAX) * WAIT_PERIODS))
-        if link.period_ms
-        else 0
-    )
+    if not link.period_ms:
+        return 0
+    return max(SILENCE_MS_MIN, int(min(link.period_ms, PERIOD_MS_MAX) * WAIT_PERIODS))
 
 
-def _numbers(survey: Survey, generation: int) -> Numbers:
-    """Return the first leader epoch and producer id.
+def _first_numbers(survey: Survey, generation: int) -> Numbers:
+    """Return the first leader epoch and producer id of the new cluster.
 
-    They skip all that earlier owners may have used.
+    Both are above all values that earlier owners of the archive may have used.
     """
     epoch_max = max([survey.chosen.epoch_max, *(partition.epoch_max for partition in survey.all())])
     generations = max(1, generation - survey.state.head.stamp.generation)
@@ -667,7 +744,7 @@ def _numbers(survey: Survey, generation: int) -> Numbers:
 def _former_settings(state: State) -> dict[str, str]:
     """Return the settings that the lost cluster had in its files.
 
-    With the defaults, the new one might delete records.
+    The new cluster needs them: with the defaults, it might delete records.
     """
     dynamic = state.image.configs.get(ALL_BROKERS, EMPTY)
     settings = without_access(state.head.settings)

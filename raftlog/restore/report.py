@@ -1,11 +1,12 @@
-"""PURE. What a restore tells its user."""
+"""PURE. Builds the report of a restore: what came back, what was lost, and what to check."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.ids import INTERNAL_TOPICS, Offset, TopicName, format_uuid
 from raftlog.restore.expiry import ExpiredTopic
@@ -17,17 +18,16 @@ from raftlog.restore.transactions import TornTransactions
 from raftlog.restore.verification import DamagedMoment
 from raftlog.text.display import counted, duration_text, iso_time
 
-# Records that have waited for this time and for two intervals are overdue.
+# An upload is overdue after two archive intervals, but never before this time.
 BEHIND_MS_MIN: Final = 60_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionReport:
-    """`lost` counts the offsets from `end` on that a broker is known to have had.
+    """The offsets that one partition has after the restore.
 
-    All that was committed at `complete_ms` is there.
-
-    Both are None if the archive does not tell.
+    `lost` counts the offsets from `end` on that a broker is known to have had. The partition has
+    all records that were committed at `complete_ms`. Each is None if the archive does not tell.
     """
 
     topic: TopicName
@@ -41,8 +41,9 @@ class PartitionReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestorableTopic:
-    """A topic that was deleted, or left out by an earlier restore, and that this restore does not
-    bring back.
+    """A topic that this restore does not bring back, but that --deleted could.
+
+    It was deleted, or an earlier restore has left it out.
     """
 
     topic: TopicName
@@ -65,7 +66,7 @@ class Findings:
     expired_topics: list[ExpiredTopic]
     moved_groups: list[MovedGroup]
     torn_transactions: list[TornTransactions]
-    # Their keys, without a suffix. The new cluster neither reads nor deletes them.
+    # The keys, without a suffix, of the segments that the new cluster neither reads nor deletes.
     unused_segments: list[str]
     losses: list[str]
     damaged_moments: list[DamagedMoment]  # Only `--verify` finds them.
@@ -81,66 +82,32 @@ def findings_of(
     *,
     takes_over: bool = True,
 ) -> Findings:
-    """`image` has the users, ACLs and quotas of the new cluster.
+    """Return the report of a restore.
 
-    Unless it `takes_over` the archive, no segment becomes unused.
+    Users, ACLs and quotas are counted in `image`. Segments are listed as unused only if the new
+    cluster `takes_over` the archive.
     """
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
-    head, restored_ids = (
-        survey.state.head,
-        {topic.topic_id for topic in survey.chosen.topics.values()},
-    )
+    head = survey.state.head
+    restored_ids = {topic.topic_id for topic in survey.chosen.topics.values()}
     times_ms = {
         each.name: each.complete_ms
         for each in own
         if not each.is_excluded and each.name.topic not in survey.chosen.undeleted
     }
-    notices = [
-        *notices,
-        *survey.notices,
-        *(f"{each.name}: {notice}" for each in survey.all() for notice in each.notices),
-    ]
-    if excluded := sorted({each.name.topic for each in own if each.is_excluded}):
-        notices.append(
-            f"these topics were excluded from the archive, and are empty: {', '.join(excluded)}"
-        )
-    if (unknown := [name for name, time_ms in times_ms.items() if not time_ms]) and (
-        known_ms := min(filter(None, times_ms.values()), default=0)
-    ):
-        some = f"{counted(len(unknown), 'partition')}, such as {unknown[0]}"
-        notices.append(
-            f"the archive does not tell how recent it is for {some}. "
-            f"The others are complete until {iso_time(known_ms)}"
-        )
-    undeleted = (
-        each
-        for each in own
-        if each.name.topic in survey.chosen.undeleted and each.start_offset < each.end_offset
-    )
-    if unreported := [each.name for each in undeleted if each.position is None]:
-        some = f"{counted(len(unreported), 'partition')} of deleted topics, such as {unreported[0]}"
-        notices.append(
-            f"the archive does not tell the last start of {some}. "
-            "Records that DeleteRecords had removed may come back"
-        )
+    unused = [key for each in own for key in each.unused_keys] if takes_over else []
+
+    notices = [*notices, *survey.notices]
+    notices += (f"{each.name}: {notice}" for each in survey.all() for notice in each.notices)
+    notices += _excluded(own)
+    notices += _unknown_completeness(times_ms)
+    notices += _unknown_starts(own, survey.chosen.undeleted)
     if survey.keeps_later:
-        notices += _overdue(
-            own, wait_ms_max=max(BEHIND_MS_MIN, 2 * survey.former.archive_interval_ms)
-        )
+        wait_ms_max = max(BEHIND_MS_MIN, 2 * survey.former.archive_interval_ms)
+        notices += _overdue(own, wait_ms_max=wait_ms_max)
     else:
         notices += _left_out(own, takes_over=takes_over)
-    if later := [
-        each.name
-        for each in own
-        if each.moment_end is not None and each.moment_end < each.end_offset
-    ]:
-        notices.append(
-            f"records from after the moment are kept in {counted(len(later), 'partition')}, "
-            f"such as {later[0]}. State that a program keeps in a "
-            "topic, like a changelog or Connect's offsets, may be ahead of its output. "
-            "--at latest leaves them out"
-        )
-    unused = [key for each in own for key in each.unused_keys] if takes_over else []
+    notices += _kept_after_moment(own)
     if unused:
         some = f"{counted(len(unused), 'segment')}, such as {unused[0]}"
         notices.append(
@@ -152,6 +119,7 @@ def findings_of(
             "the archive has no secret configs of brokers. Set them again: "
             f"{', '.join(head.left_out)}"
         )
+
     return Findings(
         former_cluster_id=head.cluster_id,
         moment_ms=None if survey.moment is None else survey.moment.time_ms,
@@ -199,6 +167,57 @@ def findings_of(
     )
 
 
+def _excluded(partitions: Sequence[RestoredPartition]) -> Iterator[str]:
+    if topics := sorted({each.name.topic for each in partitions if each.is_excluded}):
+        yield f"these topics were excluded from the archive, and are empty: {', '.join(topics)}"
+
+
+def _unknown_completeness(times_ms: Mapping[ArchiveName, int]) -> Iterator[str]:
+    """Name the partitions without a `complete_ms`, if other partitions have one."""
+    unknown = [name for name, time_ms in times_ms.items() if not time_ms]
+    known_ms = min(filter(None, times_ms.values()), default=0)
+    if unknown and known_ms:
+        some = f"{counted(len(unknown), 'partition')}, such as {unknown[0]}"
+        yield (
+            f"the archive does not tell how recent it is for {some}. "
+            f"The others are complete until {iso_time(known_ms)}"
+        )
+
+
+def _unknown_starts(
+    partitions: Sequence[RestoredPartition], undeleted: Container[TopicName]
+) -> Iterator[str]:
+    """Name the partitions of --deleted whose log start offset no broker has reported."""
+    unreported = [
+        each.name
+        for each in partitions
+        if each.name.topic in undeleted
+        and each.start_offset < each.end_offset
+        and each.position is None
+    ]
+    if unreported:
+        some = f"{counted(len(unreported), 'partition')} of deleted topics, such as {unreported[0]}"
+        yield (
+            f"the archive does not tell the last start of {some}. "
+            "Records that DeleteRecords had removed may come back"
+        )
+
+
+def _kept_after_moment(partitions: Sequence[RestoredPartition]) -> Iterator[str]:
+    later = [
+        each.name
+        for each in partitions
+        if each.moment_end is not None and each.moment_end < each.end_offset
+    ]
+    if later:
+        yield (
+            f"records from after the moment are kept in {counted(len(later), 'partition')}, "
+            f"such as {later[0]}. State that a program keeps in a "
+            "topic, like a changelog or Connect's offsets, may be ahead of its output. "
+            "--at latest leaves them out"
+        )
+
+
 def _left_out(partitions: Sequence[RestoredPartition], *, takes_over: bool) -> Iterator[str]:
     """Name the archived records from after the moment. The column `lost` counts them, too."""
     counts = {
@@ -220,7 +239,7 @@ def _left_out(partitions: Sequence[RestoredPartition], *, takes_over: bool) -> I
 
 
 def _overdue(partitions: Sequence[RestoredPartition], *, wait_ms_max: int) -> Iterator[str]:
-    """Name the partitions that lack more than the last moments before the loss."""
+    """Name the partitions whose uploads had never begun, or had stopped long before the loss."""
     lacking = [
         (each, each.position.written_ms - each.complete_ms)
         for each in partitions
@@ -232,15 +251,18 @@ def _overdue(partitions: Sequence[RestoredPartition], *, wait_ms_max: int) -> It
             f"the archive has none of the records that the brokers reported for {some}. "
             "See the column `lost`"
         )
-    if late := [
+
+    late = [
         (each, waited_ms)
         for each, waited_ms in lacking
         if each.complete_ms and waited_ms > wait_ms_max
-    ]:
-        worst, waited_ms = max(late, key=lambda pair: pair[1])
+    ]
+    if late:
+        longest_ms = max(waited_ms for _, waited_ms in late)
+        worst = next(each for each, waited_ms in late if waited_ms == longest_ms)
         lacks = (
             f"{worst.name} lacks {counted(worst.lost_count or 0, 'offset')} of the last "
-            f"{duration_text(waited_ms / 1000)}"
+            f"{duration_text(longest_ms / 1000)}"
         )
         causes = "Uploads failed, or waited for an open transaction or for remote.copy.lag.ms"
         yield (

@@ -1,9 +1,11 @@
-"""PURE.
+"""PURE. Moves groups back that would skip input, in an archive that has no moment.
 
-Moves the groups of an archive without a moment back, where it shows that they would skip input.
+In such an archive, the group offsets and the records are from different times. A group may have
+committed its offsets in a transaction whose records are lost. It may also have committed them for a
+deleted topic that had the same name. In both cases it must read the input again.
 
-In such an archive, the groups and the records are from different times. A group may have committed
-in a transaction whose records are lost, or for a deleted topic that had the same name.
+To rewind a producer means to treat its commits as aborted, from a certain marker on. A rewind
+spreads: a producer that later committed one of the same offsets is rewound, too.
 """
 
 from __future__ import annotations
@@ -31,8 +33,9 @@ from raftlog.storage.segments.markers import end_marker
 
 
 class Rewound(NamedTuple):
-    """`applied` are the rewinds that were possible, and those of the producers that continued after
-    them.
+    """The offsets that replace the archived ones.
+
+    `applied` has the rewinds that were possible, including those that have spread from them.
     """
 
     offsets: Mapping[OffsetKey, EarlierOffset]
@@ -45,10 +48,10 @@ def rewind_groups(
     *,
     deleted_ms: Mapping[tuple[TopicName, int], int],
 ) -> Rewound:
-    """Take each partition of `__consumer_offsets`. Raises CorruptMessage, InvalidRecord.
+    """Return the group offsets that must move back. Raises CorruptMessage, InvalidRecord.
 
-    `deleted_ms` has the deletions that a copy may not know of, by the topic's name and the number
-    of that copy.
+    `backups` has each partition of `__consumer_offsets`. `deleted_ms` has the times of the topic
+    deletions that a backup may lack, by the topic's name and the index of that backup.
     """
     archived = {key: value for backup in backups for key, value in newest_values(backup).items()}
     kept, applied = _rewound(backups, archived, wanted)
@@ -72,76 +75,86 @@ def _rewound(
     archived: dict[ValueKey, Struct],
     wanted: Mapping[ProducerId, Rewind],
 ) -> tuple[dict[ValueKey, Struct], Mapping[ProducerId, Rewind]]:
-    """Return the values without the commits of `wanted` and those that build on them, and the
-    rewinds that were applied.
+    """Return the values that remain after the rewinds, and the rewinds that were applied.
 
-    A producer is left as it is if compaction may have removed an offset that its group would have
-    to go back to, or if such a producer has overwritten one of its offsets.
+    A producer is exempt from the rewind if compaction may have removed the offset to which its
+    group would go back. It is also exempt if an exempt producer has overwritten one of its offsets.
     """
-    left: set[ProducerId] = set()
+    exempt: set[ProducerId] = set()
     rewinds = dict(wanted)
     while rewinds:
         before = dict(rewinds)
-        found = [_undone(backup, rewinds, left) for backup in backups]
+        found = [_undone(backup, rewinds, exempt) for backup in backups]
+        # `_undone` has added or extended rewinds, which may affect backups that were read already.
         if rewinds != before:
             continue
+
         kept: dict[ValueKey, Struct] = {}
         impossible: set[ProducerId] = set()
         for backup, (undone, overwritten) in zip(backups, found, strict=True):
             kept |= _values_before(backup, rewinds, undone)
             impossible.update(undone[key].producer_id for key in overwritten)
-            if (
-                without_earlier := [key for key in undone if key in archived and key not in kept]
-            ) and _has_gaps(backup):
+            without_earlier = [key for key in undone if key in archived and key not in kept]
+            if without_earlier and _has_gaps(backup):
                 impossible.update(undone[key].producer_id for key in without_earlier)
         if not impossible:
             return kept, rewinds
-        left |= impossible
+
+        # Start again from `wanted`, to drop the rewinds that have spread from exempt producers.
+        exempt |= impossible
         rewinds = {
-            producer_id: rewind for producer_id, rewind in wanted.items() if producer_id not in left
+            producer_id: rewind
+            for producer_id, rewind in wanted.items()
+            if producer_id not in exempt
         }
     return archived, rewinds
 
 
 def _undone(
-    backup: BackupBatches, rewinds: dict[ProducerId, Rewind], left: Container[ProducerId]
+    backup: BackupBatches, rewinds: dict[ProducerId, Rewind], exempt: Container[ProducerId]
 ) -> tuple[dict[ValueKey, BatchHeader], set[ValueKey]]:
-    """Return the offsets that `rewinds` undo, each with its first such batch, and those of them
-    that a producer in `left` commits later.
+    """Return the offsets that `rewinds` undo, and those of them that an exempt producer overwrites.
 
-    Any other producer that commits one of them later is added to `rewinds`. It has continued after
-    the input that must be read again.
+    Each undone offset comes with the header of the first batch that is undone for it.
+
+    Any other producer that commits one of these offsets later is added to `rewinds`, because it has
+    continued after input that must be read again.
     """
     undone: dict[ValueKey, BatchHeader] = {}
     overwritten: set[ValueKey] = set()
     pending: dict[ProducerId, list[tuple[BatchHeader, bytes | memoryview]]] = {}
-    for header, batch in (
-        each for part in backup for each in iterate_batches(part) if each[0].is_transactional
-    ):
-        producer_id, place = (
-            header.producer_id,
-            Rewind(header.producer_epoch, header.max_timestamp_ms),
-        )
+    for header, batch in _transactional_batches(backup):
+        producer_id = header.producer_id
         if not header.is_control:
             pending.setdefault(producer_id, []).append((header, batch))
             continue
-        batches, is_rewound = (
-            pending.pop(producer_id, []),
-            producer_id in rewinds and place >= rewinds[producer_id],
-        )
-        if (
-            not (undone or is_rewound)
-            or (marker := end_marker(header, batch)) is None
-            or not marker.committed
-        ):
+
+        batches = pending.pop(producer_id, [])
+        place = Rewind(header.producer_epoch, header.max_timestamp_ms)
+        is_rewound = producer_id in rewinds and place >= rewinds[producer_id]
+        if not undone and not is_rewound:
             continue
+        marker = end_marker(header, batch)
+        if marker is None or not marker.committed:
+            continue
+
+        # In reverse order, the first batch of each key is the one that remains.
         keys = {key: first for first, each in reversed(batches) for key in _keys(each)}
-        if producer_id in left:
+        if producer_id in exempt:
             overwritten |= keys.keys() & undone.keys()
         elif is_rewound or keys.keys() & undone.keys():
             rewinds[producer_id] = min(rewinds.get(producer_id, place), place)
             undone |= {key: first for key, first in keys.items() if key not in undone}
     return undone, overwritten
+
+
+def _transactional_batches(
+    backup: BackupBatches,
+) -> Iterator[tuple[BatchHeader, bytes | memoryview]]:
+    for part in backup:
+        for header, batch in iterate_batches(part):
+            if header.is_transactional:
+                yield header, batch
 
 
 def _keys(batch: bytes | memoryview) -> list[ValueKey]:
@@ -154,7 +167,7 @@ def _values_before(
     rewinds: Mapping[ProducerId, Rewind],
     undone: Mapping[ValueKey, BatchHeader],
 ) -> dict[ValueKey, Struct]:
-    """Return what a log adds up to without `rewinds`.
+    """Return the latest value of each key, ignoring the commits that `rewinds` undo.
 
     A later commit outside a transaction may move an undone offset back, but not forward.
     """
@@ -172,6 +185,7 @@ def _values_before(
         if header.is_transactional or header.base_offset < first_offset:
             return batch
         kept = (record for record in iterate_records(batch) if not is_later(record))
+        # Encode each record as its own batch. The first 8 bytes of a batch are its base offset.
         return b"".join(
             record.offset.to_bytes(8) + encode_batch([Record(0, 0, record.key, record.value)])[8:]
             for record in kept
@@ -217,6 +231,7 @@ def _aborting(backup: BackupBatches, rewinds: Mapping[ProducerId, Rewind]) -> It
 
 
 def _has_gaps(backup: BackupBatches) -> bool:
+    """Return True if the log lacks any offset below its end, for example after compaction."""
     count = 0
     for part in backup:
         for header, _ in iterate_batches(part):

@@ -1,7 +1,6 @@
-"""PURE.
+"""PURE. Keeps a restored schema registry from giving out a schema id twice.
 
-Keeps a restored registry from giving out a schema id again. The last ids may be missing from the
-archive, and live on in clients.
+The last ids may be missing from the archive while clients still use them.
 
 A registry continues after the highest id that `_schemas` has. So each context gets a schema with a
 much higher id. It is soft-deleted: no list of subjects shows it, and unlike a tombstone it survives
@@ -34,33 +33,23 @@ class RestoredSchemas(NamedTuple):
 
 
 def restore_schemas(batches: Iterable[bytes], *, generations: int, now_ms: int) -> RestoredSchemas:
-    """Take the copy of `_schemas`: whole batches in order. Raises CorruptMessage.
+    """Count the schemas in the backup of `_schemas`, and build the batch that skips ids.
 
-    A gap is skipped for each owner since the copy was written: an earlier restore from it may have
-    run, and archived nothing.
+    A gap is skipped for each owner since the backup was written, because a cluster from an earlier
+    restore may have run without archiving anything. Raises CorruptMessage.
     """
-    state = State()
-    for header, batch in (found for part in batches for found in iterate_batches(part)):
-        with suppress(MessageTooLarge):
-            for record in (
-                ()
-                if header.is_control
-                else iterate_records(batch, size_bytes_max=UNPACKED_BYTES_MAX)
-            ):
-                with suppress(ValueError, RecursionError):  # A registry skips such a record, too.
-                    state.replay(record.key or b"", record.value)
+    state = _replayed(batches)
     subjects = [subject for subject in state.subjects() if unqualified(subject) != GAP_SUBJECT]
     ids = {
         (context_of(subject), version.id)
         for subject in subjects
         for version in state.versions(subject)
     }
+
     records = []
     for context in sorted(state.contexts):
-        subject, last_id = (
-            qualified(context, GAP_SUBJECT),
-            min(state.next_id(context) - 1 + generations * SKIPPED_IDS, NUMBER_MAX - 1),
-        )
+        subject = qualified(context, GAP_SUBJECT)
+        last_id = min(state.next_id(context) - 1 + generations * SKIPPED_IDS, NUMBER_MAX - 1)
         version = max((one.version for one in state.versions(subject, deleted=True)), default=0) + 1
         schema = StoredSchema(
             subject,
@@ -73,3 +62,17 @@ def restore_schemas(batches: Iterable[bytes], *, generations: int, now_ms: int) 
             Record(0, now_ms, encode_key(Key(SCHEMA, subject, version)), encode_value(schema))
         )
     return RestoredSchemas(len(subjects), len(ids), encode_batch(records))
+
+
+def _replayed(batches: Iterable[bytes]) -> State:
+    """Return the state of a registry after these batches. Skip what a registry would skip."""
+    state = State()
+    for part in batches:
+        for header, batch in iterate_batches(part):
+            if header.is_control:
+                continue
+            with suppress(MessageTooLarge):
+                for record in iterate_records(batch, size_bytes_max=UNPACKED_BYTES_MAX):
+                    with suppress(ValueError, RecursionError):
+                        state.replay(record.key or b"", record.value)
+    return state

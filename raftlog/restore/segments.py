@@ -1,6 +1,8 @@
-"""Finds the segments of tiered partitions in an archive, and says which of them are whole.
+"""Finds the remote segments of tiered partitions, and sorts them into whole and damaged ones.
 
-Records are read only to verify them.
+A segment has three objects: the records, the indexes and the manifest. It counts as whole if the
+manifest is valid, and the other two have the sizes that it states. A segment becomes damaged later
+if a read of its indexes or records fails. The records are read here only for --verify.
 """
 
 from __future__ import annotations
@@ -68,8 +70,8 @@ class Damage(NamedTuple):
 class Lineage(NamedTuple):
     """Remote segments that form one log without a gap, up to `last`.
 
-    `epochs` and `snapshot`, the state of the producers, are as of its end. A local log continues
-    there.
+    `epochs` and `snapshot` are the leader epochs and the producer state at the end of `last`. The
+    local log continues there.
     """
 
     last: RemoteSegment
@@ -88,8 +90,8 @@ class Segments:
 
     `whole` is ordered by rank. Each coroutine raises StoreError, and may find more damage.
 
-    With `verified`, the contents of segments are checked, too. It has the keys of those that need
-    no check any more.
+    If `verified` is not None, the contents of segments are checked, too. That set collects the keys
+    of the segments that have passed the check.
     """
 
     def __init__(self, store: ObjectStore, name: ArchiveName, verified: set[str] | None) -> None:
@@ -103,7 +105,7 @@ class Segments:
         self._verified = verified
 
     def described(self, *, generation: int = 0) -> list[RemoteSegment]:
-        """Return the segments that have a manifest, from this owner of the archive on."""
+        """Return the segments that have a valid manifest, from `generation` on."""
         found = (
             *self.whole,
             *(damage.described for damage in self.damaged if damage.described is not None),
@@ -120,7 +122,7 @@ class Segments:
 
     @property
     def epoch_max(self) -> LeaderEpoch:
-        return max((segment.epochs[-1][0] for segment in self.described()), default=NO_LEADER_EPOCH)
+        return max(map(_last_epoch, self.described()), default=NO_LEADER_EPOCH)
 
     @property
     def end_offset(self) -> Offset:
@@ -138,7 +140,7 @@ class Segments:
     def unknown_ends(self, end_offset: Offset) -> list[str]:
         """Name the unreadable manifests after the end of a log.
 
-        Nothing tells whose records their segments have.
+        Without a manifest, it is unknown to which history the records of a segment belong.
         """
         later = (
             each
@@ -163,11 +165,9 @@ class Segments:
             for each in self.whole
         ]
         ranges = [each for each in ranges if each]
-        return (
-            range(min(each.start for each in ranges), max(each.stop for each in ranges))
-            if ranges
-            else range(0)
-        )
+        if not ranges:
+            return range(0)
+        return range(min(each.start for each in ranges), max(each.stop for each in ranges))
 
     def sources(self, epochs: EpochCache, *, end_offset: Offset) -> list[Source]:
         """Return the segments as far as they agree with a log. The whole ones come first."""
@@ -176,15 +176,15 @@ class Segments:
             if damage.has_log and damage.described is not None:
                 found.append(self._source(damage.described.segment, epochs))
             elif damage.has_log:
+                # Without a manifest, the end is unknown. The next whole segment limits it.
                 later = (
                     each.segment.start_offset
                     for each in self.whole
                     if each.segment.start_offset > damage.start_offset
                 )
+                limit = min(later, default=end_offset)
                 found.append(
-                    Source(
-                        damage.key, damage.start_offset, min(later, default=end_offset), None, False
-                    )
+                    Source(damage.key, damage.start_offset, limit, size_bytes=None, is_piece=False)
                 )
         return [
             source for source in found if source.start_offset < min(source.end_offset, end_offset)
@@ -192,23 +192,19 @@ class Segments:
 
     def _source(self, segment: RemoteSegment, epochs: EpochCache) -> Source:
         end_offset = segment.agreed_end(epochs, segment.start_offset)
-        return Source(
-            key_of(self.name, segment), segment.start_offset, end_offset, segment.size_bytes, False
-        )
+        key = key_of(self.name, segment)
+        return Source(key, segment.start_offset, end_offset, segment.size_bytes, is_piece=False)
 
     async def newest_history(self, *, generation: int, base: History) -> History | None:
-        """Return the log of the best segment that continues `base`, from this owner of the archive
-        on.
-        """
+        """Return the history of the best segment from `generation` on that continues `base`."""
+        # Iterate over a copy, because `_ending_with` removes a damaged segment from `whole`.
         for described in reversed(list(self.whole)):
             if described.is_since(generation) and described.segment.end_offset > base.end_offset:
                 lineage = await self._ending_with(described)
-                history = (
-                    None
-                    if lineage is None
-                    else History(lineage.epochs.entries(), lineage.last.end_offset)
-                )
-                if history is not None and history.continues(base):
+                if lineage is None:
+                    continue
+                history = History(lineage.epochs.entries(), lineage.last.end_offset)
+                if history.continues(base):
                     self.known_start = history.start_offset
                     return history
         return None
@@ -229,26 +225,25 @@ class Segments:
             if not ending:
                 return None
             last = next(each for each in self.whole if each.segment is ending[-1])
-            if (lineage := await self._ending_with(last)) is not None:
-                # Its own epochs lack those of the records that were deleted before its upload.
-                known = [entry for entry in epochs.entries() if entry[1] < lineage.last.end_offset]
-                return (
-                    lineage._replace(epochs=History(known, lineage.last.end_offset).epochs())
-                    if known
-                    else lineage
-                )
+            lineage = await self._ending_with(last)
+            if lineage is None:
+                continue
+
+            # Prefer the epochs of the log. The segment's own epochs lack those of the records that
+            # were deleted before its upload.
+            remote_end = lineage.last.end_offset
+            known = [(epoch, offset) for epoch, offset in epochs.entries() if offset < remote_end]
+            if not known:
+                return lineage
+            return lineage._replace(epochs=History(known, remote_end).epochs())
 
     async def verify(self, *, start_offset: Offset, end_offset: Offset) -> None:
         """Read all objects of the segments in a range, if that was asked for."""
         for described in list(self.whole):
             segment = described.segment
             key = key_of(self.name, described.segment)
-            if (
-                self._verified is None
-                or key in self._verified
-                or segment.end_offset <= start_offset
-                or segment.start_offset >= end_offset
-            ):
+            is_outside = segment.end_offset <= start_offset or segment.start_offset >= end_offset
+            if self._verified is None or key in self._verified or is_outside:
                 continue
             if await self._ending_with(described) is None:
                 continue
@@ -273,10 +268,10 @@ class Segments:
             )
             epochs = EpochCache.from_text(bytes(indexes.epochs).decode())
             epochs.truncate_from_end(last.end_offset)
-            if not epochs or epochs.latest_epoch != last.epochs[-1][0]:
+            if not epochs or epochs.latest_epoch != _last_epoch(last):
                 raise ValueError("its leader epochs do not match the manifest")
             lineage = Lineage(last, epochs, bytes(indexes.producers))
-            lineage.producers()
+            lineage.producers()  # Raises ValueError if the producer snapshot is damaged.
         except (ValueError, ObjectMissing, ObjectDamaged) as error:
             self._found_damaged(described, f"{key}{INDEXES} can't be used: {error}")
             return None
@@ -284,15 +279,14 @@ class Segments:
 
     def _found_damaged(self, described: Described, problem: str) -> None:
         self.whole.remove(described)
-        self.damaged.append(
-            Damage(
-                key_of(self.name, described.segment),
-                described.segment.start_offset,
-                described,
-                True,
-                problem,
-            )
-        )
+        key = key_of(self.name, described.segment)
+        start_offset = described.segment.start_offset
+        self.damaged.append(Damage(key, start_offset, described, has_log=True, problem=problem))
+
+
+def _last_epoch(segment: RemoteSegment) -> LeaderEpoch:
+    epoch, _ = segment.epochs[-1]
+    return epoch
 
 
 class SegmentReader:
@@ -310,19 +304,20 @@ class SegmentReader:
         self._verified: set[str] | None = set() if verifies else None
 
     def note(self, stored: StoredObject) -> None:
-        """Add an object to `listed`, if it is one of a segment."""
+        """Add an object to `listed`, if it belongs to a segment."""
         match = _KEY.fullmatch(stored.key)
         topic = topic_of(stored.key)
         if match is None or topic is None:
             return
-        key, of_partition = (
-            stored.key.removesuffix(match[4]),
-            self.listed.setdefault(ArchiveName(*topic, int(match[1])), {}),
-        )
-        listed = of_partition.get(key) or of_partition.setdefault(key, Listed(key, int(match[2])))
-        if match[4] == LOG:
+        partition, start_offset, _, suffix = match.groups()
+        key = stored.key.removesuffix(suffix)
+        segments = self.listed.setdefault(ArchiveName(*topic, int(partition)), {})
+        listed = segments.get(key)
+        if listed is None:
+            listed = segments[key] = Listed(key, int(start_offset))
+        if suffix == LOG:
             listed.log_bytes = stored.size_bytes
-        elif match[4] == INDEXES:
+        elif suffix == INDEXES:
             listed.indexes_bytes = stored.size_bytes
         else:
             listed.has_manifest = True
@@ -365,14 +360,14 @@ class SegmentReader:
                 self.kafka_ms = max(self.kafka_ms, segment.started_ms)
 
     async def segments_of(self, name: ArchiveName, take: Take | None = None) -> Segments:
-        """Sort out the segments of a partition whose manifests were read."""
+        """Sort the segments of a partition into whole and damaged. Read their manifests first."""
         found = Segments(self._store, name, self._verified)
         for key, listed in sorted(self.listed.get(name, {}).items()):
             found.keys.add(key)
             has_log = listed.log_bytes is not None
             described = self._manifests[key] if listed.has_manifest else ""
             if isinstance(described, str):
-                # After a take, only a manifest tells whose segment it is.
+                # After a take, a segment without a manifest may be the clone's. Do not use it.
                 if described or take is None:
                     found.damaged.append(
                         Damage(key, listed.start_offset, None, has_log and take is None, described)
@@ -394,18 +389,17 @@ class SegmentReader:
         return found
 
     async def _incomplete(self, listed: Listed, described: Described) -> str | None:
-        """A listing may lack objects that were written during it, so the store is asked again
-        before a segment counts as damaged.
-        """
-        for suffix, size_bytes, expected in (
+        """Return which object of a segment is missing or has the wrong size, or None."""
+        for suffix, listed_bytes, expected in (
             (LOG, listed.log_bytes, described.segment.size_bytes),
             (INDEXES, listed.indexes_bytes, described.indexes_bytes),
         ):
+            if listed_bytes == expected:
+                continue
+            # A listing may miss an object that is written at the same time, so ask the store again.
             try:
-                if (
-                    size_bytes != expected
-                    and (size_bytes := await self._store.size(listed.key + suffix)) != expected
-                ):
+                size_bytes = await self._store.size(listed.key + suffix)
+                if size_bytes != expected:
                     return f"{listed.key}{suffix} has {size_bytes} bytes, not {expected}"
             except ObjectMissing:
                 return f"{listed.key}{suffix} is missing"

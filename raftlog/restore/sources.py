@@ -1,7 +1,11 @@
-"""Reads the batches of a remote segment, or of a piece of a copy. Both have the same three objects.
+"""Reads the batches of a remote segment, or of a piece of a backup. Both have the same format.
 
-A whole one is read against the checksums in its manifest. A damaged one is salvaged: each batch has
-a checksum of its own. Each coroutine raises StoreError.
+`read_whole` checks an object against the checksums in its manifest, and never yields a damaged
+batch. If it fails, `salvage` or `salvage_changed` finds the intact batches by their own checksums.
+Those cover neither the offset nor the leader epoch, so the neighbouring batches must confirm the
+offset.
+
+Each coroutine raises StoreError.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ from raftlog.restore.batch_headers import corrected, spans_of, wrong_blocks
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 
 READ_BYTES: Final = 8 * BLOCK_BYTES
-MAGIC_POSITION: Final = 16  # Where a batch has its format, which is always 2.
+MAGIC_POSITION: Final = 16  # The position of the magic byte in a batch. Its value is always 2.
 MAGIC: Final = b"\x02"
 
 
@@ -106,8 +110,8 @@ def _split(content: bytes) -> tuple[list[Batch], bytes]:
 def salvage_changed(content: bytes, manifest: Manifest) -> Iterator[Batch | None]:
     """Like `salvage`, for an object that is known to have a wrong byte.
 
-    If all batches have their checksums, that byte is in an offset or a leader epoch, and is
-    corrected. If that fails, the order of the batches may show which ones are wrong.
+    If the checksums of all batches are right, that byte is in an offset or a leader epoch. This
+    tries to correct it. If that fails, the order of the batches may show which ones are wrong.
     """
     size_bytes = manifest.chunk_index.original_file_size
     try:
@@ -117,6 +121,7 @@ def salvage_changed(content: bytes, manifest: Manifest) -> Iterator[Batch | None
     if not batches or sum(len(batch.content) for batch in batches) != size_bytes:
         yield from salvage(content, size_bytes)
         return
+
     content = corrected(content, [batch.header for batch in batches], manifest)
     batches, _ = _split(content)
     spans = spans_of([batch.header for batch in batches], manifest)
@@ -131,7 +136,10 @@ def salvage_changed(content: bytes, manifest: Manifest) -> Iterator[Batch | None
 def _without_movable(
     batches: Sequence[Batch], spans: Sequence[range], blocks: Sequence[range]
 ) -> Iterator[Batch | None]:
-    """Yield None for each batch of a damaged block that has a gap beside it. It may have moved."""
+    """Yield the batches, and None for each one whose offset may be wrong.
+
+    That is a batch whose header is in a damaged block, and which is next to a gap in the offsets.
+    """
     position = 0
     for place, batch in enumerate(batches):
         before, own, after = spans[place : place + 3]
@@ -143,13 +151,15 @@ def _without_movable(
 
 
 def _is_confirmed(spans: Sequence[range], place: int) -> bool:
-    """True if a batch adjoins a neighbour, is in order, or is out of order only by a neighbour's
-    fault.
+    """Return True if the neighbours of a batch confirm its offsets.
+
+    They do if it adjoins one of them, or lies between them. They also do if a wrong neighbour
+    explains why the three are out of order.
     """
     before, own, after = spans[place - 1 : place + 2]
     if before.stop == own.start or own.stop == after.start or _are_in_order(before, own, after):
         return True
-    if _are_in_order(before, after):
+    if _are_in_order(before, after):  # The neighbours agree, so this batch is the wrong one.
         return False
     is_before_wrong = place > 1 and _are_in_order(spans[place - 2], own, after)
     is_after_wrong = place + 2 < len(spans) and _are_in_order(before, own, spans[place + 2])
@@ -161,7 +171,7 @@ def _are_in_order(*spans: range) -> bool:
 
 
 def salvage(content: bytes, size_bytes: int | None) -> Iterator[Batch | None]:
-    """Yield the batches that are whole, and None where others are not.
+    """Yield the intact batches, and None for each damaged or missing part.
 
     `size_bytes` is the size that the object should have.
     """
@@ -205,7 +215,8 @@ def _whole_at(view: memoryview, position: int, end_offset: Offset) -> BatchHeade
 def _next_whole(content: bytes, position: int, end_offset: Offset) -> int:
     """Return the position of the next whole batch after a damaged one, or -1."""
     view = memoryview(content)
-    # Its length may be right. A search could find a batch within the value of a record.
+    # Try the length of the damaged batch first: a search could find a batch inside a record's
+    # value.
     if position + HEADER_BYTES <= len(view):
         after = position + parse_header(view, position).size_bytes
         if after == len(view):

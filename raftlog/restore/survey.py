@@ -1,6 +1,16 @@
-"""Reads what an archive has.
+"""Reads an archive, and decides which topics and records a restore brings back.
 
-It changes nothing in the store, and can be repeated: then only new objects are read.
+A survey never changes the store. It can be repeated, and then reuses the manifests and the
+downloads that were intact.
+
+The former cluster may still be writing, so the order of the steps matters:
+
+1. Read the brokers' reports, the moment, the metadata and the notes of deleted topics.
+2. List the archive. The objects of step 1 refer only to objects that were written before them, so
+   the listing is recent enough to have those.
+3. Choose the topics, and read the manifests of their segments.
+4. Decide the content of each partition, and download what must be on the disks.
+5. With --verify, check all moments.
 """
 
 from __future__ import annotations
@@ -42,16 +52,18 @@ from raftlog.storage.archive.archived_cluster import note_keys, read_deleted, re
 from raftlog.text.display import counted, iso_time
 
 OBJECTS_PER_REPORT: Final = 1000
-FORMER_SETTINGS: Final = (  # They count as the lost cluster had them.
-    *("archive.exclude.topics", "archive.schemas.topics", "archive.interval.ms"),
-    *(
-        "log.cleanup.policy",
-        "log.retention.ms",
-        "log.retention.minutes",
-        "log.retention.hours",
-        "log.retention.bytes",
-    ),
+# To interpret the archive, a survey needs the values that these settings had in the lost cluster.
+FORMER_SETTINGS: Final = (
+    "archive.exclude.topics",
+    "archive.schemas.topics",
+    "archive.interval.ms",
+    "log.cleanup.policy",
+    "log.retention.ms",
+    "log.retention.minutes",
+    "log.retention.hours",
+    "log.retention.bytes",
 )
+# If the lost cluster had set these dynamically, that value overrides the files of the new nodes.
 NEW_SETTINGS: Final = (
     "log.cleanup.policy",
     "log.retention.ms",
@@ -97,9 +109,10 @@ class Survey:
 
 
 class Surveyor:
-    """Records are downloaded into `folder`.
+    """Reads one archive, once or several times.
 
-    Without `keeps_all`, only those stay there that the report needs.
+    Records are downloaded into `folder`. Without `keeps_all`, only internal topics and schemas are
+    stored there, because the report needs them. The other records are only checked.
     """
 
     def __init__(
@@ -126,12 +139,12 @@ class Surveyor:
         )
 
     async def survey(self) -> Survey:
-        """Raises StoreError, InvalidArgument, OSError."""
+        """Read the archive. Raises StoreError, InvalidArgument, OSError."""
         store = self._store
-        reader = self._segments
         at = self._selection.at
         notices: list[str] = []
-        # Each of these names only objects that were written before it, so the listing comes last.
+
+        # These objects refer only to objects that were written earlier, so the listing comes last.
         reports = await read_reports(store, notice=notices.append)
         basis = await choose_basis(store, at, reports)
         damaged_notes: list[str] = []
@@ -140,32 +153,25 @@ class Surveyor:
         takes = await read_takes(store, notice=basis.losses.append)
         moments = await restorable_moments(store) if self._selection.verifies else []
         listings = await self._list()
+
         state = basis.state
         former = self._former_settings(state)
         try:
             chosen = await self._choose_topics(basis, deleted, takes, listings, former)
         except InvalidArgument as error:
+            # A topic of --deleted may be unknown only because its note is damaged.
             if damaged_notes and self._selection.deleted:
                 raise InvalidArgument(f"{error}; {damaged_notes[0]}") from None
             raise
+
         names = [
             ArchiveName(topic.name, topic.topic_id, index)
             for topic in chosen.topics.values()
             for index in range(len(topic.factors))
         ]
-        await for_each(
-            reader.unread(names),
-            lambda item: reader.read_manifest(*item),
-            at_once=MANIFESTS_AT_ONCE,
-            text="reading manifests",
-            on_progress=self._on_progress,
-        )
-        if reader.kafka_ms > state.head.written_ms and not isinstance(at, int):
-            basis.losses.append(
-                f"Apache Kafka ran this cluster at {iso_time(reader.kafka_ms)}, "
-                "and may still do so. It makes no backup, so all but the tiered "
-                f"records are as of {iso_time(state.head.written_ms)}"
-            )
+        await self._read_manifests(names)
+        self._report_later_kafka_uploads(basis)
+
         goals = _Goals(
             basis, reports, deleted, takes, undeleted=chosen.undeleted, keeps_later=at is None
         )
@@ -176,11 +182,12 @@ class Surveyor:
         partitions = await self._read_partitions(names, listings, kinds, goals)
         if self._selection.downloads_all:
             chosen.topics.update({name: untiered(topic) for name, topic in chosen.topics.items()})
+
         verdict = Verdict()
         if self._selection.verifies:
             notices += await _damaged_states(store)
             verdict = await self._verifier.verify(moments, listings, takes)
-        dynamic = state.image.configs.get(ALL_BROKERS, EMPTY)
+
         return Survey(
             state=state,
             moment=None if basis.moment is None else basis.moment.id,
@@ -198,15 +205,29 @@ class Surveyor:
             general_losses=basis.losses,
             damaged_moments=verdict.damaged,
             former=former,
-            settings=replace(
-                self._settings,
-                **{
-                    KEYS[name].field: _former_value(state, name)
-                    for name in NEW_SETTINGS
-                    if name in dynamic
-                },
-            ),
+            settings=self._new_settings(state),
         )
+
+    async def _read_manifests(self, names: Sequence[ArchiveName]) -> None:
+        reader = self._segments
+        await for_each(
+            reader.unread(names),
+            lambda item: reader.read_manifest(*item),
+            at_once=MANIFESTS_AT_ONCE,
+            text="reading manifests",
+            on_progress=self._on_progress,
+        )
+
+    def _report_later_kafka_uploads(self, basis: Basis) -> None:
+        """Add a loss if Apache Kafka has uploaded segments after the metadata was archived."""
+        kafka_ms = self._segments.kafka_ms
+        written_ms = basis.state.head.written_ms
+        if kafka_ms > written_ms and not isinstance(self._selection.at, int):
+            basis.losses.append(
+                f"Apache Kafka ran this cluster at {iso_time(kafka_ms)}, "
+                "and may still do so. It makes no backup, so all but the tiered "
+                f"records are as of {iso_time(written_ms)}"
+            )
 
     async def _read_partitions(
         self,
@@ -243,23 +264,28 @@ class Surveyor:
         return partitions
 
     def _former_settings(self, state: State) -> Settings:
-        return replace(
-            self._settings,
-            **{KEYS[name].field: _former_value(state, name) for name in FORMER_SETTINGS},
-        )
+        values = {KEYS[name].field: _former_value(state, name) for name in FORMER_SETTINGS}
+        return replace(self._settings, **values)
+
+    def _new_settings(self, state: State) -> Settings:
+        dynamic = state.image.configs.get(ALL_BROKERS, EMPTY)
+        values = {
+            KEYS[name].field: _former_value(state, name) for name in NEW_SETTINGS if name in dynamic
+        }
+        return replace(self._settings, **values)
 
     async def _choose_topics(
         self,
         basis: Basis,
         deleted: Sequence[DeletedTopic],
         takes: Mapping[TopicId, Take],
-        copied: Iterable[ArchiveName],
+        backed_up: Iterable[ArchiveName],
         former: Settings,
     ) -> Chosen:
         """Choose the topics, also those that are too new for the archived metadata.
 
-        Only their objects show these. Objects that a take or a note of a deletion explains do not
-        count.
+        Such a topic is known only from its objects. An object is no sign of a new topic if its
+        topic is named in a take, or in the note of a deletion.
         """
         state = basis.state
         earlier = basis.earlier
@@ -274,9 +300,9 @@ class Surveyor:
                 "configs and ACLs of the other cluster"
             )
         explained = taken | ((await note_keys(self._store)).keys() - state.image.topic_names.keys())
-        unnoted = [
-            name for name in (*self._segments.listed, *copied) if name.topic_id not in explained
-        ]
+        with_objects = (*self._segments.listed, *backed_up)
+        unnoted = [name for name in with_objects if name.topic_id not in explained]
+
         chosen = choose_topics(
             state.image,
             deleted,
@@ -292,16 +318,21 @@ class Surveyor:
         return chosen
 
     async def _list(self) -> dict[ArchiveName, dict[tuple[backups.Stamp, str], int]]:
-        """List the whole archive. Return the objects of the copies."""
+        """List the whole archive, and return the objects of the backups.
+
+        The objects of remote segments go to the segment reader.
+        """
         listings: dict[ArchiveName, dict[tuple[backups.Stamp, str], int]] = {}
         self._segments.listed.clear()
         count = 0
         async for stored in self._store.list(""):
             if (parsed := backups.parse_key(stored.key)) is not None:
-                listings.setdefault(parsed[0], {})[parsed[1:]] = stored.size_bytes
+                name, stamp, suffix = parsed
+                listings.setdefault(name, {})[stamp, suffix] = stored.size_bytes
             else:
                 self._segments.note(stored)
-            if (count := count + 1) % OBJECTS_PER_REPORT == 0:
+            count += 1
+            if count % OBJECTS_PER_REPORT == 0:
                 self._on_progress(
                     Progress(f"listing the archive: {counted(count, 'object')}", count)
                 )
@@ -321,16 +352,14 @@ class Surveyor:
         config = TopicConfig.resolve(former, configs)
         is_internal = name in INTERNAL_TOPICS
         has_schemas = name in former.archive_schemas_topics
+        is_downloaded = has_schemas or self._selection.downloads_all
+        # The groups are read as of the moment, so its head must never be dropped as outdated.
+        may_drop_heads = config.compacts and name not in OF_GROUPS
         return Kind(
-            is_tiered=config.remote_storage_enable
-            and not has_schemas
-            and not self._selection.downloads_all,
+            is_tiered=config.remote_storage_enable and not is_downloaded,
             is_excluded=is_excluded(name, former) and not config.remote_storage_enable,
             is_kept=self._keeps_all or is_internal or has_schemas,
-            # The groups are read as of the moment, so they always need its head.
-            tombstones_ms=config.delete_retention_ms
-            if config.compacts and name not in OF_GROUPS
-            else None,
+            tombstones_ms=config.delete_retention_ms if may_drop_heads else None,
         )
 
 
@@ -360,16 +389,18 @@ class _Goals:
         )
 
     def of(self, name: ArchiveName) -> Goal:
-        """Return a goal without a cut if the moment does not apply to the partition.
+        """Return the goal of a partition.
 
-        That is so without a moment, for a topic of --deleted, and for one that was excluded then.
+        The goal has no cut if there is no moment, or if the topic comes from --deleted. It also has
+        none if later records are kept, and the topic was excluded from the archive at the moment.
         """
         key = (name.topic_id, name.partition)
         take = self._takes.get(name.topic_id)
         if self._moment is None or name.topic in self._undeleted:
             return Goal(position=self._positions.get(key), take=take)
         cut = self._cuts.get(key)
-        if cut is None:  # It was created after the moment, or was excluded and had no leader.
+        if cut is None:
+            # The partition was created after the moment, or was excluded and had no leader.
             cut = Cut(
                 name.topic_id,
                 name.partition,
@@ -388,9 +419,9 @@ class _Goals:
 def _undo_lowered_retentions(
     chosen: Chosen, settings: Settings, earlier: MetadataImage, earlier_settings: Settings
 ) -> None:
-    """Give topics the retention and the cleanup policy of the moment if they remove more now.
+    """Undo changes after the moment that make a topic's retention or cleanup policy delete more.
 
-    Otherwise the new cluster would delete what the moment has.
+    Otherwise the new cluster would delete records of the moment.
     """
     for name, topic in list(chosen.topics.items()):
         if topic.topic_id not in earlier.topic_names:
@@ -401,13 +432,17 @@ def _undo_lowered_retentions(
             ("retention.ms", now.retention_ms, before.retention_ms),
             ("retention.bytes", now.retention_bytes, before.retention_bytes),
         )
+        # A negative limit means no limit.
         lowered = {
             config: str(former)
             for config, limit, former in limits
             if limit >= 0 and not 0 <= former <= limit
         }
-        may_return = not (now.remote_storage_enable and "compact" in before.cleanup_policy)
-        if may_return and not set(now.cleanup_policy) <= set(before.cleanup_policy):
+
+        # A tiered topic can't be compacted.
+        is_former_allowed = not (now.remote_storage_enable and "compact" in before.cleanup_policy)
+        has_added_policy = not set(now.cleanup_policy) <= set(before.cleanup_policy)
+        if is_former_allowed and has_added_policy:
             topic = topic._replace(
                 configs={**topic.configs, "cleanup.policy": ",".join(before.cleanup_policy)}
             )
@@ -425,7 +460,8 @@ def _undo_lowered_retentions(
 
 async def _damaged_states(store: ObjectStore) -> list[str]:
     problems: list[str] = []
-    with suppress(ObjectMissing, ObjectDamaged):  # Then a restore that needs a state has said so.
+    # If no state is intact and the restore needs one, `choose_basis` has reported that already.
+    with suppress(ObjectMissing, ObjectDamaged):
         await read_state(store, notice=problems.append)
     return problems
 

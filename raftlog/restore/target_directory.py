@@ -1,8 +1,12 @@
 """The options of a restore, and the directory that it fills.
 
-The folder `.restore` stays in the directory until all is written, and `raftlog up` refuses to start
-meanwhile. The settings of the nodes have another name until then, so that `raftlog start` finds
-none.
+No node may start from a half-written directory. Two things prevent that until the restore is done:
+
+- The folder `.restore` marks the directory, and `raftlog up` refuses to start while it exists.
+- The settings files of the nodes have another name, so that `raftlog start` finds none.
+
+The mark is created first and removed last. So a later restore recognizes what an interrupted one
+has left, and deletes it. A restore never deletes a directory in which a node has run.
 """
 
 from __future__ import annotations
@@ -54,7 +58,7 @@ HARMLESS: Final = frozenset({LOCK_FILE, RUNNING_FILE, "lost+found"})
 
 @dataclass(frozen=True, kw_only=True)
 class RestoreOptions:
-    """What the options of `raftlog restore` say. Raises ClientError."""
+    """The options of `raftlog restore`. Raises ClientError if they are invalid."""
 
     archive: str  # A directory, or s3://BUCKET/PREFIX.
     directory: Path
@@ -66,7 +70,7 @@ class RestoreOptions:
     secure: bool = False
     insecure: bool = False
     security: Path | None = None  # A copy of the folder `security` of the lost cluster.
-    # They are written into the files of all nodes.
+    # These settings are written into the files of all nodes.
     settings: Mapping[str, str] = field(default_factory=dict)
     topics: Sequence[str] = ()
     deleted: Sequence[str] = ()
@@ -89,11 +93,8 @@ class RestoreOptions:
             raise InvalidArgument("--insecure excludes --secure and --security")
         if self.keep_expired and self.drop_expired:
             raise InvalidArgument("--keep-expired excludes --drop-expired")
-        if self.voters is not None and (self.nodes, self.host, self.advertise) != (
-            None,
-            None,
-            None,
-        ):
+        local_options = (self.nodes, self.host, self.advertise)
+        if self.voters is not None and any(value is not None for value in local_options):
             raise InvalidArgument(
                 "--voters names the nodes and their machines, so it excludes --nodes, "
                 "--host and --advertise"
@@ -102,18 +103,12 @@ class RestoreOptions:
             raise InvalidArgument(
                 f"--voters {self.voters} is not ID@HOST:PORT,… with a different id for each node"
             )
-        if wrong := next(
-            (
-                name
-                for name in self.settings
-                if name in OF_ONE_NODE or name == "controller.quorum.voters"
-            ),
-            None,
-        ):
-            raise InvalidArgument(
-                f"--set {wrong} would be the same for all nodes; see --nodes, --voters, "
-                "--host and --base-port"
-            )
+        for name in self.settings:
+            if name in OF_ONE_NODE or name == "controller.quorum.voters":
+                raise InvalidArgument(
+                    f"--set {name} would be the same for all nodes; see --nodes, --voters, "
+                    "--host and --base-port"
+                )
         if isinstance(self.at, int) and self.takes_over and not self.dry_run:
             raise InvalidArgument(
                 "--at TIME needs --read-only or --download, "
@@ -135,19 +130,16 @@ class RestoreOptions:
 
 
 class Prepared(NamedTuple):
-    """The settings of each node, under the name that they have until the end, and the commands that
-    start the cluster.
-    """
+    """The nodes' settings files, under their temporary name, and the commands that start them."""
 
     configs: list[Path]
     start_commands: list[str]
 
 
 def check_is_empty(directory: Path) -> None:
-    """Raise ClientError unless the directory is missing, empty, or has only what an interrupted
-    restore has left.
+    """Raise ClientError unless a restore may use the directory.
 
-    Raises OSError.
+    It must be missing, be empty, or have only what an interrupted restore has left. Raises OSError.
     """
     names = {path.name for path in directory.iterdir()} - HARMLESS if directory.exists() else set()
     has_run = any(directory.glob(f"node-*/{DATA_DIRECTORY}/{METADATA_TOPIC}-0/*"))
@@ -161,7 +153,10 @@ def check_is_empty(directory: Path) -> None:
 
 
 def _written(directory: Path) -> list[Path]:
-    """Return all that a restore may have written. The mark comes last."""
+    """Return all paths that a restore may have written, with `.restore` last.
+
+    So if their removal is interrupted, the directory is still marked.
+    """
     nodes = (config_of(directory, number).parent for number in node_numbers(directory))
     files = (
         directory / name for name in (FOLDER, PROMETHEUS_FILE, ALERTS_FILE, LAST_START_FILE, MARK)
@@ -183,18 +178,23 @@ def filling(directory: Path) -> Iterator[Path]:
 
     After an error, the directory is empty again. Raises ClientError, OSError.
     """
+    # Check before locking, which creates a file, and again after it, when nothing can change.
     check_is_empty(directory)
     with locked(directory):
         check_is_empty(directory)
         _remove(_written(directory))
-        (folder := directory / RESTORE_FOLDER).mkdir(mode=0o700)
+        folder = directory / RESTORE_FOLDER
+        folder.mkdir(mode=0o700)
         sync_directory(str(directory))
+
         try:
             yield folder
         except BaseException:
-            with contextlib.suppress(OSError):  # Then the mark stays.
+            # If the cleanup fails, the mark stays, and the next restore cleans up.
+            with contextlib.suppress(OSError):
                 _remove(_written(directory))
             raise
+
         for held in directory.glob(f"node-*/{HELD_CONFIG}"):
             patiently(held.replace, held.with_name(CONFIG_FILE))
             sync_directory(str(held.parent))
@@ -203,7 +203,7 @@ def filling(directory: Path) -> Iterator[Path]:
 
 
 def ignores_case(folder: Path) -> bool:
-    """Return True if the disk of the folder for downloads does. Raises OSError."""
+    """Return True if the folder's file system is case-insensitive. Raises OSError."""
     (folder / "case").touch()
     return (folder / "CASE").exists()
 

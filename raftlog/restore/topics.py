@@ -1,7 +1,7 @@
-"""PURE.
+"""PURE. Chooses the topics of a restore.
 
-Chooses the topics of a restore: those of the moment, those that were created after it, and deleted
-ones on request.
+These are the topics of the moment, those that were created after it, and deleted ones on request.
+Internal topics and schema topics are restored even if --topic does not name them.
 """
 
 from __future__ import annotations
@@ -62,14 +62,11 @@ class Chosen:
         On a disk that ignores case, their logs would have one directory.
         """
         first: dict[str, TopicName] = {}
-        return next(
-            (
-                (other, name)
-                for name in self.topics
-                if (other := first.setdefault(name.lower(), name)) != name
-            ),
-            None,
-        )
+        for name in self.topics:
+            other = first.setdefault(name.lower(), name)
+            if other != name:
+                return other, name
+        return None
 
     def add(self, topic: Topic, configs: Mapping[str, str]) -> None:
         partitions = [topic.partitions[index] for index in sorted(topic.partitions)]
@@ -108,9 +105,10 @@ def choose_topics(
     node_count: int,
     earlier: MetadataImage | None = None,
 ) -> Chosen:
-    """`unnoted` are the partitions that have objects, and no note of a deletion.
+    """Return the topics of the new cluster.
 
-    `earlier` is the metadata of the moment.
+    `image` is the newest metadata, and `earlier` is the metadata of the moment. `unnoted` are the
+    partitions that have objects in the archive, and no note of a deletion.
 
     Raises InvalidArgument for a topic that the archive lacks.
     """
@@ -122,15 +120,31 @@ def choose_topics(
         _undo_deletions(chosen, earlier, image)
     _add_unknown(chosen, unnoted, settings, schemas=schemas, node_count=node_count)
     chosen.topics.pop(REMOTE_METADATA_TOPIC, None)
-    for text in selection.deleted:
-        note = next(
-            (
-                each
-                for each in deleted
-                if text in (each.topic.name, format_uuid(each.topic.topic_id))
-            ),
-            None,
+
+    _add_deleted(chosen, selection.deleted, deleted, earlier)
+    _refuse_unmatched(chosen, selection.topics, deleted)
+    _keep_selected(chosen, selection, schemas)
+
+    if twins := chosen.twins():
+        chosen.notices.append(
+            f"the topics {' and '.join(twins)} need disks that tell upper from lower case, "
+            "unlike most on Windows and macOS"
         )
+    return chosen
+
+
+def _add_deleted(
+    chosen: Chosen,
+    wanted: Sequence[str],
+    deleted: Sequence[DeletedTopic],
+    earlier: MetadataImage | None,
+) -> None:
+    """Add the topics that --deleted names by their name or id."""
+    for text in wanted:
+        matching = (
+            each for each in deleted if text in (each.topic.name, format_uuid(each.topic.topic_id))
+        )
+        note = next(matching, None)
         if note is None:
             raise InvalidArgument(
                 "the archive has no deleted topic "
@@ -142,11 +156,17 @@ def choose_topics(
                 f"the deleted topic {name} takes the place of the later one with that name, "
                 "which stays in the archive"
             )
-        # Otherwise the moment has it.
+        # A topic that existed at the moment is already chosen, and is restored like any other.
         if earlier is None or note.topic.topic_id not in earlier.topic_names:
             chosen.add(note.topic, note.configs)
             chosen.undeleted.add(name)
-    for pattern in selection.topics:
+
+
+def _refuse_unmatched(
+    chosen: Chosen, patterns: Sequence[str], deleted: Sequence[DeletedTopic]
+) -> None:
+    """Raise InvalidArgument for a pattern of --topic that matches no topic."""
+    for pattern in patterns:
         if not any(fnmatchcase(name, pattern) for name in chosen.topics):
             hint = (
                 f"; add --deleted {pattern} for the deleted one"
@@ -156,22 +176,19 @@ def choose_topics(
             raise InvalidArgument(
                 f"the archive has no topic {quoted_with_hint(pattern, list(chosen.topics))}{hint}"
             )
+
+
+def _keep_selected(chosen: Chosen, selection: Selection, schemas: Collection[TopicName]) -> None:
+    """Remove the topics that --topic leaves out."""
     always = {*INTERNAL_TOPICS, *schemas, *chosen.undeleted}
-    if left_out := [
-        name for name in chosen.topics if name not in always and not selection.has(name)
-    ]:
+    left_out = [name for name in chosen.topics if name not in always and not selection.has(name)]
+    if left_out:
         chosen.notices.append(
             f"--topic leaves out {counted(len(left_out), 'topic')}. "
             "Their records stay in the archive"
         )
     for name in left_out:
         del chosen.topics[name]
-    if twins := chosen.twins():
-        chosen.notices.append(
-            f"the topics {' and '.join(twins)} need disks that tell upper from lower case, "
-            "unlike most on Windows and macOS"
-        )
-    return chosen
 
 
 def _undo_deletions(chosen: Chosen, earlier: MetadataImage, image: MetadataImage) -> None:
@@ -210,7 +227,7 @@ def _add_unknown(
     schemas: Collection[TopicName],
     node_count: int,
 ) -> None:
-    """Add the topics and partitions that were created just before the loss."""
+    """Add the topics and partitions that have objects, but are newer than the metadata."""
     counts: dict[tuple[TopicName, TopicId], int] = {}
     for name in names:
         if (
@@ -218,7 +235,9 @@ def _add_unknown(
             and name.topic != REMOTE_METADATA_TOPIC
             and is_topic_name(name.topic)
         ):
-            counts[name[:2]] = max(counts.get(name[:2], 0), name.partition + 1)
+            key = (name.topic, name.topic_id)
+            counts[key] = max(counts.get(key, 0), name.partition + 1)
+
     for (topic, topic_id), count in sorted(counts.items()):
         known = chosen.topics.get(topic)
         if known is not None and known.topic_id != topic_id:
@@ -230,6 +249,7 @@ def _add_unknown(
         if known is None and topic in OWN_TOPICS:
             known = own_topic(topic, topic_id, settings, node_count=node_count)
         elif known is None:
+            # Its configs are unknown, so choose some that delete nothing that is needed.
             configs = {"cleanup.policy": "compact"} if topic in schemas else FOR_EVER
             known = NewTopic(
                 topic,
@@ -246,6 +266,6 @@ def _add_unknown(
                 f"{topic} got partitions after the archived metadata. It has {count} now, "
                 "and may have had more"
             )
-        chosen.topics[topic] = known._replace(
-            factors=known.factors + known.factors[:1] * (count - len(known.factors))
-        )
+        # Added partitions get the replication factor of the first one.
+        added = known.factors[:1] * (count - len(known.factors))
+        chosen.topics[topic] = known._replace(factors=known.factors + added)

@@ -1,19 +1,16 @@
-"""PURE.
+"""PURE. Aborts the open transactions of a restored cluster, and finds the torn ones.
 
-What a restore does about transactions: it ends the open ones, and finds the later ones that only
-some partitions have.
+At a moment, each transaction is either complete or open. But the records after the moment end at a
+different time in each partition. A transaction is torn if only some of its partitions have it.
 
-At a moment, each transaction is whole or open. The records after it end at different times in each
-partition.
+A restored partition has a transaction if it has the commit marker. Without the marker, nothing
+proves that all records are there, so the transaction is aborted. The backup of
+`__transaction_state` says which transactions committed, when, and in which partitions. The producer
+state at the end of a partition says which of their markers it has, so no segment needs to be read.
 
-A restored partition has a transaction if it has the marker. Without the marker, nothing proves that
-all records are there, so the transaction is aborted. The copy of `__transaction_state` says which
-transactions committed, when, and in which partitions. The producers at the end of a partition say
-how far it has their markers, so no segment is read.
-
-From transaction version 2 on, the epoch of a marker names its transaction. Before, only the time
-does. Times come from the clocks of several brokers. Where their difference could change an answer,
-the answer is "unknown", and the transaction is listed as possibly torn.
+From transaction version 2 on, the epoch of a marker identifies its transaction. In earlier
+versions, only the time does, and times come from the clocks of several brokers. Where clock skew
+could change an answer, the answer is "unknown", and the transaction is listed as possibly torn.
 """
 
 from __future__ import annotations
@@ -37,7 +34,7 @@ from raftlog.protocol.batches import NO_PRODUCER_ID, iterate_batches, iterate_re
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.storage.segments.markers import end_marker
 
-SKEW_MS_MAX: Final = 1000  # The clocks of two brokers are taken to differ by this much at most.
+SKEW_MS_MAX: Final = 1000  # We assume that the clocks of two brokers differ by at most this much.
 NEVER_MS: Final = 2**62
 
 
@@ -50,12 +47,10 @@ class ArchivedEnd(NamedTuple):
 
 
 class CoordinatorBackup(NamedTuple):
-    """The copy of one partition of `__transaction_state`: whole batches in order, and `complete_ms`
-    as in `ArchivedEnd`.
-    """
+    """The backup of one partition of `__transaction_state`."""
 
-    batches: Iterable[bytes]
-    complete_ms: int
+    batches: Iterable[bytes]  # Whole batches, in the order of the log.
+    complete_ms: int  # As in `ArchivedEnd`.
 
 
 class Rewind(NamedTuple):
@@ -70,12 +65,13 @@ class Rewind(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TornTransactions:
-    """Consecutive transactions of one producer that were committed from `first_ms` to `last_ms`,
-    and are torn in the same way or may be.
+    """Consecutive transactions of one producer that are, or may be, torn in the same way.
 
-    The restored cluster has their records in the partitions `present` and not in `missing`. About
-    `unknown`, the archive can't tell. `count` is None if the archive lacks the coordinator's
-    records. Then they may also have had other partitions.
+    They were committed from `first_ms` to `last_ms`. The restored cluster has their records in the
+    partitions `present`, and not in `missing`. For those in `unknown`, the archive can't tell.
+
+    `count` is None if the archive lacks the coordinator's records. Then the transactions may also
+    have had other partitions.
     """
 
     transactional_id: str | None
@@ -107,11 +103,11 @@ class _Commit(NamedTuple):
 
 
 class _Owner(NamedTuple):
-    """What the coordinator's copy knows about a producer."""
+    """What the coordinator's backup says about a producer."""
 
     transactional_id: str | None
-    known_ms: int  # The copy has all its records up to this time.
-    unknown: Rewind  # The markers of transactions that the copy lacks are not before this.
+    known_ms: int  # The backup has all the producer's records up to this time.
+    unknown: Rewind  # The earliest possible marker of a transaction that the backup lacks.
 
 
 def producers_of(batches: Iterable[bytes]) -> ProducerStates:
@@ -150,7 +146,7 @@ def abort_markers(producers: ProducerStates, *, now_ms: int, fences: bool = True
 class LastTransactions:
     """The transactions that committed around the ends of the restored partitions.
 
-    Other partitions are not looked at.
+    Partitions that are not in `ends` are ignored.
     """
 
     def __init__(
@@ -160,16 +156,17 @@ class LastTransactions:
         self._ends = ends
         self._complete_ms = min((end.complete_ms for end in ends.values()), default=NEVER_MS)
         self._commits: list[_Commit] = []
-        # Times in which an id may have had transactions whose records are gone.
+        # Periods in which an id may have had transactions whose records compaction has removed.
         self._compacted: list[TornTransactions] = []
         self._owners: dict[ProducerId, _Owner] = {}
         backups = list(coordinators)
         known_ms = min((backup.complete_ms for backup in backups), default=0)
         for backup in backups:
-            # A rewind spreads to the producers of other coordinators.
+            # Use the time of the oldest backup: a rewind spreads to other coordinators' producers.
             self._read(backup, whole_ms=min(self._complete_ms, known_ms))
         self._no_owner = _Owner(None, known_ms, Rewind(0, known_ms - SKEW_MS_MAX))
-        # The latest time that the producer's last marker may have.
+
+        # By producer and partition: the latest possible time of the producer's last marker.
         self._marked: dict[ProducerId, dict[TopicPartition, int]] = {}
         for partition, end in ends.items():
             for producer_id, state in end.producers.all():
@@ -179,6 +176,7 @@ class LastTransactions:
                     )
 
     def _read(self, backup: CoordinatorBackup, *, whole_ms: int) -> None:
+        """Collect the recent commits of one coordinator. All is archived up to `whole_ms`."""
         last: dict[str, tuple[Transaction, int]] = {}
         commits: dict[str, deque[_Commit]] = {}
         for transactional_id, state, gap_count in _states(backup.batches):
@@ -188,17 +186,21 @@ class LastTransactions:
             last[transactional_id] = state, gap_count
             unknown = Rewind(state.epoch, max(backup.complete_ms, state.updated_ms) - SKEW_MS_MAX)
             self._owners[state.producer_id] = _Owner(transactional_id, backup.complete_ms, unknown)
+
+            # The record after PREPARE_COMMIT shows by when all markers were written.
             if before is not None and before.state is State.PREPARE_COMMIT:
                 recent = commits.setdefault(transactional_id, deque())
                 recent.append(_Commit(transactional_id, before, state.updated_ms))
                 is_whole = state.updated_ms + SKEW_MS_MAX < whole_ms
-                # No rewind reaches so far.
+                # Forget commits that are complete, and too old for any rewind to reach them.
                 while (
                     is_whole
                     and len(recent) > 1
                     and recent[0].marked_ms + 3 * SKEW_MS_MAX < before.updated_ms
                 ):
                     recent.popleft()
+
+            # Compaction may have removed records of this id in a gap, unless the id is new.
             is_new = (
                 state.state is State.EMPTY
                 and state.epoch == 0
@@ -215,6 +217,7 @@ class LastTransactions:
                         last_ms=state.updated_ms,
                     )
                 )
+
         self._commits += (commit for recent in commits.values() for commit in recent)
         self._commits += (
             _Commit(name, state, NEVER_MS)
@@ -231,7 +234,8 @@ class LastTransactions:
         for commit in self._commits:
             prepared = commit.prepared
             of_records = [one for one in prepared.partitions if one.topic != GROUP_METADATA_TOPIC]
-            if prepared.producer_id in found or len(of_records) == len(prepared.partitions):
+            commits_offsets = len(of_records) < len(prepared.partitions)
+            if prepared.producer_id in found or not commits_offsets:
                 continue
             if any(
                 _has(self._ends[one], commit) is not _Has.YES
@@ -241,13 +245,15 @@ class LastTransactions:
                 found[prepared.producer_id] = Rewind(
                     prepared.epoch, prepared.updated_ms - SKEW_MS_MAX
                 )
+
+        # Offsets may also have been committed after the coordinator's backup ends.
         for producer_id, markers_ms in self._marked.items():
             owner = self._owners.get(producer_id, self._no_owner)
             is_later = any(
                 one.topic == GROUP_METADATA_TOPIC and ms + SKEW_MS_MAX >= owner.known_ms
                 for one, ms in markers_ms.items()
             )
-            # If nothing is known, its groups would lose all their offsets.
+            # If nothing is known about the producer, a rewind would remove all its groups' offsets.
             if is_later and (owner.known_ms or owner.transactional_id):
                 found[producer_id] = min(found.get(producer_id, owner.unknown), owner.unknown)
         return found
@@ -269,22 +275,19 @@ class LastTransactions:
             time_ms = commit.prepared.updated_ms
             answers: dict[_Has, list[TopicPartition]] = {has: [] for has in _Has}
             for one in sorted(one for one in commit.prepared.partitions if one in self._ends):
-                answers[
-                    _has(
-                        self._ends[one],
-                        commit,
-                        rewinds.get(producer_id) if one.topic == GROUP_METADATA_TOPIC else None,
-                    )
-                ].append(one)
-            present, missing, unknown = map(tuple, answers.values())
+                rewind = rewinds.get(producer_id) if one.topic == GROUP_METADATA_TOPIC else None
+                answers[_has(self._ends[one], commit, rewind)].append(one)
+            present = tuple(answers[_Has.YES])
+            missing = tuple(answers[_Has.NO])
+            unknown = tuple(answers[_Has.UNKNOWN])
+
             place = places.pop(producer_id, None)
-            if not (present and missing) and not (unknown and len(present + missing + unknown) > 1):
+            is_torn = bool(present and missing)
+            may_be_torn = bool(unknown) and len(present + missing + unknown) > 1
+            if not is_torn and not may_be_torn:
                 continue
-            if place is not None and (
-                found[place].present,
-                found[place].missing,
-                found[place].unknown,
-            ) == (present, missing, unknown):
+
+            if place is not None and _outcome(found[place]) == (present, missing, unknown):
                 run = found[place]
                 found[place] = replace(
                     run,
@@ -306,8 +309,9 @@ class LastTransactions:
         return found
 
     def _torn_unknown(self, rewinds: Mapping[ProducerId, Rewind]) -> Iterator[TornTransactions]:
-        """Yield the times for which the coordinator's records are missing: they were compacted, or
-        written after its last copy.
+        """Yield the periods for which the coordinator's records are missing.
+
+        Those records were compacted, or were written after the coordinator's last backup.
         """
         for times in self._compacted:
             whole_ms = min(
@@ -317,13 +321,10 @@ class LastTransactions:
                 yield replace(times, unknown=tuple(sorted(self._marked.get(times.producer_id, ()))))
         for producer_id, markers_ms in self._marked.items():
             name, known_ms, _ = self._owners.get(producer_id, self._no_owner)
-            first_ms, last_ms = (
-                max(known_ms - SKEW_MS_MAX, 0),
-                max(markers_ms.values()) + SKEW_MS_MAX,
-            )
-            if later := tuple(
-                sorted(one for one, time_ms in markers_ms.items() if time_ms >= first_ms)
-            ):
+            first_ms = max(known_ms - SKEW_MS_MAX, 0)
+            last_ms = max(markers_ms.values()) + SKEW_MS_MAX
+            later = tuple(sorted(one for one, time_ms in markers_ms.items() if time_ms >= first_ms))
+            if later:
                 yield TornTransactions(
                     transactional_id=name,
                     producer_id=producer_id,
@@ -334,41 +335,42 @@ class LastTransactions:
                 )
 
 
+def _outcome(run: TornTransactions) -> tuple[tuple[TopicPartition, ...], ...]:
+    return run.present, run.missing, run.unknown
+
+
 def _states(batches: Iterable[bytes]) -> Iterator[tuple[str, Transaction | None, int]]:
-    """Yield each record of a coordinator's log, with the number of gaps that compaction has left
-    before it.
-    """
+    """Yield each record of a coordinator's log, with the number of compaction gaps before it."""
     next_offset = gap_count = 0
     for part in batches:
         for header, batch in iterate_batches(part):
             for record in iterate_records(batch):
                 gap_count += record.offset > next_offset
                 next_offset = record.offset + 1
-                if (
-                    not header.is_control
-                    and (decoded := records.decode(record.key or b"", record.value)) is not None
-                ):
+                if header.is_control:
+                    continue
+                decoded = records.decode(record.key or b"", record.value)
+                if decoded is not None:
                     yield decoded.transactional_id, decoded.value, gap_count
 
 
 def _has(end: ArchivedEnd, commit: _Commit, rewind: Rewind | None = None) -> _Has:
-    """Return whether a restored partition has a transaction."""
+    """Return whether a restored partition has a transaction, after `rewind` is applied."""
     has = _has_marker(end, commit)
-    prepared = commit.prepared
-    if (
-        rewind is None
-        or has is _Has.NO
-        or (prepared.epoch, commit.marked_ms + SKEW_MS_MAX) < rewind
-    ):
+    if rewind is None or has is _Has.NO:
         return has
-    return (
-        _Has.NO if (prepared.epoch, prepared.updated_ms - SKEW_MS_MAX) >= rewind else _Has.UNKNOWN
-    )
+    prepared = commit.prepared
+    latest_marker = Rewind(prepared.epoch, commit.marked_ms + SKEW_MS_MAX)
+    earliest_marker = Rewind(prepared.epoch, prepared.updated_ms - SKEW_MS_MAX)
+    if latest_marker < rewind:
+        return has
+    return _Has.NO if earliest_marker >= rewind else _Has.UNKNOWN
 
 
 def _has_marker(end: ArchivedEnd, commit: _Commit) -> _Has:
+    """Decide by the times of the archive, then by the producer's epoch, then by its last write."""
     prepared = commit.prepared
-    state = end.producers.get(commit.prepared.producer_id)
+    state = end.producers.get(prepared.producer_id)
     if commit.marked_ms + SKEW_MS_MAX < end.complete_ms:
         return _Has.YES
     if prepared.updated_ms - SKEW_MS_MAX > end.cut_ms:

@@ -1,6 +1,6 @@
 """Lets a restore treat an object that can't be read as a damaged one.
 
-A read error may pass, so only a restore that accepts losses, or changes nothing, does that.
+A read error may be temporary. So only a dry run or a restore with --accept-loss does this.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Checks for `--verify` that each moment can be restored.
 
-Each partition takes the steps of a restore to that moment, but its records are not kept. Moments
-share most objects, so one that is whole is read only once. Each coroutine raises StoreError.
+Each partition goes through the steps of a restore to that moment, but its records are not stored.
+Moments share most objects, so an intact object is read only once. Each coroutine raises StoreError.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class _Checked(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class _Pass:
-    """One look at all moments. `last` has the result of the last cut of each partition."""
+    """One pass over all moments. `last` has each partition's last checked cut and its result."""
 
     listings: Mapping[ArchiveName, Listing]
     takes: Mapping[TopicId, Take]
@@ -58,7 +58,7 @@ class _Pass:
 
 
 class MomentVerifier:
-    """`kinds_at` returns the topics to check in a moment's metadata."""
+    """Verifies moments. `kinds_at` returns the topics to check, given a moment's metadata."""
 
     def __init__(
         self,
@@ -83,9 +83,10 @@ class MomentVerifier:
         listings: Mapping[ArchiveName, Listing],
         takes: Mapping[TopicId, Take],
     ) -> Verdict:
-        """Check moments that were listed before the objects.
+        """Check the moments, except those that an earlier call has found intact.
 
-        Those found whole are not read again.
+        `moments` must have been listed before `listings`. Otherwise the objects of a new moment
+        would seem to be missing.
         """
         this_pass = _Pass(listings=listings, takes=takes)
         losses: dict[MomentId, list[str]] = {}
@@ -97,7 +98,7 @@ class MomentVerifier:
                 losses[moment_id] = found
             else:
                 self._whole.add(moment_id)
-        # A running cluster may have given a moment up meanwhile, and then deleted its objects.
+        # A running cluster may have deleted a moment and its objects meanwhile. That is no damage.
         kept = await list_moments(self._store) if losses else []
         damaged = [
             DamagedMoment(moment_ms=each.time_ms, losses=losses[each])

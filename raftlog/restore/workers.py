@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 from raftlog.client.progress import OnProgress, Progress
 
 MANIFESTS_AT_ONCE: Final = 64
-PARTITIONS_AT_ONCE: Final = 12  # Each may hold some MiB of its copy.
+PARTITIONS_AT_ONCE: Final = 12  # Each may hold several MiB of records in memory.
 REPORTS_MAX: Final = 500  # A step reports its progress about this many times at most.
 
 _Item = TypeVar("_Item")
@@ -23,7 +23,7 @@ async def for_each(
     text: str = "",
     on_progress: OnProgress = lambda _: None,
 ) -> None:
-    """Do the work for several items at a time. The first error ends all, and is raised."""
+    """Call `work` for each item, `at_once` at a time. The first error cancels the other calls."""
     waiting = iter(items)
     done_count = 0
 
