@@ -1,20 +1,31 @@
-"""Finds what is wrong with a cluster or a data directory, or soon will be. Start in diagnosis.py.
+"""`raftlog doctor`: finds what is wrong with a cluster or a data directory, or soon will be.
 
-diagnosis.py       the entry points, for a cluster and for a directory
-findings.py        the result: what is wrong, what it means, and the commands that fix it
-facts.py           what is known about a cluster; the checks get nothing else
-checks/            PURE: from facts to findings; its __init__.py has the table of all checks
-gathering.py       asks a cluster for the facts; reading.py does so for groups, and growth.py for
-                   the growth of logs
-directory.py       reads the facts from the files of a node; stored_quorum.py checks those of
-                   controllers, and topic_ids.py each partition.metadata
-metadata_files.py  reports damage to the metadata log and the identity files
-aside.py           finds records that brokers have set aside
-health.py          asks the brokers for hung disks, and for leaders that they can't reach
-partition_files.py reports damaged segments, indexes and checkpoints in the files of a node
-archive.py         asks the brokers for the state of the archive, or checks what their files say
-                   about it
-clocks.py          asks the brokers which machines have a wrong clock
-certificates.py    checks the addresses and certificates of nodes
-group_progress.py  says why a group lags, from several samples; pace.py measures how fast it reads
+A diagnosis has two steps. It first collects `Facts`, from a running cluster or from files. Then the
+checks turn the facts into findings. The doctor only reads. Start in diagnosis.py.
+
+    diagnosis.py        the entry points, for a cluster and for a directory
+    facts.py            what is known about a cluster: the only input of the checks
+    findings.py         the result: what is wrong, why it matters, and the commands that fix it
+    checks/             the checks; its __init__.py has the table of all of them
+
+Facts from a running cluster
+    gathering.py        sends the requests in order, and calls the other files of this group
+    reading.py          the lag and the rebalances of groups
+    growth.py           how fast the partitions grow
+    health.py           hung disks, and leaders that followers can't reach
+    clocks.py           machines with a wrong clock
+    aside.py            records that brokers have set aside (also from files)
+
+Facts from the files of a node
+    directory.py        reads settings and log directories, and calls most other files of this group
+    stored_quorum.py    why the controllers have no leader
+    metadata_files.py   damage to the metadata log and the identity files
+    partition_files.py  damaged segments, indexes and checkpoints
+    topic_ids.py        damaged partition.metadata files
+    archive.py          brokers that disagree about the archive, and an archive that is missing
+    certificates.py     wrong addresses and certificates, and the check that reports them
+
+Watching one group
+    group_progress.py   explains why a group lags, from several samples
+    pace.py             measures how fast a group reads
 """

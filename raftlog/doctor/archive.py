@@ -1,4 +1,4 @@
-"""Finds the state of the archive from the settings of brokers that need not run."""
+"""Checks the archive that the brokers' settings files name. The brokers need not be running."""
 
 from __future__ import annotations
 
@@ -17,10 +17,9 @@ if TYPE_CHECKING:
 
 
 def damages_of_archive(brokers: Sequence[Settings], image: MetadataImage) -> Iterator[Damage]:
-    """Report brokers of one directory that disagree about their archive, and a directory that is
-    missing or empty.
+    """Report brokers that disagree about their archive, and an archive that is missing or empty.
 
-    No bucket is asked.
+    Only an archive in a local directory is looked at. No request is sent to a bucket.
     """
     from raftlog.core.archive.owners import has_claimed, link_key, tokens_of
 
@@ -56,7 +55,7 @@ def damages_of_archive(brokers: Sequence[Settings], image: MetadataImage) -> Ite
 
 
 def _is_missing(path: str) -> bool:
-    """A file that this user may not see is not missing."""
+    """Return True if the file does not exist. A permission error does not prove that."""
     try:
         os.stat(path)
     except OSError as error:

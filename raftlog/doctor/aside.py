@@ -19,22 +19,17 @@ if TYPE_CHECKING:
 
 
 def set_aside_in_cluster(session: Session, brokers: Brokers, facts: Facts) -> list[SetAside]:
-    """Raises ClientError."""
+    """Ask each broker what it has set aside. Raises ClientError."""
     login = () if session.config is None else ("--client-config", str(session.config.absolute()))
     options = ("--bootstrap-server", session.bootstrap_servers, *login)
     found = []
     for node in brokers.node_ids():
         for config in describe_configs(brokers, Resource(BROKER, str(node)), [CONFIG_NAME]):
+            if config.name != CONFIG_NAME:
+                continue
+            host = (facts.brokers or {})[node].host
             try:
-                if config.name == CONFIG_NAME:
-                    found.append(
-                        SetAside(
-                            node,
-                            (facts.brokers or {})[node].host,
-                            AsideReport.parse(config.value or ""),
-                            options,
-                        )
-                    )
+                found.append(SetAside(node, host, AsideReport.parse(config.value or ""), options))
             except ValueError as error:
                 raise ClientError(
                     f"the report of broker {node} on records that it has set aside can't be read: "
@@ -44,7 +39,10 @@ def set_aside_in_cluster(session: Session, brokers: Brokers, facts: Facts) -> li
 
 
 def set_aside_in_directory(place: Path, image: Any, damages: list[Damage]) -> SetAside:
-    """`image` is the metadata in the node's files. Raises OSError, StorageError."""
+    """Return what is set aside in a log directory, and add what can't be read to `damages`.
+
+    `image` is the metadata in the node's files. Raises OSError, StorageError.
+    """
     from raftlog.datadir.set_aside_records import StoredSetAside, paths_in
     from raftlog.datadir.stored import identity_of
 

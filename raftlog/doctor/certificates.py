@@ -1,6 +1,4 @@
-"""The check of certificates and addresses: in the files of a node, and by what its listener
-answered.
-"""
+"""Checks the certificates and addresses of nodes, from their files and from connection errors."""
 
 from __future__ import annotations
 
@@ -19,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def damages_of_addresses(config: Path, settings: Settings) -> Iterator[Damage]:
-    """What is wrong with the addresses of a node on this machine, and with its certificates."""
+    """Report what is wrong with the addresses and certificates of a node on this machine."""
     from raftlog.server.own_certificate import flaws_of
 
     for host in dict.fromkeys(endpoint.host for endpoint in settings.endpoints):
@@ -53,7 +51,7 @@ def _is_foreign(host: str) -> bool:
 
 
 def check_certificates(facts: Facts) -> Iterator[Finding]:
-    """PURE. Nodes that can't be reached because of their certificates or addresses."""
+    """PURE. Report nodes that can't be reached because of their certificates or addresses."""
     for damage in facts.address_damages:
         fixes = (Fix(damage.command),) if damage.command else ()
         yield Finding(

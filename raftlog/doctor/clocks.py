@@ -17,7 +17,7 @@ def clock_reports(
 ) -> dict[int, ClockReport]:
     """Return the reports by broker. Kafka and earlier releases have none. Raises ClientError.
 
-    The time of a broker that no majority has confirmed is added to `facts.clocks`.
+    If no majority has confirmed a broker's time, its clock is added to `facts.clocks`.
     """
     found = {}
     for node in brokers.node_ids():
@@ -27,6 +27,7 @@ def clock_reports(
             continue
         found[node] = report
         if not report.is_confirmed and report.now_ms is not None:
+            # The broker read its clock during the request. Assume the smallest possible difference.
             nearest_ms = min(max(report.now_ms, asked_ms), now_ms())
             clock = Clock(f"broker {node}", report.now_ms - nearest_ms)
             facts.clocks = [*(facts.clocks or ()), clock]

@@ -1,4 +1,4 @@
-"""The two entry points of the doctor: one for a running cluster, and one for the files of a node."""
+"""The doctor's two entry points: one for a running cluster, and one for the files of a node."""
 
 from __future__ import annotations
 
@@ -39,9 +39,15 @@ def diagnose_directory(
 
     The nodes may be running. Nothing is changed.
 
-    `scrub` reads all segments, and not only the first 256 MiB.
-    `ignore` has the names of checks to leave out. Raises ClientError if `path` is not such a
-    directory, or can't be read.
+    Args:
+        path: The directory of a node, a log directory, or the directory of `raftlog up`.
+        ignore: The names of checks to leave out.
+        scrub: Read all segments, and not only the first 256 MiB.
+        progress: Receives the progress while segments are read.
+
+    Raises:
+        InvalidArgument: `ignore` has a name that is not a check.
+        ClientError: `path` is not such a directory, or can't be read.
     """
     from .directory import read_directory  # It imports large parts of the node.
     from .partition_files import add_partition_damage

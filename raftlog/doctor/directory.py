@@ -1,14 +1,15 @@
 """Reads the facts from the files of a node, which may be running. Nothing is changed.
 
-What only a running cluster knows, such as who is in sync, is left out: brokers and replicas count
-as working.
+Only a running cluster knows which brokers are up and which replicas are in sync. So here all
+brokers and replicas count as working.
 """
 
 from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -78,90 +79,106 @@ class NodeFiles(NamedTuple):
     directories: tuple[Path, ...]
 
 
+@dataclass
+class _Collected:
+    """What has been read from the nodes so far."""
+
+    damages: list[Damage] = field(default_factory=list)
+    directories: list[Directory] = field(default_factory=list)
+    controllers: list[StoredController] = field(default_factory=list)
+    # The newest metadata of each node, with the node's settings.
+    metadata: list[tuple[StoredMetadata, Settings]] = field(default_factory=list)
+
+
 def read_directory(path: Path) -> Facts:
-    """Read the facts about the node in a directory, or about all nodes of a machine or of
-    `raftlog up`.
+    """Read the facts about one node, or about all nodes of a machine or of `raftlog up`.
 
     Raises ClientError.
     """
     facts = Facts()
+    found = _Collected()
     try:
         if (path / RESTORE_FOLDER).exists():
-            meaning = (
-                "The cluster does not start. Unless `raftlog restore` is still running, "
-                "repeat that command."
-            )
-            return Facts(
-                damages=[
-                    Damage(f"the restore into {path} has not finished", meaning, path=str(path))
-                ]
-            )
+            return Facts(damages=[_unfinished_restore(path)])
         nodes = nodes_in(path)
         facts.is_raftlog = any(is_of_raftlog(place) for node in nodes for place in node.directories)
-        damages: list[Damage] = []
-        directories = []
-        metadata = []
-        controllers = []
         for node in nodes:
-            settings = settings_of(node, facts, damages)
-            if not _has_wrong_paths(node):  # Otherwise no disk is to blame.
-                damages += conflicts(
-                    node,
-                    settings
-                    if node.config is not None
-                    and settings.log_dirs == tuple(map(str, node.directories))
-                    else None,
-                )
-            stored = [(place, read_metadata(place)) for place in node.directories if place.is_dir()]
-            newest = max(
-                (found for _, found in stored),
-                key=lambda found: found.image.offset,
-                default=StoredMetadata(),
-            )
-            metadata.append((newest, settings))
-            facts.stored_archive_url = facts.stored_archive_url or settings.archive_url
-            controllers += controller_of(node, settings, stored)
-            for place, _ in stored:
-                files = partitions_in(place)
-                directories.append(directory_of(place, files, settings, newest))
-                damages += [
-                    *damages_in(place, files),
-                    *damaged_topic_ids(place, files, newest.image),
-                ]
-                facts.set_aside = [
-                    *(facts.set_aside or ()),
-                    set_aside_in_directory(place, newest.image, damages),
-                ]
-        unfit = why_not_all_start(path) if (path / CONFIG_FILE).exists() else []
-        damages += [
-            Damage(text, "Not all brokers of this machine can start.", path=str(path))
-            for text in unfit
-        ]
-        unknown = load(UNKNOWN_NODE)
-        latest = max(metadata, key=lambda found: found[0].image.offset)
-        damages += damages_of_archive(
-            [settings for _, settings in metadata if settings.is_broker and settings != unknown],
-            latest[0].image,
-        )
+            _read_node(node, facts, found)
+
+        newest, newest_settings = max(found.metadata, key=lambda each: each[0].image.offset)
+        found.damages += _damages_of_brokers(path, found, newest)
         of_controllers = [
             damage
-            for controller in controllers
+            for controller in found.controllers
             for damage in damages_of_controller(path, controller)
         ]
-        damages[:0] = [*mixed_clusters(nodes), *quorum_damages(path, controllers), *of_controllers]
+        facts.damages = [
+            *mixed_clusters(nodes),
+            *quorum_damages(path, found.controllers),
+            *of_controllers,
+            *found.damages,
+        ]
     except OSError as error:
         raise file_error(error.filename or path, error) from None
     except StorageError as error:
         raise ClientError(str(error)) from None
-    facts.damages = damages
-    facts.directories = directories
-    add_metadata(facts, *latest)
+    facts.directories = found.directories
+    add_metadata(facts, newest, newest_settings)
     return facts
 
 
+def _unfinished_restore(path: Path) -> Damage:
+    meaning = (
+        "The cluster does not start. Unless `raftlog restore` is still running, "
+        "repeat that command."
+    )
+    return Damage(f"the restore into {path} has not finished", meaning, path=str(path))
+
+
+def _read_node(node: NodeFiles, facts: Facts, found: _Collected) -> None:
+    """Read the settings, the metadata and the log directories of one node."""
+    settings = settings_of(node, facts, found.damages)
+    # With wrongly written paths, the directories seem to be missing although no disk has failed.
+    if not _has_wrong_paths(node):
+        paths = tuple(map(str, node.directories))
+        settings_apply = node.config is not None and settings.log_dirs == paths
+        found.damages += conflicts(node, settings if settings_apply else None)
+
+    stored = [(place, read_metadata(place)) for place in node.directories if place.is_dir()]
+    newest = max(
+        (metadata for _, metadata in stored),
+        key=lambda metadata: metadata.image.offset,
+        default=StoredMetadata(),
+    )
+    found.metadata.append((newest, settings))
+    facts.stored_archive_url = facts.stored_archive_url or settings.archive_url
+    found.controllers += controller_of(node, settings, stored)
+
+    for place, _ in stored:
+        files = partitions_in(place)
+        found.directories.append(directory_of(place, files, settings, newest))
+        found.damages += damages_in(place, files)
+        found.damages += damaged_topic_ids(place, files, newest.image)
+        set_aside = set_aside_in_directory(place, newest.image, found.damages)
+        facts.set_aside = [*(facts.set_aside or ()), set_aside]
+
+
+def _damages_of_brokers(path: Path, found: _Collected, newest: StoredMetadata) -> Iterator[Damage]:
+    """Report brokers that can't start together on one machine, and problems of their archive."""
+    if (path / CONFIG_FILE).exists():
+        for text in why_not_all_start(path):
+            yield Damage(text, "Not all brokers of this machine can start.", path=str(path))
+    unknown = load(UNKNOWN_NODE)
+    brokers = [
+        settings for _, settings in found.metadata if settings.is_broker and settings != unknown
+    ]
+    yield from damages_of_archive(brokers, newest.image)
+
+
 def nodes_in(path: Path) -> list[NodeFiles]:
-    """The nodes whose files are in a directory: of `raftlog up`, of one node or machine, or only
-    its data.
+    """Return the nodes whose files are in a directory.
+
+    That is the directory of `raftlog up`, of one node or of one machine, or a log directory.
 
     Raises ClientError, OSError.
     """
@@ -186,12 +203,11 @@ def nodes_in(path: Path) -> list[NodeFiles]:
 
 
 def _log_directories(config: Path) -> tuple[Path, ...]:
-    """The directories that the settings name, or the usual one if the node was moved."""
+    """Return the directories that the settings name, or the default one if the node was moved."""
     named = log_directories(read_properties(config))
     usual = config.parent / DATA_DIRECTORY
-    return (
-        tuple(named) if any(place.exists() for place in named) or not usual.exists() else (usual,)
-    )
+    was_moved = not any(place.exists() for place in named) and usual.exists()
+    return (usual,) if was_moved else tuple(named)
 
 
 def _has_wrong_paths(node: NodeFiles) -> bool:
@@ -199,7 +215,7 @@ def _has_wrong_paths(node: NodeFiles) -> bool:
 
 
 def settings_of(node: NodeFiles, facts: Facts, damages: list[Damage]) -> Settings:
-    """The settings of a node, or the defaults if it has none that raftlog accepts."""
+    """Return the settings of a node, or the defaults if it has none that raftlog accepts."""
     if node.config is not None:
         try:
             settings = load(read_text(node.config))
@@ -226,30 +242,29 @@ def settings_of(node: NodeFiles, facts: Facts, damages: list[Damage]) -> Setting
 def controller_of(
     node: NodeFiles, settings: Settings, stored: Sequence[tuple[Path, StoredMetadata]]
 ) -> list[StoredController]:
-    """The node, if it is a controller or may be one."""
+    """Return a list with the node if it is a controller or may be one, or else an empty list."""
     is_known = settings != load(UNKNOWN_NODE)
     if is_known and not settings.is_controller:
         return []
     if is_known and settings.metadata_log_dir:
-        stored = [(place := Path(settings.metadata_log_dir), read_metadata(place))]
-    place, metadata = max(
-        stored,
-        key=lambda found: found[1].image.offset,
-        default=(Path(settings.metadata_directory), StoredMetadata()),
+        place = Path(settings.metadata_log_dir)
+        stored = [(place, read_metadata(place))]
+    if not is_known and not stored:
+        return []
+
+    by_place = dict(stored)
+    place = max(
+        by_place,
+        key=lambda each: by_place[each].image.offset,
+        default=Path(settings.metadata_directory),
     )
-    return (
-        [
-            StoredController(
-                _owner_of(place, settings), place, metadata, settings if is_known else None
-            )
-        ]
-        if is_known or stored
-        else []
-    )
+    metadata = by_place.get(place, StoredMetadata())
+    known_settings = settings if is_known else None
+    return [StoredController(_owner_of(place, settings), place, metadata, known_settings)]
 
 
 def mixed_clusters(nodes: Sequence[NodeFiles]) -> Iterator[Damage]:
-    """Nodes of one directory that belong to different clusters."""
+    """Report nodes of one directory that belong to different clusters."""
     clusters: dict[str, list[int]] = {}
     for place in (place for node in nodes for place in node.directories[:1]):
         with contextlib.suppress(ValueError):
@@ -331,14 +346,14 @@ def topic_settings(settings: Settings, own: Mapping[str, str]) -> dict[str, Sett
 
 
 def conflicts(node: NodeFiles, settings: Settings | None) -> Iterator[Damage]:
-    """Log directories that are missing, or belong to other nodes or clusters."""
+    """Report log directories that are missing, or belong to other nodes or clusters."""
     expected = None if node.config is None else read_properties(node.config).get("node.id")
-    clusters = set()
     node_id = int(expected) if expected is not None and expected.isdecimal() else None
     damaged = [
         damage for place in node.directories for damage in damaged_identity_files(place, node_id)
     ]
     yield from map(repairable, damaged)
+    # The node repairs the meta.properties of these directories, so they need no other report.
     rebuilt = {
         Path(damage.path).parent for damage in damaged if Path(damage.path).name == META_PROPERTIES
     }
@@ -349,48 +364,53 @@ def conflicts(node: NodeFiles, settings: Settings | None) -> Iterator[Damage]:
     ]
     for loss in lost:
         yield Damage(loss.text, loss.remedy, loss.command, loss.when, loss.path)
-    if (
-        node.config is not None
-        and node.directories
-        and not rebuilt
-        and not any((place / META_PROPERTIES).exists() for place in node.directories)
-    ):
-        first = node.directories[0]
-        command = shell_command(
-            "raftlog",
-            "disk",
-            "accept",
-            *node.directories,
-            "--cluster-id",
-            remembered_cluster_id(node.config) or "CLUSTER_ID",
-        )
-        text = f"the log directory {first} is {'empty' if first.is_dir() else 'missing'}"
-        when = "only if the records are lost: the node copies them from other brokers"
-        if settings is not None and [voter.node_id for voter in settings.voters] == [
-            settings.node_id
-        ]:
-            when = (
-                "only if the disk is lost: this is the only controller, "
-                "so the cluster starts without topics, and other brokers set theirs aside"
-            )
-        if first.is_dir() and is_log_directory(first):
-            text = f"{first / META_PROPERTIES} is missing, but the directory has logs"
-            yield Damage(text, WITHOUT_IDENTITY, path=str(first))
+
+    if node.config is not None and node.directories and not rebuilt:
+        has_identity = any((place / META_PROPERTIES).exists() for place in node.directories)
+        if not has_identity:
+            yield _without_any_identity(node.config, node.directories, settings)
             return
-        others = "".join(f" The same holds for {place}." for place in node.directories[1:])
-        yield Damage(
-            text,
-            f"The node does not start without it. Mount its disk.{others}",
-            command,
-            when,
-            str(first),
+    places = [place for place in node.directories if place not in rebuilt]
+    yield from _wrong_identities(node, places, expected, reported={loss.path for loss in lost})
+
+
+def _without_any_identity(
+    config: Path, directories: Sequence[Path], settings: Settings | None
+) -> Damage:
+    """Describe a node that has no meta.properties in any log directory."""
+    first, *others = directories
+    cluster_id = remembered_cluster_id(config) or "CLUSTER_ID"
+    if first.is_dir() and is_log_directory(first):
+        text = f"{first / META_PROPERTIES} is missing, but the directory has logs"
+        return Damage(text, WITHOUT_IDENTITY, path=str(first))
+
+    when = "only if the records are lost: the node copies them from other brokers"
+    if settings is not None and [voter.node_id for voter in settings.voters] == [settings.node_id]:
+        when = (
+            "only if the disk is lost: this is the only controller, "
+            "so the cluster starts without topics, and other brokers set theirs aside"
         )
-        return
-    for place in node.directories:
-        if place in rebuilt:
-            continue
+    same = "".join(f" The same holds for {place}." for place in others)
+    return Damage(
+        f"the log directory {first} is {'empty' if first.is_dir() else 'missing'}",
+        f"The node does not start without it. Mount its disk.{same}",
+        shell_command("raftlog", "disk", "accept", *directories, "--cluster-id", cluster_id),
+        when,
+        str(first),
+    )
+
+
+def _wrong_identities(
+    node: NodeFiles, places: Sequence[Path], expected: str | None, *, reported: Container[str]
+) -> Iterator[Damage]:
+    """Compare the meta.properties of `places` with each other, and with the `expected` node id.
+
+    A missing directory is reported, unless its path is in `reported`.
+    """
+    clusters = set()
+    for place in places:
         if not place.is_dir():
-            if all(loss.path != str(place) for loss in lost):
+            if str(place) not in reported:
                 yield Damage(
                     f"the log directory {place} is missing",
                     "A disk may not be mounted.",
@@ -423,7 +443,7 @@ def conflicts(node: NodeFiles, settings: Settings | None) -> Iterator[Damage]:
 def directory_of(
     place: Path, files: Iterable[PartitionFiles], settings: Settings, metadata: StoredMetadata
 ) -> Directory:
-    """The space on the disk of a log directory, and how fast its partitions grow."""
+    """Return the space on the disk of a log directory, and how fast its partitions grow."""
     usual = topic_settings(settings, {})
     growth = []
     for each in files:
@@ -454,9 +474,9 @@ def _owner_of(place: Path, settings: Settings) -> int:
 def growth_of(
     files: PartitionFiles, config: Mapping[str, Setting], *, now_s: float
 ) -> list[Growth]:
-    """PURE.
+    """PURE. Estimate the growth of a partition from the modification times of its segments.
 
-    The growth of a partition: a segment was written between the last change of the one before and
+    Each segment counts as written evenly between the modification time of the previous segment and
     its own.
     """
     written = dict.fromkeys((window_s for window_s, _ in HORIZONS_S), 0.0)
@@ -467,12 +487,12 @@ def growth_of(
         for window_s in written:
             since_s = max(began_s, now_s - window_s)
             if segment.modified_s > since_s:
-                written[window_s] += (
-                    segment.size_bytes
-                    * (segment.modified_s - since_s)
-                    / (segment.modified_s - began_s)
-                )
+                in_window_s = segment.modified_s - since_s
+                duration_s = segment.modified_s - began_s
+                written[window_s] += segment.size_bytes * in_window_s / duration_s
         began_s = segment.modified_s
+
+    # The growth ends when retention begins to delete, by time or by size.
     kept_ms, kept_bytes = kept_on_disk(config)
     by_time = (
         max(0.0, files.segments[0].modified_s + kept_ms / 1000 - now_s)
@@ -492,11 +512,10 @@ def growth_of(
 
 
 def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]:
-    """Report files that belong to another user, are damaged at the end, or belong to partitions
-    that the node no longer has.
-    """
-    owner = (found := place.stat()).st_uid
-    group = found.st_gid
+    """Report partitions that belong to another user, have a damaged end, or are stray."""
+    status = place.stat()
+    owner = status.st_uid
+    group = status.st_gid
     # A mount point, such as a volume in Kubernetes, can belong to root and be writable for the
     # node's group.
     if owner == 0:

@@ -1,6 +1,6 @@
 """What is known about a cluster.
 
-The checks get nothing else, so they can be tried with values of any kind.
+The checks get no other input, so they can be tested without a cluster.
 
 A part that could not be found out is None. Times are in ms, by the clock of this machine unless
 they say otherwise.
@@ -27,7 +27,7 @@ RAFTLOG_ONLY: Final = "metrics.listener"  # A setting that Apache Kafka does not
 
 
 class Broker(NamedTuple):
-    """A registered broker. `silence` says why it did not answer this machine, None if it did."""
+    """A registered broker. `silence` is why it did not answer this machine, or None if it did."""
 
     node_id: int
     host: str
@@ -44,7 +44,7 @@ class Broker(NamedTuple):
 class Partition(NamedTuple):
     """One partition.
 
-    `offline` are the replicas that can't work, `adding` those that a move has not filled yet.
+    `offline` are the offline replicas. `adding` are those that a reassignment is still adding.
     """
 
     name: TopicPartition
@@ -54,7 +54,7 @@ class Partition(NamedTuple):
     offline: tuple[int, ...] = ()
     adding: tuple[int, ...] = ()
     epoch: int = -1
-    elr: tuple[int, ...] = ()  # Known only if there is no leader.
+    elr: tuple[int, ...] = ()  # The eligible leader replicas. Known only if there is no leader.
 
     @property
     def missing(self) -> tuple[int, ...]:
@@ -75,7 +75,8 @@ class Setting(NamedTuple):
 class Voter(NamedTuple):
     """A controller, as the active one sees it.
 
-    None if it has not heard of it since it was elected.
+    `silent_ms` is the time since its last fetch, and `behind_ms` since it last was caught up. Each
+    is None if that has not happened since the active controller was elected.
     """
 
     node_id: int
@@ -91,8 +92,9 @@ class Quorum(NamedTuple):
 
 
 class Growth(NamedTuple):
-    """How fast some files grow, on average over `window_s`, and for how long they will: then
-    retention deletes as much as is written.
+    """How fast some files grow, on average over the last `window_s` seconds.
+
+    The growth ends after `ends_s` seconds, when retention deletes as much as is written.
     """
 
     window_s: float
@@ -118,9 +120,11 @@ class Directory(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """What a group with members has read of one partition. The last two are the first offsets of
-    records younger than FAR_BEHIND_MS, and younger than the part of the retention after which
-    records are in danger. None: not known, or nothing is deleted.
+    """How far a group with members has read one partition.
+
+    `recent` is the first offset that is younger than FAR_BEHIND_MS. `safe` is the first offset that
+    is younger than DANGER_SHARE of the retention. Each is None if it is not known, and `safe` also
+    if nothing is deleted.
 
     For a share group, `committed` is the first record that it has not finished, and `finished`
     counts those after it that it has.
@@ -190,7 +194,7 @@ class SetAside(NamedTuple):
 
 @dataclass(kw_only=True, slots=True)
 class Facts:
-    """All that is known. `asked` are the hosts by which this machine found the cluster."""
+    """Everything that is known. `asked` has the addresses of the bootstrap servers."""
 
     is_raftlog: bool = True
     asked: Sequence[str] = ()
@@ -219,7 +223,7 @@ class Facts:
     # These brokers could not confirm the archive just now.
     failed_stores: Mapping[int, Answer] | None = None
     stored_archive_url: str = ""  # From the files of a node.
-    # Those that apply to the registry's topic. Empty if it is missing, or the cluster has no ACLs.
+    # The ACLs that apply to the registry's topic. Empty if it is missing, or ACLs are not used.
     schema_acls: Sequence[Acl] | None = None
     address_damages: Sequence[Damage] = ()  # Faults in the addresses and certificates of nodes.
     unknown: dict[str, str] = field(default_factory=dict)  # Why a part is None.
@@ -229,14 +233,14 @@ class Facts:
         return {node for node, broker in (self.brokers or {}).items() if not broker.is_fenced}
 
     def machine_of(self, node: int) -> str | int:
-        """The name of a broker's machine.
+        """Return the name of a broker's machine.
 
-        A broker that names none counts as a machine of its own: this is its id.
+        A broker that names no machine counts as a machine of its own. Then this returns its id.
         """
         return self.machines.get(node, node)
 
     def machine_count(self, nodes: Iterable[int]) -> int:
-        """The number of machines of these brokers.
+        """Return the number of machines on which these brokers run.
 
         A partition can have that many replicas on them.
         """

@@ -1,4 +1,4 @@
-"""What is wrong, in sentences for people and fields for programs."""
+"""The result of a diagnosis, and helpers that write its sentences."""
 
 from __future__ import annotations
 
@@ -93,8 +93,13 @@ def listed(names: Iterable[object], noun: str = "") -> str:
     found = list(map(str, names))
     if len(found) > NAMED_MAX + 1:
         found = [*found[:NAMED_MAX], f"{len(found) - NAMED_MAX:,} more"]
-    text = " and ".join(filter(None, (", ".join(found[:-1]), found[-1]))) if found else ""
-    return f"{noun}{'s' if len(found) > 1 else ''} {text}" if noun else text
+    text = ""
+    if found:
+        *others, last = found
+        text = " and ".join(filter(None, (", ".join(others), last)))
+    if not noun:
+        return text
+    return f"{noun}s {text}" if len(found) > 1 else f"{noun} {text}"
 
 
 def some(names: Sequence[object], noun: str) -> str:

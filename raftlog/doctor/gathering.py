@@ -1,6 +1,10 @@
 """Asks a cluster for what the checks need, with few requests.
 
-One that fails costs only the checks that need it.
+A diagnosis must work on a broken cluster, so the steps are:
+
+1. Probe the brokers. Later requests skip those that do not answer, and do not wait for them again.
+2. Ask for each part of the facts, in the order of PARTS. If a request fails, the error is recorded,
+   and only the checks that need this part are skipped.
 """
 
 from __future__ import annotations
@@ -73,12 +77,11 @@ from .growth import growth_of_replicas, largest_topic
 from .health import health_reports
 from .reading import active_groups, readings_of, rebalances_of
 
-# The share of the time-out to wait for a broker that hangs. It is then left out, so that it costs
-# this only once.
+# The share of the timeout to wait for a broker that hangs. Later requests skip that broker.
 PROBE_SHARE: Final = 0.4
 PROBES_MAX: Final = 32
 CONTROLLER_SHARE: Final = 0.6  # The same for the active controller. Longer than an election.
-RETRY_S: Final = 0.5  # What has no leader now is a finding, and not worth a longer wait.
+RETRY_S: Final = 0.5  # Short, because a missing leader is a finding, and no reason to wait.
 TOPICS_PER_REQUEST_MAX: Final = 1000
 # After this time, the active controller has heard of all voters that work.
 NEW_LEADER_S: Final = 1.0
@@ -119,7 +122,7 @@ class Look(NamedTuple):
 def gather(session: Session) -> Facts:
     """Ask a cluster for all facts.
 
-    Raises Unreachable, and ClientError if it does not even tell its brokers.
+    Raises Unreachable, and ClientError if the cluster does not even return its metadata.
     """
     servers = [(server.host, server.port) for server in session.servers]
     silences = probe(session, servers) if len(servers) > 1 else {}
@@ -150,11 +153,15 @@ def gather(session: Session) -> Facts:
 
 
 def address_of(host: str) -> str:
-    """The address of a host, because a name may mean this machine. The name if it is unknown."""
+    """Return the IP address of a host, or its name if that can't be resolved.
+
+    The checks need the address, because a name may resolve to a loopback address.
+    """
     try:
-        return str(socket.getaddrinfo(host, None)[0][4][0])
+        *_, socket_address = socket.getaddrinfo(host, None)[0]
     except OSError:
         return host
+    return str(socket_address[0])
 
 
 def probe(
@@ -182,8 +189,9 @@ def probe(
 def brokers_of(
     look: Look, silences: Mapping[tuple[str, int], ClientError | None]
 ) -> dict[int, Broker]:
-    """All registered brokers. Clusters that do not tell those that are down have only the others.
-    `silences` are those of servers that were already probed.
+    """Return all registered brokers, and probe those that are not in `silences` yet.
+
+    Some clusters do not list brokers that are down. Then the result has only the running ones.
     """
     try:
         found = [
@@ -250,10 +258,11 @@ def partitions_of(look: Look) -> list[Partition]:
         for item in topic.partitions
     )
     found = with_eligible(look, found)
-    if (
-        all(len(partition.isr) == len(partition.replicas) for partition in found)
-        or (look.facts.quorum or NO_QUORUM).leader < 0
-    ):
+
+    # A reassignment can explain a replica that is not in sync. Only a controller can list them.
+    is_all_in_sync = all(len(partition.isr) == len(partition.replicas) for partition in found)
+    has_controller = (look.facts.quorum or NO_QUORUM).leader >= 0
+    if is_all_in_sync or not has_controller:
         return found
     try:
         moves = list_ongoing(look.brokers)
@@ -268,9 +277,9 @@ def partitions_of(look: Look) -> list[Partition]:
 
 
 def quorum_of(look: Look) -> Quorum:
-    """The state of the metadata quorum, and the clock of its leader.
+    """Return the state of the metadata quorum, and add its leader's clock to the facts.
 
-    Looks again if a voter seems to be missing: the leader may be new.
+    Asks again if a voter seems to be missing, because the leader may have just been elected.
     """
     quorum = _ask_quorum(look)
     if any(voter.silent_ms is None or voter.silent_ms > SILENT_MS_MAX for voter in quorum.voters):
@@ -292,7 +301,8 @@ def _ask_quorum(look: Look) -> Quorum:
         if problem.code in NO_CONTROLLER_CODES:
             return NO_QUORUM
         raise
-    except Unreachable:  # Brokers answer other requests: this one waits for a controller.
+    except Unreachable:
+        # The brokers answer other requests, so this one was waiting for a controller.
         return NO_QUORUM
     quorum, ahead_ms = read_quorum(answer, asked_ms=asked_ms, answered_ms=now_ms())
     if ahead_ms is not None:
@@ -301,13 +311,10 @@ def _ask_quorum(look: Look) -> Quorum:
 
 
 def read_quorum(answer: Any, *, asked_ms: int, answered_ms: int) -> tuple[Quorum, int | None]:
-    """PURE.
+    """PURE. Return the quorum, and how far its leader's clock is ahead of this machine's.
 
-    Return what DescribeQuorum says, and how far the leader's clock is ahead of this machine's, by
-    which the other times are given.
-
-    The clock is known because the leader's own entry has its present time. Before Kafka 3.3, there
-    are no times.
+    In a DescribeQuorum response, the leader's own entry has its current time. The other times are
+    measured against that. Before Kafka 3.3 the response has no times, and the difference is None.
     """
     leader_ms: int = next(
         (
@@ -318,9 +325,8 @@ def read_quorum(answer: Any, *, asked_ms: int, answered_ms: int) -> tuple[Quorum
         -1,
     )
     if leader_ms < 0:
-        return Quorum(
-            answer.leader_id, tuple(Voter(voter.replica_id) for voter in answer.current_voters)
-        ), None
+        without_times = tuple(Voter(voter.replica_id) for voter in answer.current_voters)
+        return Quorum(answer.leader_id, without_times), None
 
     def ago(timestamp_ms: int) -> int | None:
         return max(0, leader_ms - timestamp_ms) if timestamp_ms >= 0 else None
@@ -331,12 +337,13 @@ def read_quorum(answer: Any, *, asked_ms: int, answered_ms: int) -> tuple[Quorum
         )
         for voter in answer.current_voters
     )
-    return Quorum(answer.leader_id, tuple(voters)), max(0, leader_ms - answered_ms) or min(
-        0, leader_ms - asked_ms
-    )
+    # The leader read its clock during the request. Assume the smallest possible difference.
+    ahead_ms = max(0, leader_ms - answered_ms) or min(0, leader_ms - asked_ms)
+    return Quorum(answer.leader_id, tuple(voters)), ahead_ms
 
 
 def broker_settings_of(look: Look) -> dict[int, dict[str, Setting]]:
+    """Return the settings of the answering brokers. Also sets `is_raftlog` and `machines`."""
     names = (*SHARED_SETTINGS, THROTTLE, MACHINE_SETTING, RAFTLOG_ONLY)
     found = {
         node: settings_of(describe_configs(look.brokers, Resource(BROKER, str(node)), names))
@@ -356,7 +363,7 @@ def broker_settings_of(look: Look) -> dict[int, dict[str, Setting]]:
 
 
 def topic_settings_of(look: Look) -> dict[str, dict[str, Setting]]:
-    """The settings of all topics, without those that this user may not see.
+    """Return the settings of all topics that this user may see.
 
     Raises ClientError if it may not see any.
     """
@@ -367,9 +374,8 @@ def topic_settings_of(look: Look) -> dict[str, dict[str, Setting]]:
         resources = [
             Resource(TOPIC, name) for name in names[first : first + TOPICS_PER_REQUEST_MAX]
         ]
-        for resource, configs in describe_several(
-            look.brokers, resources, TOPIC_SETTINGS, with_synonyms=False
-        ).items():
+        described = describe_several(look.brokers, resources, TOPIC_SETTINGS, with_synonyms=False)
+        for resource, configs in described.items():
             if isinstance(configs, ClientError):
                 problem = configs
             else:
@@ -389,9 +395,7 @@ def settings_of(configs: Iterable[Any]) -> dict[str, Setting]:
 
 
 def log_directories_of(look: Look) -> list[Directory]:
-    """The log directories of all brokers that answer, with the growth of the largest partitions in
-    them.
-    """
+    """Return the log directories of the answering brokers, with the growth of their partitions."""
     rows = [
         row for node in look.brokers.node_ids() for row in directories_of(look.brokers, node, None)
     ]
@@ -416,7 +420,7 @@ def log_directories_of(look: Look) -> list[Directory]:
 
 
 def transactions_of(look: Look) -> list[OpenTransaction]:
-    """Transactions that are open for long, and those that hang."""
+    """Return the transactions that have been open for a long time, and the hanging ones."""
     topics = {topic.name: topic for topic in look.metadata.topics}
     if TRANSACTION_STATE_TOPIC not in topics:
         return []
@@ -426,16 +430,15 @@ def transactions_of(look: Look) -> list[OpenTransaction]:
         ongoing = list_transactions(brokers, states=["Ongoing"], duration_ms=OPEN_MS_MAX)
     except Refused:
         raise
-    except ClientError:  # Before Kafka 3.8, brokers can't choose by duration.
+    except ClientError:  # Before Kafka 3.8, brokers can't filter by duration.
         ongoing = list_transactions(brokers, states=["Ongoing"])
     for listed in ongoing[:DESCRIBED_MAX]:
         with contextlib.suppress(Refused):  # It has ended.
             started_ms = describe_transaction(brokers, listed.transactional_id).started_ms
-            found.append(
-                OpenTransaction(
-                    listed.transactional_id, 0 if started_ms is None else now_ms() - started_ms
-                )
-            )
+            age_ms = 0 if started_ms is None else now_ms() - started_ms
+            found.append(OpenTransaction(listed.transactional_id, age_ms))
+
+    # A hanging transaction is open in a partition, but no coordinator knows it.
     partitions = [
         partition.name
         for partition in look.facts.partitions or ()
@@ -504,6 +507,6 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
 
 
 def groups_of(look: Look) -> Sequence[str]:
-    """The groups that have members."""
+    """Return the groups that have members."""
     has_groups = any(topic.name == GROUP_METADATA_TOPIC for topic in look.metadata.topics)
     return active_groups(look.brokers) if has_groups else ()

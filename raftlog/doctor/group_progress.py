@@ -1,4 +1,4 @@
-"""Why a group lags, from several samples of it."""
+"""Explains why a group lags, from several samples of its description."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ REBALANCING: Final = frozenset(
     {"preparing rebalance", "completing rebalance", "assigning", "reconciling"}
 )
 NAMES_SHOWN_MAX: Final = 5
-RESTARTS_MIN: Final = 2  # One may be a new version of the program.
+RESTARTS_MIN: Final = 2  # A single restart may be a deployment.
 RESTARTS_KEPT_MAX: Final = 100
 SKEWED_SHARE: Final = 0.8
 SKEWED_LAG_MIN: Final = 1000
@@ -58,9 +58,7 @@ class GroupProgress:
 
 
 class Still(NamedTuple):
-    """For how long a group has committed nothing in a partition, and how many of its members were
-    replaced in that time.
-    """
+    """How long a group has committed nothing in a partition, and its restarts in that time."""
 
     seconds: float
     restarts: int
@@ -69,7 +67,7 @@ class Still(NamedTuple):
 def stable_ends(
     brokers: Brokers, partitions: Sequence[TopicPartition]
 ) -> dict[TopicPartition, int]:
-    """Return the ends of partitions before their first open transaction. Raises ClientError."""
+    """Return the last stable offset of each partition. Raises ClientError."""
     return known_offsets(brokers, partitions, LATEST, is_committed=True)
 
 
@@ -103,31 +101,33 @@ class GroupWatch:
         stuck.
         """
         now_s = self._clock()
-        since = {
-            TopicPartition(each.topic, each.partition): each.committed for each in group.partitions
-        }
-        self._since = {
-            key: self._since[key]
-            if key in self._since and self._since[key][0] == committed
-            else (committed, now_s)
-            for key, committed in since.items()
-        }
+        self._note_commits(group, now_s)
         pace = self._pace.sample(group.partitions)
         self._count_restarts(group, now_s)
         still = {
             key: Still(now_s - since_s, sum(at_s > since_s for at_s in self._restarts_s))
             for key, (_, since_s) in self._since.items()
         }
-        is_certain = now_s - self._started_s >= STUCK_S
-        found = (
-            reasons(group, pace if is_certain else Pace(), still, ends_of) if group.lag_max else ()
-        )
+        if not group.lag_max:
+            return GroupProgress(group, pace, ())
+        is_pace_reliable = now_s - self._started_s >= STUCK_S
+        found = reasons(group, pace if is_pace_reliable else Pace(), still, ends_of)
         return GroupProgress(group, pace, tuple(found))
 
-    def _count_restarts(self, group: GroupDescription, now_s: float) -> None:
-        """A program that starts again is a new member.
+    def _note_commits(self, group: GroupDescription, now_s: float) -> None:
+        """Record since when each partition has had its current committed offset."""
+        since = {}
+        for row in group.partitions:
+            key = TopicPartition(row.topic, row.partition)
+            committed, since_s = self._since.get(key, (row.committed, now_s))
+            since[key] = (row.committed, since_s if committed == row.committed else now_s)
+        self._since = since
 
-        The old one may leave later, when its session ends.
+    def _count_restarts(self, group: GroupDescription, now_s: float) -> None:
+        """Count a restart for each new member that replaces one that has left.
+
+        A restarted program joins as a new member. The old member may leave only later, when its
+        session times out.
         """
         members = frozenset(member.member_id for member in group.members)
         before = members if self._members is None else self._members
@@ -150,7 +150,7 @@ def reasons(
     }
     times = max((still[key].restarts for key in behind), default=0)
     if times >= RESTARTS_MIN:
-        # In the others, it has committed since then.
+        # In the other partitions, the group has committed after one of these restarts.
         failing = [key for key in behind if still[key].restarts == times]
         clients = {member.client_id for member in group.members}
         for_s = max(still[key].seconds for key in failing)
@@ -173,6 +173,7 @@ def reasons(
             "If it continues, a member crashes again and again.",
         )
         return
+
     ownerless = [key for key, row in behind.items() if not row.members]
     if ownerless:
         yield LagReason(
@@ -187,15 +188,22 @@ def reasons(
     moving = {
         key: row.lag_max or 0 for key, row in behind.items() if key not in stuck and row.members
     }
+    # If most of the lag is in partitions that are stuck or have no member, speed is not the cause.
+    if 2 * sum(moving.values()) >= sum(row.lag_max or 0 for row in behind.values()):
+        yield from _too_slow(group, pace, moving)
+
+
+def _too_slow(
+    group: GroupDescription, pace: Pace, moving: Mapping[TopicPartition, int]
+) -> Iterator[LagReason]:
+    """Yield why a group that reads does not catch up. `moving` has the lag of those partitions."""
     read = pace.read_per_s
     written = pace.written_per_s
-    is_minor = 2 * sum(moving.values()) < sum(row.lag_max or 0 for row in behind.values())
-    if is_minor or read is None or written is None or pace.catch_up_s is not None:
+    if read is None or written is None or pace.catch_up_s is not None:
         return
     most = max(moving, key=moving.__getitem__)
-    if len(group.partitions) > 1 and moving[most] >= max(
-        SKEWED_LAG_MIN, SKEWED_SHARE * sum(moving.values())
-    ):
+    is_skewed = moving[most] >= max(SKEWED_LAG_MIN, SKEWED_SHARE * sum(moving.values()))
+    if len(group.partitions) > 1 and is_skewed:
         yield LagReason(
             f"Most of the lag is in {most}.",
             "Records with the same key are in one partition, and only one member reads it.",
@@ -222,7 +230,7 @@ def standing_still(
 ) -> Iterator[LagReason]:
     """Yield one reason for each member that commits nothing.
 
-    `ends` are the ends before the first open transaction.
+    `ends` has the last stable offsets.
     """
     by_client: dict[tuple[str, bool], list[TopicPartition]] = {}
     for key, row in stuck.items():

@@ -1,6 +1,6 @@
-"""How fast partitions grow.
+"""Estimates how fast partitions grow.
 
-The times of their records show it, so the disk is measured only once.
+The estimate comes from the timestamps of their records, so their size is measured only once.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from .facts import Facts, Growth, Setting
 
 SIZE_BYTES_MIN: Final = 1 << 20  # Smaller partitions do not fill a disk.
 PARTITIONS_MAX: Final = 200  # Only this many of the largest partitions of a directory are measured.
-OLDEST: Final = 0  # The time of the first record, which the offset EARLIEST does not have.
+OLDEST: Final = 0  # Finds the first record with its timestamp. EARLIEST returns no timestamp.
 
 
 def growth_of_replicas(
     brokers: Brokers, directories: Sequence[LogDirectory], facts: Facts, *, now_ms: int
 ) -> dict[tuple[int, str, int], tuple[Growth, ...]]:
-    """The growth of the largest replicas by (broker, topic, partition), once for each period.
+    """Return the growth of the largest replicas in each window, by (broker, topic, partition).
 
     Raises ClientError.
     """
@@ -45,13 +45,15 @@ def growth_of_replicas(
             for item in largest
             if item.size_bytes >= SIZE_BYTES_MIN
         }
-    trimmed = _trimmed(
-        brokers,
-        sorted(
-            {TopicPartition(topic, number) for _, topic, number in sizes if facts.is_tiered(topic)}
-        ),
-    )
-    sizes = {key: size_bytes for key, size_bytes in sizes.items() if key[1:] not in trimmed}
+
+    tiered = {TopicPartition(topic, number) for _, topic, number in sizes if facts.is_tiered(topic)}
+    trimmed = _trimmed(brokers, sorted(tiered))
+    sizes = {
+        (node, topic, number): size_bytes
+        for (node, topic, number), size_bytes in sizes.items()
+        if TopicPartition(topic, number) not in trimmed
+    }
+
     partitions = sorted({TopicPartition(topic, number) for _, topic, number in sizes})
     if not partitions:
         return {}
@@ -76,11 +78,10 @@ def _trimmed(brokers: Brokers, tiered: Sequence[TopicPartition]) -> set[TopicPar
 
     They grow only while uploads are behind, which the check `archive` covers.
     """
-    starts, local = (
-        (known_offsets(brokers, tiered, EARLIEST), local_starts(brokers, tiered))
-        if tiered
-        else ({}, {})
-    )
+    if not tiered:
+        return set()
+    starts = known_offsets(brokers, tiered, EARLIEST)
+    local = local_starts(brokers, tiered)
     return {
         partition
         for partition in starts.keys() & local.keys()
@@ -89,11 +90,7 @@ def _trimmed(brokers: Brokers, tiered: Sequence[TopicPartition]) -> set[TopicPar
 
 
 def kept_on_disk(config: Mapping[str, Setting]) -> tuple[int, int]:
-    """PURE.
-
-    Return the limits of a topic's records on a broker's disk: their age in ms, and their size. -1
-    is no limit.
-    """
+    """PURE. Return a topic's retention on a broker's disk, in ms and in bytes. -1 is no limit."""
     values = {name: setting.value for name, setting in config.items()}
 
     def limit(name: str) -> int:
@@ -110,12 +107,11 @@ def kept_on_disk(config: Mapping[str, Setting]) -> tuple[int, int]:
 def growth_of(
     offsets: Sequence[OffsetAt], size_bytes: int, facts: Facts, topic: str, *, now_ms: int
 ) -> tuple[Growth, ...]:
-    """PURE.
+    """PURE. Return the growth of one partition in each window.
 
-    The growth of one partition from its offsets at EARLIEST, LATEST, OLDEST and the start of each
-    period.
+    `offsets` are its offsets at EARLIEST, LATEST, OLDEST and the start of each window.
 
-    Nothing grows beyond its retention. Compacted topics are taken to have all their keys.
+    Nothing grows beyond its retention. A topic that is only compacted is assumed not to grow.
     """
     start, end, oldest, *begins = offsets
     record_bytes = size_bytes / max(end.offset - start.offset, 1)
@@ -141,7 +137,7 @@ def growth_of(
 
 
 def largest_topic(sizes: Iterable[tuple[str, int]]) -> str:
-    """PURE. The topic with the most bytes, by the sizes of its partitions. "" if there are none."""
+    """PURE. Return the topic whose partitions have the most bytes, or "" if there is none."""
     sums: Counter[str] = Counter()
     for topic, size_bytes in sizes:
         sums[topic] += size_bytes

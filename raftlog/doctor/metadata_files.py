@@ -39,7 +39,10 @@ def repairable(damage: DamagedFile) -> Damage:
 
 
 def damages_of_controller(path: Path, node: StoredController) -> Iterator[Damage]:
-    """`path` is the directory that was given. Raises StorageError."""
+    """Report damage to a controller's metadata log.
+
+    `path` is the directory that the user has given. Raises StorageError.
+    """
     found = metadata_damage(node.directory, node.node_id, node.settings)
     recover = shell_command("raftlog", "quorum", "recover", path)
     for damage in found.lost:

@@ -18,10 +18,9 @@ COMMIT_S: Final = 5.0
 
 @dataclass(frozen=True)
 class Pace:
-    """The records that a group reads and that are written each second, and the seconds until it has
-    caught up.
+    """How many records a second a group reads, and how many are written to its partitions.
 
-    None means not known.
+    `catch_up_s` is the number of seconds until it has caught up. None means not known.
     """
 
     read_per_s: float | None = None
@@ -34,12 +33,10 @@ class Pace:
             return "not known yet"
         if self.catch_up_s is None:
             end = "the lag does not shrink"
+        elif self.catch_up_s:
+            end = f"will have caught up in {duration_text(self.catch_up_s)}"
         else:
-            end = (
-                f"will have caught up in {duration_text(self.catch_up_s)}"
-                if self.catch_up_s
-                else "has caught up"
-            )
+            end = "has caught up"
         return f"reads {self.read_per_s:,.0f}/s, written {self.written_per_s:,.0f}/s, {end}"
 
 
@@ -71,7 +68,7 @@ class PaceMeter:
             sum(each.end or 0 for each in known),
             sum(each.lag_max or 0 for each in known),
         )
-        # A partition has lost its leader, or there are new ones.
+        # Sums over different partitions can't be compared. One may be new, or have no leader.
         if self._samples and self._samples[-1].partitions != now.partitions:
             self._samples.clear()
         self._samples.append(now)
@@ -80,11 +77,14 @@ class PaceMeter:
         if seconds <= 0:
             return Pace()
         written = (now.end - first.end) / seconds
-        closer = (first.lag - now.lag) / seconds
-        read = written + closer
+        lag_shrinks_per_s = (first.lag - now.lag) / seconds
+        read = written + lag_shrinks_per_s
         if now.lag and not read and seconds <= COMMIT_S:
             return Pace()
-        catch_up_s = 0.0 if now.lag == 0 else now.lag / closer if closer > 0 else None
-        return Pace(
-            round(read, 1), round(written, 1), None if catch_up_s is None else round(catch_up_s, 1)
-        )
+
+        catch_up_s = None
+        if now.lag == 0:
+            catch_up_s = 0.0
+        elif lag_shrinks_per_s > 0:
+            catch_up_s = round(now.lag / lag_shrinks_per_s, 1)
+        return Pace(round(read, 1), round(written, 1), catch_up_s)

@@ -54,6 +54,7 @@ class _Reading:
     has_skipped: bool = False
 
     def takes(self, size_bytes: int) -> bool:
+        """Return True if a segment fits into the remaining budget, and subtract it from that."""
         cost_bytes = max(size_bytes, SEGMENT_COST_BYTES)
         if cost_bytes > self.left_bytes:
             self.has_skipped |= size_bytes > 0
@@ -139,9 +140,9 @@ def _history_of(check: DirectoryCheck) -> DiskScrub:
 async def _damaged_segments(log: LogCheck, reading: _Reading) -> list[DamagedSegment]:
     damaged = []
     for place, segment in enumerate(log.segments):
-        if reading.takes(segment.size_bytes) and (
-            found := await log.check_segment(place, Pace(reading.count))
-        ):
+        if not reading.takes(segment.size_bytes):
+            continue
+        if found := await log.check_segment(place, Pace(reading.count)):
             damaged.append(found)
     return damaged
 

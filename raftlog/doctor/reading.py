@@ -1,9 +1,9 @@
-"""What groups with members have read, and how often they rebalance."""
+"""Finds out how far the groups with members have read, and how often they rebalance."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.admin.queries.groups import (
@@ -24,7 +24,9 @@ from raftlog.protocol.batches import iterate_batches
 from .checks.clients import DANGER_SHARE, FAR_BEHIND_MS
 from .facts import Clock, Facts, Reading
 
-LATELY_MS: Final = 600_000
+_GroupPartition: TypeAlias = tuple[str, TopicPartition]
+
+LATELY_MS: Final = 600_000  # Rebalances are counted over this time.
 # For reading the recent records of coordinators.
 FETCH_LIMITS: Final = FetchLimits(
     partition_bytes_max=256 * 1024, response_bytes_max=4 * 1024 * 1024
@@ -32,51 +34,52 @@ FETCH_LIMITS: Final = FetchLimits(
 
 
 def active_groups(brokers: Brokers) -> list[str]:
-    """The groups that have members. Raises ClientError."""
+    """Return the groups that have members. Raises ClientError."""
     return [group.name for group in list_groups(brokers) if group.state not in WITHOUT_MEMBERS]
 
 
-def readings_of(
-    brokers: Brokers, groups: Sequence[str], facts: Facts, *, now_ms: int
-) -> list[Reading]:
-    """What the groups have read of the topics that their members have now. Raises ClientError."""
-    committed: dict[tuple[str, TopicPartition], int] = {}
-    lags: dict[tuple[str, TopicPartition], int | None] = {}  # Only share groups have an entry.
+def _positions_of(
+    brokers: Brokers, groups: Sequence[str]
+) -> tuple[dict[_GroupPartition, int], dict[_GroupPartition, int | None]]:
+    """Return the committed offsets of the groups, and the lags that share groups report."""
+    committed: dict[_GroupPartition, int] = {}
+    lags: dict[_GroupPartition, int | None] = {}
     for first in range(0, len(groups), GROUPS_PER_REQUEST_MAX):
         names = groups[first : first + GROUPS_PER_REQUEST_MAX]
         described = describe_groups(brokers, names)
         read: dict[str, Mapping[TopicPartition, int]] = dict(
             committed_by_group(brokers, brokers.coordinators(names))
         )
-        for group, shared in share_offsets(
-            brokers, [name for name in names if name in described and described[name].type == SHARE]
-        ).items():
+        sharing = [name for name in names if name in described and described[name].type == SHARE]
+        for group, shared in share_offsets(brokers, sharing).items():
             read[group] = {
                 partition: offset.start
                 for partition, offset in shared.items()
                 if offset.start is not None
             }
             lags |= {(group, partition): offset.lag for partition, offset in shared.items()}
+
+        # A group keeps the offsets of topics that it has stopped reading. Those are no lag.
         for group, offsets in read.items():
-            topics = (
-                {
-                    partition.topic
-                    for member in described[group].members
-                    for partition in member.assigned
-                }
-                if group in described
-                else set()
-            )
+            members = described[group].members if group in described else ()
+            topics = {partition.topic for member in members for partition in member.assigned}
             committed |= {
                 (group, partition): offset
                 for partition, offset in offsets.items()
                 if not topics or partition.topic in topics
             }
+    return committed, lags
+
+
+def readings_of(
+    brokers: Brokers, groups: Sequence[str], facts: Facts, *, now_ms: int
+) -> list[Reading]:
+    """Return how far the groups have read their assigned topics. Raises ClientError."""
+    committed, lags = _positions_of(brokers, groups)
     partitions = sorted({partition for _, partition in committed})
-    starts, ends = (
-        known_offsets(brokers, partitions, when) if partitions else {}
-        for when in (EARLIEST, LATEST)
-    )
+    starts = known_offsets(brokers, partitions, EARLIEST) if partitions else {}
+    ends = known_offsets(brokers, partitions, LATEST) if partitions else {}
+
     late = sorted(
         {
             partition
@@ -99,6 +102,7 @@ def readings_of(
         },
         ends,
     )
+
     found = [
         Reading(
             group,
@@ -127,7 +131,7 @@ def _deletes(facts: Facts, partition: TopicPartition) -> bool:
 def first_since(
     brokers: Brokers, times: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]
 ) -> dict[TopicPartition, int]:
-    """The first offset at or after a time in each partition, or its end if all records are older.
+    """Return each partition's first offset at or after a time, or its end if there is none.
 
     Raises ClientError.
     """
@@ -142,19 +146,23 @@ def first_since(
 def rebalances_of(
     brokers: Brokers, groups: Sequence[str], facts: Facts, *, now_ms: int
 ) -> dict[str, list[int]]:
-    """When each group has rebalanced in the last minutes, as the coordinators have written it down.
+    """Return the times of each group's recent rebalances, from the logs of the coordinators.
+
+    The coordinators stamp these records with their own clocks. A clock that is ahead is added to
+    `facts.clocks`.
 
     Raises ClientError.
-
-    The coordinators stamp these records with their own clocks. Those that are ahead are added to
-    `facts.clocks`.
     """
-    led = {
+    coordinating = {
         partition.name: partition
         for partition in facts.partitions or ()
         if partition.name.topic == GROUP_METADATA_TOPIC and groups
     }
-    begins = list_offsets(brokers, dict.fromkeys(led, now_ms - LATELY_MS), retry_s=0) if led else {}
+    begins = (
+        list_offsets(brokers, dict.fromkeys(coordinating, now_ms - LATELY_MS), retry_s=0)
+        if coordinating
+        else {}
+    )
     offsets = {
         partition: at.offset
         for partition, at in begins.items()
@@ -163,11 +171,12 @@ def rebalances_of(
     times: dict[str, dict[int, int]] = {group: {} for group in groups}  # By group and generation.
     clocks: dict[str, int] = {}
     if offsets:
-        from raftlog.datadir.stored import generations_in  # This takes 100 ms.
+        # The import takes 100 ms, so it happens only if there is something to decode.
+        from raftlog.datadir.stored import generations_in
     for name, data in fetch(brokers, offsets).items():
         for header, batch in iterate_batches(data):
-            if header.leader_epoch == led[name].epoch and header.max_timestamp_ms > now_ms:
-                node = f"broker {led[name].leader}"
+            if header.leader_epoch == coordinating[name].epoch and header.max_timestamp_ms > now_ms:
+                node = f"broker {coordinating[name].leader}"
                 clocks[node] = max(clocks.get(node, 0), header.max_timestamp_ms - now_ms)
             for group, generation, timestamp_ms in generations_in(batch):
                 if group in times:
@@ -180,7 +189,7 @@ def rebalances_of(
 
 
 def fetch(brokers: Brokers, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, bytes]:
-    """Some batches of each partition from an offset on.
+    """Return some batches of each partition, from an offset on.
 
     Raises ClientError if none could be read.
     """

@@ -1,6 +1,6 @@
-"""What the files of controllers say about their quorum.
+"""Finds out from the files of controllers why their quorum has no leader.
 
-A controller without a leader notes there which voters it misses, and why.
+A controller without a leader writes a note that says which voters are missing, and why.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ class StoredController(NamedTuple):
 
 
 def quorum_damages(path: Path, nodes: Sequence[StoredController]) -> Iterator[Damage]:
-    """At most one damage: the most likely reason why these controllers have no leader.
+    """Yield at most one damage: the most likely reason why these controllers have no leader.
 
-    `path` is the directory that was given.
+    `path` is the directory that the user has given.
     """
     now_ms = time.time_ns() // 1_000_000
     notes = [(node, note) for node in nodes if (note := missing_voters(node.directory)) is not None]
@@ -45,33 +45,37 @@ def quorum_damages(path: Path, nodes: Sequence[StoredController]) -> Iterator[Da
         if clusters := other_clusters(note):
             yield wrong_cluster(node, note, clusters)
             return
-    whole = [
+
+    # Half or more of the voters may have lost their metadata log.
+    with_log = [
         node
         for node in nodes
         if node.metadata.image.offset > 0 or node.metadata.problem is not None
     ]
     newest = max(
-        whole,
+        with_log,
         key=lambda node: (node.metadata.image.epoch, node.metadata.image.offset),
         default=None,
     )
-    empty = {node.node_id for node in nodes} - {node.node_id for node in whole}
+    empty = {node.node_id for node in nodes} - {node.node_id for node in with_log}
     if empty and newest is not None:
         voters = stored_voters(newest.directory) or {node.node_id for node in nodes}
         if 2 * len(empty & voters) >= len(voters) > 2:
             yield lost(path, sorted(empty & voters), is_here=True)
             return
-    for _, note in sorted(notes, key=lambda each: (each[1].is_lost, each[1].seen_ms), reverse=True)[
-        :1
-    ]:
-        if note.is_lost:
-            yield lost(path, note.empty, is_here=newest is not None)
-        elif len(nodes) == 1 or now_ms - note.seen_ms < FRESH_MS:
-            yield without_majority(path, note, age_ms=now_ms - note.seen_ms)
+
+    if not notes:
+        return
+    # Use a note that reports a lost quorum if there is one, and otherwise the newest.
+    note = max((note for _, note in notes), key=lambda note: (note.is_lost, note.seen_ms))
+    if note.is_lost:
+        yield lost(path, note.empty, is_here=newest is not None)
+    elif len(nodes) == 1 or now_ms - note.seen_ms < FRESH_MS:
+        yield without_majority(path, note, age_ms=now_ms - note.seen_ms)
 
 
 def lost(path: Path, empty: Sequence[int], *, is_here: bool) -> Damage:
-    """`is_here` is True if a metadata log in `path` has survived."""
+    """Describe a lost quorum. `is_here` is True if a metadata log in `path` has survived."""
     text = (
         f"the quorum is lost: {listed(empty, 'controller')} {verb(len(empty), 'has', 'have')} "
         "lost the metadata log, and the others are no majority"
@@ -126,16 +130,14 @@ def without_majority(path: Path, note: Missing, *, age_ms: int) -> Damage:
 
 
 def other_clusters(note: Missing) -> dict[int, str]:
-    """The cluster ids of the voters that belong to another cluster."""
-    found = {
-        node_id: match
-        for node_id, reason in note.silent.items()
-        if (match := _CLUSTERS.search(reason))
-    }
-    return {
-        node_id: match[3] if int(match[1]) == note.node_id else match[2]
-        for node_id, match in found.items()
-    }
+    """Return the cluster ids of the voters that belong to another cluster."""
+    clusters = {}
+    for node_id, reason in note.silent.items():
+        if match := _CLUSTERS.search(reason):
+            # The reason may be about either side: this node, or the voter.
+            named_node, its_cluster, other_cluster = match.groups()
+            clusters[node_id] = other_cluster if int(named_node) == note.node_id else its_cluster
+    return clusters
 
 
 def wrong_cluster(node: StoredController, note: Missing, clusters: Mapping[int, str]) -> Damage:
@@ -152,16 +154,12 @@ def wrong_cluster(node: StoredController, note: Missing, clusters: Mapping[int, 
         "The controllers refuse each other. "
         "A node that is prepared without --cluster-id gets a new cluster of its own."
     )
-    if (
-        len(ids) > 1
-        or node.metadata.image.offset > 0
-        or clusters.keys() != set(note.voters) - {note.node_id}
-        or node.settings is None
-    ):
-        command, when = (
-            shell_command("raftlog", "doctor", "DIR"),
-            f"on the machines of {listed(sorted(clusters), 'controller')}",
-        )
+    # Suggest a new cluster id only if all other voters agree on it, and this node has no data.
+    others_agree = len(ids) <= 1 and clusters.keys() == set(note.voters) - {note.node_id}
+    has_data = node.metadata.image.offset > 0
+    if not others_agree or has_data or node.settings is None:
+        command = shell_command("raftlog", "doctor", "DIR")
+        when = f"on the machines of {listed(sorted(clusters), 'controller')}"
     else:
         files = [Path(directory) / META_PROPERTIES for directory in node.settings.log_dirs]
         command = SHELL.set_property("cluster.id", ids[0], *files)

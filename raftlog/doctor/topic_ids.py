@@ -25,8 +25,7 @@ MEANING = (
 def damaged_topic_ids(
     place: Path, files: Iterable[PartitionFiles], image: MetadataImage
 ) -> Iterator[Damage]:
-    """Yield one damage for the empty files in a log directory, and one for those with other
-    content.
+    """Yield one damage for the empty files of a log directory, and one for the damaged files.
 
     Raises OSError.
     """
@@ -68,8 +67,6 @@ def _fix(path: Path, topic: str, image: MetadataImage) -> Fix:
     if topic in image.topics:
         topic_id = format_uuid(image.topics[topic].topic_id)
     else:
-        topic_id, when = (
-            "TOPIC_ID",
-            f"{when}; {shell_command('raftlog', 'topics', 'describe', names=[topic])} shows the id",
-        )
+        topic_id = "TOPIC_ID"
+        when += f"; {shell_command('raftlog', 'topics', 'describe', names=[topic])} shows the id"
     return Fix(SHELL.write_lines(path, "version: 0", f"topic_id: {topic_id}"), when)

@@ -1,4 +1,24 @@
-"""The table of all checks. A check is a function from what is known to what is wrong."""
+"""The checks of the doctor. Each is a pure function from `Facts` to findings.
+
+Start with CHECKS below, which names every check and the facts that it needs.
+
+    nodes.py          brokers that are down, wrong listeners, and the controller quorum
+    leaderless.py     partitions without a leader, and replicas whose logs are gone
+    replicas.py       under-replicated partitions, too few replicas, and uneven placement
+    machines.py       replicas or controllers that share a machine
+    health.py         hung disks, failed compaction, and leaders that followers can't reach
+    disks.py          failed log directories, and disks that are or will be full
+    damage.py         damaged records, repairs, and overdue scrubs
+    aside.py          records that replicas have set aside
+    archive.py        an archive that fails or falls behind
+    settings.py       settings that contradict each other, or differ between brokers
+    clients.py        lagging and rebalancing groups, and transactions that stay open
+    schemas.py        the permissions of the schema registry
+    clocks.py         clocks that differ
+    versions.py       notes on the versions that the brokers run
+    archive_first.py  suggests a restore before any fix that gives up data
+    full_disk.py      the fix for a node that has stopped with a full disk
+"""
 
 from __future__ import annotations
 
@@ -96,15 +116,16 @@ CHECKS: Final[dict[str, Check]] = {
 
 def examine(facts: Facts, *, ignored: Collection[str] = ()) -> list[Finding]:
     """Return all findings. Problems come before warnings, and causes before their effects."""
-    is_led = facts.quorum is None or facts.quorum.leader >= 0
-    found = [
-        replace(with_archive_first(facts, finding), check=name)
-        for name, check in CHECKS.items()
-        if name not in ignored
-        and (is_led or not check.needs_controller)
-        and all(getattr(facts, need) is not None for need in check.needs)
-        for finding in check.find(facts)
-    ]
+    may_have_controller = facts.quorum is None or facts.quorum.leader >= 0
+    found = []
+    for name, check in CHECKS.items():
+        if name in ignored or (check.needs_controller and not may_have_controller):
+            continue
+        if any(getattr(facts, need) is None for need in check.needs):
+            continue
+        found += [
+            replace(with_archive_first(facts, finding), check=name) for finding in check.find(facts)
+        ]
     return sorted(found, key=lambda each: (each.level is not Level.PROBLEM, not each.is_cause))
 
 

@@ -1,6 +1,4 @@
-"""PURE checks of the archive: what a restore would lack, what fails, and for how long the disks
-last meanwhile.
-"""
+"""PURE checks of the archive: its errors, what a restore would lack, and disks that fill up."""
 
 from __future__ import annotations
 
@@ -25,7 +23,7 @@ from raftlog.text.display import counted, duration_text, size_text
 
 from ..facts import Facts
 from ..findings import Finding, Fix, Level, listed, some, verb
-from .disks import HORIZONS_S, disks_of
+from .disks import URGENT_S, disks_of
 
 Reports: TypeAlias = Mapping[int, ArchiveReport]
 
@@ -100,7 +98,7 @@ ADVICE: Final = {
 
 
 def check_archive(facts: Facts) -> Iterator[Finding]:
-    """Brokers that disagree about the archive or can't use it, and records that wait for too long."""
+    """Report brokers that disagree about the archive or can't use it, and overdue uploads."""
     reports = _reports(facts)
     yield from _different(facts, reports)
     yield from _problems(reports)
@@ -120,18 +118,17 @@ def check_archive(facts: Facts) -> Iterator[Finding]:
             _subjects(rehearsing),
         )
     writing = {node: report for node, report in reports.items() if not report.is_read_only}
-    yield from _late(writing)
+    yield from _late_records(writing)
+    yield from _late_metadata(writing)
+    yield from _late_moment(writing)
     yield from _filling(facts, writing)
     yield from _strays(reports)
 
 
 def archive_notes(facts: Facts) -> Iterator[str]:
-    """Yield the present figure of what could be lost. It is never less than the truth."""
-    if not (
-        writing := {
-            node: report for node, report in _reports(facts).items() if not report.is_read_only
-        }
-    ):
+    """Yield an upper bound for how much the archive lacks now, or say why that is unknown."""
+    writing = {node: report for node, report in _reports(facts).items() if not report.is_read_only}
+    if not writing:
         return
     first = next(iter(writing.values()))
     if reason := _why_unknown(facts, writing):
@@ -221,7 +218,7 @@ def _different(facts: Facts, reports: Reports) -> Iterator[Finding]:
 def _problems(reports: Reports) -> Iterator[Finding]:
     """Yield one finding for each kind of problem, or for each damaged object or partition.
 
-    Brokers mostly have the same ones.
+    Most brokers have the same problems, so a finding names all brokers that have its problem.
     """
     found: dict[tuple[str, str], dict[int, Problem]] = defaultdict(dict)
     outages = {
@@ -232,16 +229,14 @@ def _problems(reports: Reports) -> Iterator[Finding]:
     }
     for node, report in reports.items():
         for problem in report.problems:
-            kind = (
-                problem.kind
-                if problem.kind == UNEXPECTED
-                or (problem.kind in ADVICE and problem.error not in outages)
-                else OUTAGE
-            )
-            found[kind, problem.work if kind in (DAMAGE, PARTITION) else ""].setdefault(
-                node, problem
-            )
-    if (FULL, "") in found:  # Work that waits for a write fails, too.
+            # An unknown kind counts as an outage, and so does a problem with an outage's error.
+            has_own_advice = problem.kind in ADVICE and problem.error not in outages
+            kind = problem.kind if problem.kind == UNEXPECTED or has_own_advice else OUTAGE
+            subject = problem.work if kind in (DAMAGE, PARTITION) else ""
+            found[kind, subject].setdefault(node, problem)
+
+    # A full store also causes outages and failed claims. Report only the cause.
+    if (FULL, "") in found:
         found = {
             key: problems
             for key, problems in found.items()
@@ -278,7 +273,7 @@ def _failed_stores(facts: Facts, reports: Reports) -> Iterator[Finding]:
         yield Finding(level, text, advice.meaning, advice.fixes, _subjects([node]), is_cause=True)
 
 
-def _late(reports: Reports) -> Iterator[Finding]:
+def _late_records(reports: Reports) -> Iterator[Finding]:
     interval = _time_text(min((report.interval_ms for report in reports.values()), default=0))
     late = sorted(
         (each for report in reports.values() for each in report.late),
@@ -316,27 +311,29 @@ def _late(reports: Reports) -> Iterator[Finding]:
                 "remote.copy.lag.ms delays them."
             )
             yield Finding(Level.WARNING, text, f"{meaning} {causes}", (MANUAL,), tuple(names))
-    if behind_ms := max(
-        (
-            report.state_behind_ms
-            for report in reports.values()
-            if report.state_behind_ms > report.interval_ms
-        ),
-        default=0,
-    ):
+
+
+def _late_metadata(reports: Reports) -> Iterator[Finding]:
+    overdue_ms = (
+        report.state_behind_ms
+        for report in reports.values()
+        if report.state_behind_ms > report.interval_ms
+    )
+    if behind_ms := max(overdue_ms, default=0):
         text = (
             "the archive lacks the changes of topics, configs, "
             f"ACLs and users of at least the last {_time_text(behind_ms)}"
         )
         yield Finding(Level.WARNING, text, "A restore would not have them.", (MANUAL,))
-    if moment_ms := max(
-        (
-            report.moment_behind_ms
-            for report in reports.values()
-            if report.moment_behind_ms > report.interval_ms
-        ),
-        default=0,
-    ):
+
+
+def _late_moment(reports: Reports) -> Iterator[Finding]:
+    overdue_ms = (
+        report.moment_behind_ms
+        for report in reports.values()
+        if report.moment_behind_ms > report.interval_ms
+    )
+    if moment_ms := max(overdue_ms, default=0):
         holders = [
             f", because {report.moment_holder}"
             for report in reports.values()
@@ -359,17 +356,14 @@ def _filling(facts: Facts, reports: Reports) -> Iterator[Finding]:
         for each in report.filling
     }
     for disk in disks_of(facts.directories or ()):
-        if (
-            pace := sum(paces.get((directory.broker, directory.path), 0) for directory in disk)
-        ) > 0:
-            nodes, free = (
-                list(dict.fromkeys(directory.broker for directory in disk)),
-                min(directory.free_bytes or 0 for directory in disk),
-            )
+        pace = sum(paces.get((directory.broker, directory.path), 0) for directory in disk)
+        if pace > 0:
+            nodes = list(dict.fromkeys(directory.broker for directory in disk))
+            free = min(directory.free_bytes or 0 for directory in disk)
             if free / pace > FORESEEN_S_MAX:
                 continue
             yield Finding(
-                Level.PROBLEM if free / pace < HORIZONS_S[0][1] else Level.WARNING,
+                Level.PROBLEM if free / pace < URGENT_S else Level.WARNING,
                 (
                     f"while uploads are behind, the disk of {listed(nodes, 'broker')} lasts for "
                     f"{duration_text(free / pace)}"

@@ -1,4 +1,4 @@
-"""PURE. Names the archive before each fix that gives data up. It may be the better copy."""
+"""PURE. Suggests a restore before any fix that gives up data, because the archive may have it."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ WHEN: Final = "before you give up what no other node has: shows what the archive
 
 
 def with_archive_first(facts: Facts, finding: Finding) -> Finding:
+    """Insert `raftlog restore --dry-run` before the first fix that gives up data."""
     url = _archive_url(facts)
     if any(fix.command.startswith(RESTORE) for fix in finding.fixes):
         return finding
@@ -33,7 +34,7 @@ def with_archive_first(facts: Facts, finding: Finding) -> Finding:
 
 
 def rescue_fix(facts: Facts, topic: str) -> Fix | None:
-    """Return the command that saves the archive's records of a topic, or None without an archive."""
+    """Return the command that saves a topic's archived records, or None without an archive."""
     url = _archive_url(facts)
     if not url:
         return None

@@ -14,7 +14,7 @@ from ..findings import Finding, Fix, Level, listed, some
 
 
 def check_set_aside(facts: Facts) -> Iterator[Finding]:
-    """Replicas that have no room to set records aside, and records that are not restored yet."""
+    """Report replicas without room to set records aside, and records that are not restored yet."""
     machines: dict[str, list[SetAside]] = defaultdict(list)
     for found in facts.set_aside or ():
         if found.report.waiting:
@@ -52,10 +52,8 @@ def _without_room(found: SetAside) -> Finding:
 def _not_restored(host: str, brokers: Sequence[SetAside]) -> Finding:
     kept: list[Kept] = [each for found in brokers for each in found.report.kept]
     names = list(dict.fromkeys(f"{each.topic}-{each.partition}" for each in kept))
-    nodes, paths = (
-        list(dict.fromkeys(found.broker for found in brokers)),
-        [each.path for each in kept],
-    )
+    nodes = list(dict.fromkeys(found.broker for found in brokers))
+    paths = [each.path for each in kept]
     left_out = sum(found.report.left_out for found in brokers)
     options = max(found.options for found in brokers)
     where = f"on {host}" if host else "on this machine"

@@ -1,6 +1,4 @@
-"""PURE checks of what clients do: groups that lag, lose records or keep rebalancing, and
-transactions that stay open.
-"""
+"""PURE checks of clients: groups that lag, lose records or rebalance, and open transactions."""
 
 from __future__ import annotations
 
@@ -22,7 +20,7 @@ OPEN_MS_MAX: Final = 300_000
 
 
 def check_lost_records(facts: Facts) -> Iterator[Finding]:
-    """Groups whose next records were deleted before they read them, or will be soon."""
+    """Report groups whose next records were deleted before they were read, or will be soon."""
     for group, readings in _by_group(facts).items():
         lost = [reading for reading in readings if reading.committed < reading.start]
         endangered = [
@@ -30,45 +28,44 @@ def check_lost_records(facts: Facts) -> Iterator[Finding]:
             for reading in readings
             if reading not in lost and reading.safe is not None and reading.committed < reading.safe
         ]
-        most = "up to " if any(one.finished for one in lost) else ""
-        for level, found, text in (
-            (
-                Level.PROBLEM,
-                lost,
-                (
-                    f"group {group} has lost "
-                    f"{most}{counted(sum(one.start - one.committed for one in lost), 'record')}"
-                ),
-            ),
-            (Level.WARNING, endangered, f"group {group} will soon lose records"),
-        ):
-            if found:
-                names = sorted(reading.partition for reading in found)
-                meaning = (
-                    "They were deleted before the group read them."
-                    if found is lost
-                    else "They are deleted before the group reads them."
-                )
-                kept_ms = int(facts.topic_setting(names[0].topic, "retention.ms") or -1)
-                alter = shell_command(
-                    "raftlog",
-                    "topics",
-                    "alter",
-                    *with_options([names[0].topic], "--config", f"retention.ms={2 * kept_ms}"),
-                )
-                longer = Fix(alter, "keeps records for twice as long")
-                fixes = (*((longer,) if kept_ms > 0 else ()), _look(group))
-                yield Finding(
-                    level,
-                    f"{text} of {some(names, 'partition')}",
-                    meaning,
-                    fixes,
-                    (f"group {group}", *map(str, names)),
-                )
+        if lost:
+            # A share group may have finished some of the deleted records.
+            most = "up to " if any(one.finished for one in lost) else ""
+            count = sum(one.start - one.committed for one in lost)
+            text = f"group {group} has lost {most}{counted(count, 'record')}"
+            meaning = "They were deleted before the group read them."
+            yield _loss_finding(facts, Level.PROBLEM, lost, text=text, meaning=meaning)
+        if endangered:
+            text = f"group {group} will soon lose records"
+            meaning = "They are deleted before the group reads them."
+            yield _loss_finding(facts, Level.WARNING, endangered, text=text, meaning=meaning)
+
+
+def _loss_finding(
+    facts: Facts, level: Level, readings: list[Reading], *, text: str, meaning: str
+) -> Finding:
+    """Return the finding for some partitions of one group."""
+    group = readings[0].group
+    names = sorted(reading.partition for reading in readings)
+    topic = names[0].topic
+    kept_ms = int(facts.topic_setting(topic, "retention.ms") or -1)
+    fixes = []
+    if kept_ms > 0:
+        options = with_options([topic], "--config", f"retention.ms={2 * kept_ms}")
+        alter = shell_command("raftlog", "topics", "alter", *options)
+        fixes.append(Fix(alter, "keeps records for twice as long"))
+    fixes.append(_look(group))
+    return Finding(
+        level,
+        f"{text} of {some(names, 'partition')}",
+        meaning,
+        tuple(fixes),
+        (f"group {group}", *map(str, names)),
+    )
 
 
 def check_lag(facts: Facts) -> Iterator[Finding]:
-    """Groups that have not read records of an hour ago."""
+    """Report groups whose unread records are more than an hour old."""
     for group, readings in _by_group(facts).items():
         behind = [
             reading
@@ -103,7 +100,7 @@ def _look(group: str) -> Fix:
 
 
 def check_rebalances(facts: Facts) -> Iterator[Finding]:
-    """Groups that share out their partitions again and again."""
+    """Report groups that keep rebalancing."""
     for group, times_ms in sorted((facts.rebalances or {}).items()):
         lasted_ms = times_ms[-1] - times_ms[0] if times_ms else 0
         if len(times_ms) >= REBALANCES_MIN and lasted_ms >= REBALANCING_MS_MIN:
@@ -123,7 +120,7 @@ def check_rebalances(facts: Facts) -> Iterator[Finding]:
 
 
 def check_transactions(facts: Facts) -> Iterator[Finding]:
-    """Hanging transactions, and those that have been open for a long time."""
+    """Report hanging transactions, and those that have been open for a long time."""
     hanging = sorted(one for one in facts.transactions or () if not one.is_known)
     if hanging:
         names = [one.name for one in hanging]

@@ -1,6 +1,4 @@
-"""PURE checks of the clocks: those of the nodes against each other, and against that of this
-machine.
-"""
+"""PURE checks of the nodes' clocks, against each other and against the clock of this machine."""
 
 from __future__ import annotations
 
@@ -17,7 +15,7 @@ SYNCHRONIZE: Final = "timedatectl set-ntp true"
 
 
 def check_clocks(facts: Facts) -> Iterator[Finding]:
-    """Clocks that differ from those of the other nodes, or from this machine's."""
+    """Report clocks that differ from those of the other nodes, or from this machine's."""
     reports = facts.clock_reports or {}
     is_confirmed = any(report.is_confirmed for report in reports.values())
     if outvoted := _outvoted(reports):
@@ -40,7 +38,7 @@ def check_clocks(facts: Facts) -> Iterator[Finding]:
 
 
 def _outvoted(reports: Mapping[int, ClockReport]) -> list[Clock]:
-    """Return the clocks that differ from the cluster's time. A broker knows its own one best."""
+    """Return the clocks that differ from the cluster's time. A node's own report is preferred."""
     ahead_ms = {
         node: difference_ms
         for broker, report in reports.items()

@@ -1,4 +1,4 @@
-"""PURE checks of what the brokers have found in their files: damage, repairs and the age of scrubs."""
+"""PURE checks of what the brokers have found in their files: damage, repairs and overdue scrubs."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ByBroker = Mapping[int, Sequence[OpenDamage]]
 
 
 def check_damage(facts: Facts) -> Iterator[Finding]:
-    """Offsets that replicas do not serve. There is one finding for each partition."""
+    """Report damaged offsets, with one finding for each partition."""
     damaged: dict[TopicPartition, dict[int, list[OpenDamage]]] = defaultdict(dict)
     for node, report in _reports(facts):
         for found in report.damage:
@@ -63,6 +63,7 @@ def _unrepaired(node: int, path: str, reason: str) -> Finding:
 
 
 def _finding(facts: Facts, partition: Partition, by_broker: ByBroker) -> Finding:
+    """Describe a damaged partition: it has no intact copy, or its repair is blocked or running."""
     damage = [found for ranges in by_broker.values() for found in ranges]
     places = "; ".join(
         f"offsets {_offsets(ranges)} on broker {node}" for node, ranges in by_broker.items()
@@ -104,10 +105,10 @@ def _finding(facts: Facts, partition: Partition, by_broker: ByBroker) -> Finding
         sentences.append("The broker looks for an intact copy. You need not do anything.")
 
     rescue = rescue_fix(facts, partition.name.topic)
-    if give_up is not None and rescue is not None and needs_whole_copy:
-        sentences.append(NOT_FROM_ARCHIVE)
-        fixes.append(rescue)
     if give_up is not None:
+        if rescue is not None and needs_whole_copy:
+            sentences.append(NOT_FROM_ARCHIVE)
+            fixes.append(rescue)
         fixes.append(give_up)
 
     if stops_readers:
@@ -143,7 +144,7 @@ def stuck_followers(facts: Facts, partition: Partition) -> list[int]:
 
 
 def check_scrubs(facts: Facts) -> Iterator[Finding]:
-    """Disks whose regular scrub should have ended long ago."""
+    """Report disks whose regular scrub should have ended long ago."""
     assert facts.scrubs is not None
     for node, report in _reports(facts):
         # A scrub begins one interval after the last one has ended, and may take as long.
@@ -172,9 +173,7 @@ def _overdue(node: int, disk: DiskScrub, age_ms: int) -> Finding:
 
 
 def scrub_notes(facts: Facts) -> list[str]:
-    """Say when each disk was last checked, oldest first, and what was repaired lately, newest
-    first.
-    """
+    """Return notes on each disk's last scrub, oldest first, and on recent repairs, newest first."""
     if facts.scrubs is None:
         return []
     now_ms = facts.scrubs.now_ms

@@ -21,12 +21,13 @@ FULL_BYTES: Final = 10 * GIB
 LOW_SHARE: Final = 0.1
 LOW_BYTES: Final = 50 * GIB
 SAME_SHARE: Final = 0.01  # Directories on one disk report nearly the same free space.
-# What the growth of an hour and of a day allows to foresee.
-HORIZONS_S: Final = ((3600.0, 12 * 3600.0), (24 * 3600.0, 7 * 24 * 3600.0))
+URGENT_S: Final = 12 * 3600.0  # A disk that will be full sooner is a problem, and not a warning.
+# Pairs of a window and a horizon: the growth within the window is extrapolated up to the horizon.
+HORIZONS_S: Final = ((3600.0, URGENT_S), (24 * 3600.0, 7 * 24 * 3600.0))
 
 
 def check_directories(facts: Facts) -> Iterator[Finding]:
-    """Log directories that failed."""
+    """Report log directories that have failed."""
     for directory in facts.directories or ():
         if directory.problem is not None:
             yield Finding(
@@ -44,17 +45,16 @@ def check_directories(facts: Facts) -> Iterator[Finding]:
 
 
 def check_space(facts: Facts) -> Iterator[Finding]:
-    """Disks that are full or will be."""
+    """Report disks that are full, or will be soon."""
     for disk in disks_of(facts.directories or ()):
         total = disk[0].total_bytes or 0
         free = min(directory.free_bytes or 0 for directory in disk)
         nodes = list(dict.fromkeys(directory.broker for directory in disk))
         what = f"the disk of {listed(nodes, 'broker')}"
         left_s = min((seconds for window_s, seconds in forecasts(disk, free)), default=None)
-        is_full, is_low = (
-            free < share * total and free < size
-            for share, size in ((FULL_SHARE, FULL_BYTES), (LOW_SHARE, LOW_BYTES))
-        )
+        is_full = free < FULL_SHARE * total and free < FULL_BYTES
+        is_low = free < LOW_SHARE * total and free < LOW_BYTES
+        is_urgent = is_full or (left_s is not None and left_s < URGENT_S)
         if not is_low and left_s is None:
             continue
         topic = next(
@@ -71,9 +71,7 @@ def check_space(facts: Facts) -> Iterator[Finding]:
             else f", and will be full in {duration_text(left_s)} at the present pace"
         )
         yield Finding(
-            Level.PROBLEM
-            if is_full or (left_s is not None and left_s < HORIZONS_S[0][1])
-            else Level.WARNING,
+            Level.PROBLEM if is_urgent else Level.WARNING,
             f"{what} has {size_text(free)} of {size_text(total)} free{when}",
             (
                 "A broker can't write when its disk is full, "
@@ -94,7 +92,7 @@ def check_space(facts: Facts) -> Iterator[Finding]:
 
 
 def _shrinking(topic: str, *, is_tiered: bool) -> tuple[Fix, ...]:
-    """The commands that make a topic smaller on the disks.
+    """Return the commands that make a topic smaller on the disks.
 
     A tiered one need not lose records for that.
     """
@@ -118,9 +116,9 @@ def _shrinking(topic: str, *, is_tiered: bool) -> tuple[Fix, ...]:
 
 
 def disks_of(directories: Sequence[Directory]) -> list[list[Directory]]:
-    """The directories by disk, as far as host and sizes show it.
+    """Group the directories by disk. Those whose sizes are not known are left out.
 
-    Without those whose sizes are not known.
+    Directories share a disk if they have the same host and size, and nearly the same free space.
     """
     by_size: dict[tuple[str, int], list[list[Directory]]] = defaultdict(list)
     for directory in directories:
@@ -140,9 +138,7 @@ def disks_of(directories: Sequence[Directory]) -> list[list[Directory]]:
 
 
 def forecasts(disk: Iterable[Directory], free_bytes: int) -> Iterator[tuple[float, float]]:
-    """Yield (window, seconds until the disk is full) for each period whose growth leads to that
-    soon enough to tell.
-    """
+    """Yield (window, seconds until the disk is full) for each forecast within its horizon."""
     grown: dict[float, list[Growth]] = defaultdict(list)
     for directory in disk:
         for growth in directory.growth:
@@ -154,9 +150,9 @@ def forecasts(disk: Iterable[Directory], free_bytes: int) -> Iterator[tuple[floa
 
 
 def seconds_until_full(free_bytes: float, growths: Iterable[Growth]) -> float:
-    """When the files will have used up the free space.
+    """Return the seconds until the files have used up the free space.
 
-    Infinite if retention begins to delete before.
+    The result is infinite if retention stops all growth before that.
     """
     now_s = 0.0
     left = sorted(growths, key=lambda growth: growth.ends_s)

@@ -1,4 +1,4 @@
-"""PURE. The way out for a node that can't start because its disk is full."""
+"""PURE. The fix for a node that can't start because its disk is full."""
 
 from __future__ import annotations
 

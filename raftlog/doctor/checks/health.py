@@ -1,6 +1,4 @@
-"""PURE checks of what brokers say about themselves: hung disks, failed compaction, and leaders that
-they can't reach.
-"""
+"""PURE checks of the brokers' health: hung disks, failed compaction, and unreachable leaders."""
 
 from __future__ import annotations
 
@@ -16,7 +14,7 @@ from .nodes import start_fix
 
 
 def check_hung_disks(facts: Facts) -> Iterator[Finding]:
-    """Disks that neither work nor report an error."""
+    """Report disks that neither work nor report an error."""
     for node, report in sorted((facts.health or {}).items()):
         disk = report.hung_disk
         if disk is None:
@@ -47,7 +45,7 @@ def check_hung_disks(facts: Facts) -> Iterator[Finding]:
 
 
 def check_cleaners(facts: Facts) -> Iterator[Finding]:
-    """Logs that the cleaner has given up."""
+    """Report logs that the cleaner has stopped compacting after an error."""
     for node, report in sorted((facts.health or {}).items()):
         if report.uncleanable_count:
             count = counted(report.uncleanable_count, "partition")
@@ -62,7 +60,7 @@ def check_cleaners(facts: Facts) -> Iterator[Finding]:
 
 
 def check_unreachable_leaders(facts: Facts) -> Iterator[Finding]:
-    """Leaders that run, but whose followers have left the ISR because they can't fetch."""
+    """Report leaders that run, but whose followers have left the ISR because they can't fetch."""
     cut_off: dict[int, list[Partition]] = defaultdict(list)
     for partition in facts.partitions or ():
         if cut_off_followers(facts, partition):

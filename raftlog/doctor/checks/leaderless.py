@@ -14,7 +14,7 @@ from .nodes import start_fix
 
 
 def check_missing_logs(facts: Facts) -> Iterator[Finding]:
-    """Replicas that are offline on a running broker whose log directories all work."""
+    """Report replicas that are offline on a running broker whose log directories all work."""
     for node in sorted(facts.live):
         directories = [
             directory for directory in facts.directories or () if directory.broker == node
@@ -22,12 +22,8 @@ def check_missing_logs(facts: Facts) -> Iterator[Finding]:
         partitions = [
             partition for partition in facts.partitions or () if node in partition.offline
         ]
-        if (
-            not facts.is_raftlog
-            or not partitions
-            or not directories
-            or any(directory.problem for directory in directories)
-        ):
+        all_disks_work = bool(directories) and not any(each.problem for each in directories)
+        if not facts.is_raftlog or not partitions or not all_disks_work:
             continue
         names = [partition.name for partition in partitions]
         accept = Fix(
@@ -59,14 +55,13 @@ def check_missing_logs(facts: Facts) -> Iterator[Finding]:
 
 
 def check_leaderless(facts: Facts) -> Iterator[Finding]:
-    """Partitions without a leader, by the brokers that had all their records."""
+    """Report partitions without a leader, grouped by the brokers that had all their records."""
     by_cause: dict[tuple[int, ...], list[Partition]] = defaultdict(list)
     for partition in facts.partitions or ():
         if partition.leader < 0:
-            # After a crash of those that were in sync, any replica may have the most.
-            by_cause[tuple(sorted(partition.isr or partition.elr or partition.replicas))].append(
-                partition
-            )
+            # With an empty ISR and no eligible replicas, any replica may have the most records.
+            candidates = partition.isr or partition.elr or partition.replicas
+            by_cause[tuple(sorted(candidates))].append(partition)
     for nodes, partitions in sorted(by_cause.items()):
         names = [partition.name for partition in partitions]
         down = [node for node in nodes if node not in facts.live]

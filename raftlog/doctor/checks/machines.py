@@ -1,6 +1,4 @@
-"""PURE checks of machines with several brokers: what fails together must not stand in for each
-other.
-"""
+"""PURE checks of machines with several nodes. Replicas or voters on one machine fail together."""
 
 from __future__ import annotations
 
@@ -17,22 +15,22 @@ from .replicas import arguments
 
 
 def check_machines(facts: Facts) -> Iterator[Finding]:
-    """Machines with several replicas of one partition, or with several controllers."""
+    """Report machines with several replicas of one partition, or with several controllers."""
     doubled: dict[str | int, list[Partition]] = defaultdict(list)
     for partition in facts.partitions or ():
-        for machine in _shared(
-            facts, (node for node in partition.replicas if node not in partition.adding)
-        ):
+        settled = (node for node in partition.replicas if node not in partition.adding)
+        for machine in _shared(facts, settled):
             doubled[machine].append(partition)
     count = facts.machine_count(facts.live)
     for machine, partitions in doubled.items():
         names = [partition.name for partition in partitions]
         fix = Fix("raftlog cluster rebalance")
-        if too_many := [
+        too_many = [
             partition.name
             for partition in partitions
             if len(partition.replicas) - len(partition.adding) > count
-        ]:
+        ]
+        if too_many:
             options = with_options(arguments(too_many), "--replication-factor", count, "--execute")
             fix = Fix(
                 shell_command("raftlog", "topics", "reassign", *options),
@@ -66,28 +64,21 @@ def check_machines(facts: Facts) -> Iterator[Finding]:
 
 
 def _unnamed_disks(facts: Facts) -> Iterator[Finding]:
-    """Brokers that seem to share a disk and a partition, but name no machine.
+    """Report brokers that seem to share a disk and a partition, but name no machine.
 
-    Those on a loopback address are only tried out.
+    Brokers on a loopback address are left out, because such a cluster is only for trying things.
     """
-    for disk in disks_of(
-        [
-            directory
-            for directory in facts.directories or ()
-            if directory.broker not in facts.machines
-        ]
-    ):
+    unnamed = [each for each in facts.directories or () if each.broker not in facts.machines]
+    for disk in disks_of(unnamed):
         nodes = sorted({directory.broker for directory in disk})
         host = disk[0].host
         if len(nodes) < 2 or not host or is_loopback(host):
             continue
-        if (
-            any(
-                sum(node in nodes for node in partition.replicas) > 1
-                for partition in facts.partitions or ()
-            )
-            and facts.is_raftlog
-        ):
+        share_a_partition = any(
+            sum(node in nodes for node in partition.replicas) > 1
+            for partition in facts.partitions or ()
+        )
+        if share_a_partition and facts.is_raftlog:
             yield Finding(
                 Level.WARNING,
                 (

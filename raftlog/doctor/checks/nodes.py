@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
 from typing import Final
 
 from raftlog.text.display import counted, duration_text
 from raftlog.text.shell import KAFKA_START, shell_command
 
-from ..facts import Facts
+from ..facts import Broker, Facts
 from ..findings import Finding, Fix, Level, listed
 
 # Voters ask the active controller for new records at least twice a second.
 SILENT_MS_MAX: Final = 5_000
 BEHIND_MS_MAX: Final = 10_000
-# So many brokers are used by those who need to survive the loss of one.
+# Clusters of this size are expected to survive a failure, so one controller is too few.
 BROKERS_FOR_VOTERS: Final = 3
 WITHOUT_CONTROLLER: Final = (
     "Topics can't be changed, and a broker that fails is not replaced as leader."
@@ -34,15 +34,13 @@ def start_fix(facts: Facts, node: int) -> Fix:
 
 
 def start_command(facts: Facts, *, of_machine: bool = False) -> str:
-    return (
-        shell_command("raftlog", "start", "-c", "DIR" if of_machine else "FILE")
-        if facts.is_raftlog
-        else shell_command(KAFKA_START, "FILE")
-    )
+    if not facts.is_raftlog:
+        return shell_command(KAFKA_START, "FILE")
+    return shell_command("raftlog", "start", "-c", "DIR" if of_machine else "FILE")
 
 
 def check_brokers(facts: Facts) -> Iterator[Finding]:
-    """Brokers that are down, also those that are no longer registered but have replicas."""
+    """Report brokers that are down, including unregistered ones that still have replicas."""
     brokers = facts.brokers or {}
     replicas = Counter(node for partition in facts.partitions or () for node in partition.replicas)
     most = max((len(partition.replicas) for partition in facts.partitions or ()), default=0)
@@ -73,7 +71,7 @@ def check_brokers(facts: Facts) -> Iterator[Finding]:
             partition.leader < 0 and node in partition.replicas
             for partition in facts.partitions or ()
         )
-        # The other brokers can't take its place.
+        # In these cases the remaining brokers can't take its place, so it needs a new machine.
         if facts.machine_count(facts.live) < most or is_voter or has_leaderless:
             replace = Fix(
                 shell_command("raftlog", "cluster", "replace", node, "--dir", "DIR"),
@@ -94,91 +92,76 @@ def check_brokers(facts: Facts) -> Iterator[Finding]:
 
 
 def check_listeners(facts: Facts) -> Iterator[Finding]:
-    """Addresses of running brokers that clients can't use."""
+    """Report running brokers whose advertised address clients can't use."""
     live = [broker for node, broker in sorted((facts.brokers or {}).items()) if node in facts.live]
-    from_elsewhere = bool(facts.asked) and not any(map(is_loopback, facts.asked))
-    shared = {
-        address
-        for address, count in Counter((broker.host, broker.port) for broker in live).items()
-        if count > 1
-    }
     for broker in live:
-        if from_elsewhere and is_loopback(broker.host):
-            problem = (
-                f"broker {broker.node_id} tells clients to connect to {broker.host}:{broker.port}"
-            )
-            meaning = (
-                "That is an address of the client's own machine, "
-                "so clients on other machines do not find the broker."
-            )
-        elif (broker.host, broker.port) in shared:
-            others = [
-                other.node_id
-                for other in live
-                if (other.host, other.port) == (broker.host, broker.port)
-            ]
-            if broker.node_id != others[0]:
-                continue
-            problem = (
-                f"{listed(others, 'broker')} advertise the same address, "
-                f"{broker.host}:{broker.port}"
-            )
-            meaning = (
-                "Clients that need one of them reach another one, which refuses their requests."
-            )
-        elif broker.is_timed_out:
-            text = f"{broker} does not answer"
-            meaning = (
-                "Its process hangs, or the network is cut. "
-                "Clients can't use the partitions that it leads until others take over."
-            )
-            yield Finding(
-                Level.PROBLEM,
-                text,
-                meaning,
-                (start_fix(facts, broker.node_id),),
-                (f"broker {broker.node_id}",),
-            )
-            continue
-        elif broker.silence is not None and facts.quorum is not None and facts.quorum.leader < 0:
-            text = f"{broker} is down, or can't be reached: {broker.silence}"
-            meaning = (
-                "Without an active controller it still counts as running, "
-                "and keeps the partitions that it leads."
-            )
-            yield Finding(
-                Level.PROBLEM,
-                text,
-                meaning,
-                (start_fix(facts, broker.node_id),),
-                (f"broker {broker.node_id}",),
-            )
-            continue
-        elif broker.silence is not None:
-            problem = f"{broker} can't be reached from this machine: {broker.silence}"
-            meaning = (
-                "Clients use the address that a broker advertises. "
-                "Those on this machine can't use the partitions that it leads."
-            )
-        else:
-            continue
-        option = "--set" if facts.is_raftlog else "--override"
-        command = f"{start_command(facts)} {option} advertised.listeners=NAME://HOST:PORT"
-        fix = Fix(
-            command,
-            (
-                f"if the address is wrong: restart broker {broker.node_id} with one that "
-                "clients can reach"
-            ),
+        if (finding := _listener_finding(facts, broker, live)) is not None:
+            yield finding
+
+
+def _listener_finding(facts: Facts, broker: Broker, live: Sequence[Broker]) -> Finding | None:
+    """Return the first problem of a broker's address, or None."""
+    address = f"{broker.host}:{broker.port}"
+    is_remote_client = bool(facts.asked) and not any(map(is_loopback, facts.asked))
+    if is_remote_client and is_loopback(broker.host):
+        text = f"broker {broker.node_id} tells clients to connect to {address}"
+        meaning = (
+            "That is an address of the client's own machine, "
+            "so clients on other machines do not find the broker."
         )
-        # With --set, all brokers of the machine would get the same address.
-        if broker.node_id in facts.machines:
-            change = (
-                "if the address is wrong: correct advertised.listeners of broker "
-                f"{broker.node_id}, then restart its machine or container"
-            )
-            fix = Fix(start_command(facts, of_machine=True), change)
-        yield Finding(Level.PROBLEM, problem, meaning, (fix,), (f"broker {broker.node_id}",))
+        return _broker_problem(broker, text, meaning, _address_fix(facts, broker))
+
+    sharing = [one.node_id for one in live if (one.host, one.port) == (broker.host, broker.port)]
+    if len(sharing) > 1:
+        if broker.node_id != sharing[0]:  # The finding of the first one names all of them.
+            return None
+        text = f"{listed(sharing, 'broker')} advertise the same address, {address}"
+        meaning = "Clients that need one of them reach another one, which refuses their requests."
+        return _broker_problem(broker, text, meaning, _address_fix(facts, broker))
+
+    if broker.is_timed_out:
+        text = f"{broker} does not answer"
+        meaning = (
+            "Its process hangs, or the network is cut. "
+            "Clients can't use the partitions that it leads until others take over."
+        )
+        return _broker_problem(broker, text, meaning, start_fix(facts, broker.node_id))
+
+    if broker.silence is None:
+        return None
+    if facts.quorum is not None and facts.quorum.leader < 0:
+        text = f"{broker} is down, or can't be reached: {broker.silence}"
+        meaning = (
+            "Without an active controller it still counts as running, "
+            "and keeps the partitions that it leads."
+        )
+        return _broker_problem(broker, text, meaning, start_fix(facts, broker.node_id))
+
+    text = f"{broker} can't be reached from this machine: {broker.silence}"
+    meaning = (
+        "Clients use the address that a broker advertises. "
+        "Those on this machine can't use the partitions that it leads."
+    )
+    return _broker_problem(broker, text, meaning, _address_fix(facts, broker))
+
+
+def _broker_problem(broker: Broker, text: str, meaning: str, fix: Fix) -> Finding:
+    return Finding(Level.PROBLEM, text, meaning, (fix,), (f"broker {broker.node_id}",))
+
+
+def _address_fix(facts: Facts, broker: Broker) -> Fix:
+    # With --set, all brokers of the machine would get the same address.
+    if broker.node_id in facts.machines:
+        change = (
+            "if the address is wrong: correct advertised.listeners of broker "
+            f"{broker.node_id}, then restart its machine or container"
+        )
+        return Fix(start_command(facts, of_machine=True), change)
+    option = "--set" if facts.is_raftlog else "--override"
+    return Fix(
+        f"{start_command(facts)} {option} advertised.listeners=NAME://HOST:PORT",
+        f"if the address is wrong: restart broker {broker.node_id} with one that clients can reach",
+    )
 
 
 def is_loopback(host: str) -> bool:
@@ -189,7 +172,7 @@ def is_loopback(host: str) -> bool:
 
 
 def check_voters(facts: Facts) -> Iterator[Finding]:
-    """Controllers that are missing or lag, and a quorum without a leader."""
+    """Report controllers that are missing or lag, and a quorum without a leader."""
     quorum = facts.quorum
     if quorum is None:
         return
@@ -269,11 +252,11 @@ def check_voters(facts: Facts) -> Iterator[Finding]:
 
 
 def check_voter_count(facts: Facts) -> Iterator[Finding]:
-    """A number of controllers that survives fewer failures than the cluster could."""
+    """Report an even number of controllers, or a single controller in a large cluster."""
     count = 0 if facts.quorum is None else len(facts.quorum.voters)
-    if (count == 1 and facts.machine_count(facts.brokers or ()) >= BROKERS_FOR_VOTERS) or (
-        count and count % 2 == 0
-    ):
+    is_too_few = count == 1 and facts.machine_count(facts.brokers or ()) >= BROKERS_FOR_VOTERS
+    is_even = count > 0 and count % 2 == 0
+    if is_too_few or is_even:
         half = "one fails" if count == 2 else f"{count // 2} fail"
         meaning = (
             "If it fails"

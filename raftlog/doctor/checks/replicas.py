@@ -27,7 +27,8 @@ from .nodes import start_fix
 AUTOMATIC: Final = "auto.leader.rebalance.enable"
 STRAY_SHARE_MAX: Final = 0.1  # Kafka's leader.imbalance.per.broker.percentage.
 UNEVEN_SHARE_MIN: Final = 0.25
-UNEVEN_DEVIATIONS_MIN: Final = 4  # Standard deviations: so far from the average is not by chance.
+# Random placement rarely differs by this many standard deviations.
+UNEVEN_DEVIATIONS_MIN: Final = 4
 EMPTY_AVERAGE_MIN: Final = 5
 REPLICAS_WANTED: Final = 3
 INTERNAL: Final = {
@@ -40,7 +41,7 @@ INTERNAL: Final = {
 
 
 def check_under_replicated(facts: Facts) -> Iterator[Finding]:
-    """Replicas that are not in sync although their brokers are running."""
+    """Report replicas that are not in sync although their brokers are running."""
     lagging: dict[int, list[Partition]] = defaultdict(list)
     for partition in facts.partitions or ():
         for node in partition.missing if partition.leader >= 0 else ():
@@ -71,16 +72,16 @@ def _why_lagging(facts: Facts, node: int, partitions: Sequence[Partition]) -> tu
         "shows how far each replica is behind",
     )
     if any(node in partition.offline for partition in partitions):
-        return "The broker can't use the log directory of the replica.", Fix(
+        fix = Fix(
             shell_command("raftlog", "cluster", "log-dirs", "--broker", node),
             "shows the error of its disk",
         )
+        return "The broker can't use the log directory of the replica.", fix
     if has_hung_disk(facts, node):
         return "A disk of the broker hangs.", look
     if broker.silence is not None:
-        return "The broker does not answer: its process hangs, or the network is cut.", start_fix(
-            facts, node
-        )
+        fix = start_fix(facts, node)
+        return "The broker does not answer: its process hangs, or the network is cut.", fix
     if throttle is not None and throttle.source == "broker":
         fix = Fix(
             shell_command(
@@ -97,12 +98,12 @@ def _why_lagging(facts: Facts, node: int, partitions: Sequence[Partition]) -> tu
 
 
 def check_in_sync_minimum(facts: Facts) -> Iterator[Finding]:
-    """Partitions that refuse writes now."""
+    """Report partitions that refuse writes, because their ISR is below min.insync.replicas."""
     short: dict[tuple[int, int], list[TopicPartition]] = defaultdict(list)
     cut_off: list[TopicPartition] = []
     for partition in facts.partitions or ():
         settled = len(partition.replicas) - len(partition.adding)
-        # Kafka asks for no more than there are.
+        # Kafka caps min.insync.replicas at the number of replicas.
         wanted = min(
             int(facts.topic_setting(partition.name.topic, "min.insync.replicas") or 1), settled
         )
@@ -163,9 +164,7 @@ def check_in_sync_minimum(facts: Facts) -> Iterator[Finding]:
 
 
 def check_leadership(facts: Facts) -> Iterator[Finding]:
-    """Brokers that lead fewer partitions than they should, because others took over while they were
-    down.
-    """
+    """Report brokers that do not lead the partitions for which they are the preferred leader."""
     preferred: Counter[int] = Counter()
     stray: dict[int, list[TopicPartition]] = defaultdict(list)
     for partition in facts.partitions or ():
@@ -205,12 +204,10 @@ def check_leadership(facts: Facts) -> Iterator[Finding]:
 
 
 def check_placement(facts: Facts) -> Iterator[Finding]:
-    """Brokers that have far more or fewer replicas than the others, or are the first choice as
-    leader of far more or fewer partitions.
-    """
+    """Report brokers with far more or fewer replicas, or preferred leaderships, than the others."""
     partitions = facts.partitions or ()
     all_nodes = [node for partition in partitions for node in partition.replicas]
-    known = facts.live | set(all_nodes)  # Those that are down will have theirs again.
+    known = facts.live | set(all_nodes)  # Brokers that are down count, because they may return.
     leaders = Counter(partition.replicas[0] for partition in partitions if partition.replicas)
     replicas = Counter(all_nodes)
     for what, counts, peers in (
@@ -245,7 +242,8 @@ def check_placement(facts: Facts) -> Iterator[Finding]:
 def _by_machine_size(facts: Facts, nodes: set[int]) -> list[set[int]]:
     """Group brokers by the number of brokers on their machine.
 
-    Those of a large machine may have to share as many replicas as a small one has.
+    Only such brokers are comparable: a machine has at most one replica of a partition, however many
+    brokers it runs.
     """
     sizes = Counter(map(facts.machine_of, nodes))
     return [
@@ -255,14 +253,14 @@ def _by_machine_size(facts: Facts, nodes: set[int]) -> list[set[int]]:
 
 
 def _is_uneven(count: int, average: float) -> bool:
-    distance = abs(count - average)
-    return (count == 0 and average >= EMPTY_AVERAGE_MIN) or distance > max(
-        UNEVEN_SHARE_MIN * average, UNEVEN_DEVIATIONS_MIN * sqrt(average)
-    )
+    if count == 0 and average >= EMPTY_AVERAGE_MIN:
+        return True
+    tolerance = max(UNEVEN_SHARE_MIN * average, UNEVEN_DEVIATIONS_MIN * sqrt(average))
+    return abs(count - average) > tolerance
 
 
 def check_internal_topics(facts: Facts) -> Iterator[Finding]:
-    """Internal topics that one broker can stop."""
+    """Report internal topics that have fewer replicas than they should."""
     wanted = replicas_wanted(facts)
     for topic, count in replica_counts(facts).items():
         if topic in INTERNAL and count < wanted:
@@ -291,12 +289,12 @@ def check_internal_topics(facts: Facts) -> Iterator[Finding]:
 
 
 def replicas_wanted(facts: Facts) -> int:
-    """How many replicas a topic should have that must survive the loss of a machine."""
+    """Return how many replicas a topic should have to survive the loss of a machine."""
     return min(REPLICAS_WANTED, facts.machine_count(facts.live))
 
 
 def check_single_replicas(facts: Facts) -> Iterator[Finding]:
-    """Topics without a second copy, where other brokers could have one."""
+    """Report topics with a single replica, if the cluster has a machine for a second one."""
     names = [
         topic
         for topic, count in replica_counts(facts).items()
@@ -330,7 +328,7 @@ def check_single_replicas(facts: Facts) -> Iterator[Finding]:
 
 
 def replica_counts(facts: Facts) -> dict[str, int]:
-    """The number of replicas of each topic, by its partition with the fewest."""
+    """Return the lowest replication factor among the partitions of each topic."""
     counts: dict[str, int] = {}
     for partition in facts.partitions or ():
         topic = partition.name.topic
@@ -339,9 +337,9 @@ def replica_counts(facts: Facts) -> dict[str, int]:
 
 
 def arguments(names: Iterable[TopicPartition | str]) -> list[str]:
-    """Topics, or the topics of partitions, as arguments of a command.
+    """Return topics, or the topics of partitions, as the arguments of a command.
 
-    A word for the user to replace if they are too many.
+    If there are too many, return a placeholder for the user to replace.
     """
     topics = list(
         dict.fromkeys(name.topic if isinstance(name, TopicPartition) else name for name in names)

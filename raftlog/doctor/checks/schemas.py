@@ -12,13 +12,13 @@ from ..facts import Facts, Setting
 from ..findings import Finding, Fix, Level
 
 ACLS: Final = "schema.registry.acls.enable"
-# With the last, a user can let retention delete the records.
+# With alter-configs, a user can make retention delete the records.
 CHANGES: Final = ("write", "delete", "alter-configs")
 EVERYBODY: Final = "*"
 
 
 def check_schema_access(facts: Facts) -> Iterator[Finding]:
-    """A cluster with ACLs and schemas whose registries do not use the ACLs.
+    """Report a cluster that has ACLs and schemas, but whose registries do not apply the ACLs.
 
     Brokers without the setting are left out.
     """
@@ -64,7 +64,7 @@ def has_protected_schemas(facts: Facts) -> bool:
 
 
 def check_schema_topic(facts: Facts) -> Iterator[Finding]:
-    """Users who may change the registry's topic only because a pattern such as `*` includes it.
+    """Report users who may change the registry's topic only through a pattern such as `*`.
 
     An ACL that names the topic is intended.
     """
@@ -74,6 +74,7 @@ def check_schema_topic(facts: Facts) -> Iterator[Finding]:
         for settings in (facts.broker_settings or {}).values()
     )
     super_users = {name.strip() for names in listed for name in names.split(";")}
+    # An ACL is deliberate if it allows this topic by name, or denies for all hosts.
     decided = {
         (acl.user, change)
         for acl in acls
@@ -85,13 +86,10 @@ def check_schema_topic(facts: Facts) -> Iterator[Finding]:
             else acl.host == EVERYBODY
         )
     }
-    for user in sorted(
-        {
-            acl.user
-            for acl in acls
-            if acl.user not in super_users and f"User:{acl.user}" not in super_users
-        }
-    ):
+    users = {acl.user for acl in acls}
+    for user in sorted(users):
+        if user in super_users or f"User:{user}" in super_users:
+            continue
         allowed = {acl.operation for acl in acls if acl.user == user and acl.permission == "allow"}
         changes = [
             each

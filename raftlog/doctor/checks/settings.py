@@ -1,6 +1,4 @@
-"""PURE checks of settings that contradict each other, the replicas that there are, or those of
-other brokers.
-"""
+"""PURE checks of settings that conflict with each other, with the replicas, or between brokers."""
 
 from __future__ import annotations
 
@@ -16,65 +14,53 @@ from ..facts import Facts, Setting
 from ..findings import NAMED_MAX, Finding, Fix, Level, listed, some, verb
 from .replicas import INTERNAL, replica_counts, replicas_wanted
 
-# What should be the same on all brokers: which of them answers, leads or coordinates must make no
-# difference.
+# These settings should be the same on all brokers. Otherwise the result of a request depends on
+# which broker answers, leads or coordinates.
 SHARED_SETTINGS: Final = (
-    *(
-        "auto.create.topics.enable",
-        "default.replication.factor",
-        "num.partitions",
-        "min.insync.replicas",
-        "unclean.leader.election.enable",
-    ),
-    *(
-        "log.cleanup.policy",
-        "log.retention.bytes",
-        "log.retention.ms",
-        "log.retention.minutes",
-        "log.retention.hours",
-    ),
-    *(
-        "log.segment.bytes",
-        "log.roll.ms",
-        "log.roll.hours",
-        "log.message.timestamp.type",
-        "message.max.bytes",
-        "compression.type",
-    ),
-    *(
-        "offsets.topic.replication.factor",
-        "offsets.retention.minutes",
-        "group.max.session.timeout.ms",
-        "group.min.session.timeout.ms",
-    ),
-    *(
-        "transaction.state.log.replication.factor",
-        "transaction.state.log.min.isr",
-        "transaction.max.timeout.ms",
-    ),
-    *(
-        "auto.leader.rebalance.enable",
-        "replica.lag.time.max.ms",
-        "authorizer.class.name",
-        "allow.everyone.if.no.acl.found",
-        "super.users",
-    ),
-    *(
-        "log.flush.interval.messages",
-        "log.flush.interval.ms",
-        "schema.registry.acls.enable",
-        "log.remote.storage.enable",
-    ),
+    "auto.create.topics.enable",
+    "default.replication.factor",
+    "num.partitions",
+    "min.insync.replicas",
+    "unclean.leader.election.enable",
+    "log.cleanup.policy",
+    "log.retention.bytes",
+    "log.retention.ms",
+    "log.retention.minutes",
+    "log.retention.hours",
+    "log.segment.bytes",
+    "log.roll.ms",
+    "log.roll.hours",
+    "log.message.timestamp.type",
+    "message.max.bytes",
+    "compression.type",
+    "offsets.topic.replication.factor",
+    "offsets.retention.minutes",
+    "group.max.session.timeout.ms",
+    "group.min.session.timeout.ms",
+    "transaction.state.log.replication.factor",
+    "transaction.state.log.min.isr",
+    "transaction.max.timeout.ms",
+    "auto.leader.rebalance.enable",
+    "replica.lag.time.max.ms",
+    "authorizer.class.name",
+    "allow.everyone.if.no.acl.found",
+    "super.users",
+    "log.flush.interval.messages",
+    "log.flush.interval.ms",
+    "schema.registry.acls.enable",
+    "log.remote.storage.enable",
 )
 TOPIC_SETTINGS: Final = (
-    *("cleanup.policy", "retention.ms", "retention.bytes", "segment.ms", "segment.bytes"),
-    *(
-        "min.insync.replicas",
-        "unclean.leader.election.enable",
-        "remote.storage.enable",
-        "local.retention.ms",
-        "local.retention.bytes",
-    ),
+    "cleanup.policy",
+    "retention.ms",
+    "retention.bytes",
+    "segment.ms",
+    "segment.bytes",
+    "min.insync.replicas",
+    "unclean.leader.election.enable",
+    "remote.storage.enable",
+    "local.retention.ms",
+    "local.retention.bytes",
 )
 TOPIC: Final = "topic"  # The source of a value that was set for this topic.
 # The settings by which Kafka creates its internal topics when they are first needed.
@@ -88,9 +74,9 @@ INTERNAL_FACTORS: Final = {
 
 
 def check_durability(facts: Facts) -> Iterator[Finding]:
-    """min.insync.replicas against the number of replicas.
+    """Report topics whose min.insync.replicas requires all replicas to be in sync.
 
-    If there are fewer, Kafka asks for all of them.
+    That is also so if the setting is higher than the number of replicas, because Kafka caps it.
     """
     found: dict[tuple[int, int], list[str]] = defaultdict(list)
     for topic, count in replica_counts(facts).items():
@@ -126,10 +112,7 @@ def _minimum(topics: list[str], value: int) -> Fix:
 
 
 def _for_topics(command: str, topics: list[str], *options: Word) -> str:
-    """A command of `raftlog topics`.
-
-    It has a word for the user to replace if the topics are too many.
-    """
+    """Return a command of `raftlog topics`, with a placeholder if there are too many topics."""
     return shell_command(
         "raftlog",
         "topics",
@@ -139,7 +122,7 @@ def _for_topics(command: str, topics: list[str], *options: Word) -> str:
 
 
 def check_unclean(facts: Facts) -> Iterator[Finding]:
-    """Topics that promise at least two copies, and give up records all the same."""
+    """Report topics that allow unclean elections although min.insync.replicas is above 1."""
     topics = [
         topic
         for topic in sorted(facts.topic_settings or {})
@@ -167,7 +150,7 @@ def check_unclean(facts: Facts) -> Iterator[Finding]:
 
 
 def check_retention(facts: Facts) -> Iterator[Finding]:
-    """A topic's own retention that its segments make longer: only whole segments are deleted."""
+    """Report topics whose segments exceed their own retention. Only whole segments are deleted."""
     for retention, segment, text in (
         ("retention.bytes", "segment.bytes", size_text),
         ("retention.ms", "segment.ms", _time_text),
@@ -177,13 +160,9 @@ def check_retention(facts: Facts) -> Iterator[Finding]:
             kept = settings.get(retention)
             rolled = settings.get(segment)
             deletes = "delete" in (facts.topic_setting(topic, "cleanup.policy") or "")
-            if (
-                kept
-                and rolled
-                and deletes
-                and kept.source == TOPIC
-                and 0 <= int(kept.value) < int(rolled.value)
-            ):
+            if kept is None or rolled is None or not deletes:
+                continue
+            if kept.source == TOPIC and 0 <= int(kept.value) < int(rolled.value):
                 late[int(kept.value), int(rolled.value)].append(topic)
         for (kept_value, rolled_value), topics in sorted(late.items()):
             yield Finding(
@@ -215,7 +194,7 @@ def _time_text(time_ms: float) -> str:
 
 
 def _smaller(segment: str, retention: int) -> int:
-    """A size of segments that suits a retention: a quarter of it.
+    """Return a segment size or time that suits a retention: a quarter of it.
 
     Kafka does not allow less than 1 MiB.
     """
@@ -223,7 +202,7 @@ def _smaller(segment: str, retention: int) -> int:
 
 
 def check_brokers_agree(facts: Facts) -> Iterator[Finding]:
-    """Settings that should be the same on all brokers."""
+    """Report settings that differ between brokers, but should be the same."""
     brokers = {
         node: settings
         for node, settings in sorted((facts.broker_settings or {}).items())
@@ -234,7 +213,7 @@ def check_brokers_agree(facts: Facts) -> Iterator[Finding]:
         counts = Counter(setting.value for setting in values.values())
         if len(counts) < 2:
             continue
-        usual = counts.most_common(1)[0][0]
+        usual, _ = counts.most_common(1)[0]
         odd = {node: setting for node, setting in values.items() if setting.value != usual}
         differing = listed(
             f"{setting.value or 'empty'} on broker {node}" for node, setting in odd.items()
@@ -278,16 +257,14 @@ def _start_with(facts: Facts, setting: str, *, of_machine: bool = False) -> str:
 
 
 def check_defaults(facts: Facts) -> Iterator[Finding]:
-    """Defaults by which new topics can't be created or written."""
+    """Report defaults with which new topics can't be created, or get too few replicas."""
     brokers = [settings for settings in (facts.broker_settings or {}).values() if settings]
     if not brokers or facts.brokers is None:
         return
     settings = brokers[0]
     count = facts.machine_count(facts.brokers)
-    factor, minimum = (
-        _number(settings, "default.replication.factor"),
-        _number(settings, "min.insync.replicas"),
-    )
+    factor = _number(settings, "default.replication.factor")
+    minimum = _number(settings, "min.insync.replicas")
     if factor > count:
         yield _too_many(
             facts,
@@ -307,7 +284,7 @@ def check_defaults(facts: Facts) -> Iterator[Finding]:
         )
     existing = {partition.name.topic for partition in facts.partitions or ()}
     for topic, (name, effect) in INTERNAL_FACTORS.items():
-        # raftlog uses the brokers that there are.
+        # raftlog lowers the factor to the number of brokers, so this affects only Kafka.
         if not facts.is_raftlog and topic not in existing and _number(settings, name) > count:
             yield _too_many(facts, name, _number(settings, name), effect)
 
