@@ -14,7 +14,7 @@ from typing import IO, Final, Protocol, TextIO, TypeVar
 
 from raftlog.system.processes import FORCED_STATUS, start_detached, terminate
 
-_VARIABLE: Final = "DETACHED_RAFTLOG"  # The new process has it.
+_VARIABLE: Final = "DETACHED_RAFTLOG"  # It is set in the new process.
 _READY: Final = b"\0ready\n"
 _POLL_S: Final = 0.02
 
@@ -23,19 +23,19 @@ Log = TypeVar("Log")
 
 class Release(Protocol):
     def __call__(self, redirect: Callable[[], Log]) -> Log:
-        """Call `redirect`, which must send all output elsewhere. Then let the first process end."""
+        """Call `redirect`, which must send all output elsewhere. Then let the parent exit."""
 
 
 def detach(command: Sequence[str]) -> int | Release:
     """Continue in a new process that outlives this one.
 
-    Until it is ready, its output appears here, and Ctrl-C stops it.
+    Until the new process is ready, its output appears here, and Ctrl-C stops it.
 
-    In the new process, this returns the function to call when it is ready.
-    In this process, it then returns 0, or the exit status of the new one if that ends before.
+    In the new process, this returns the function to call when it is ready. In this process, it
+    returns 0 after that call, or the exit status of the new process if that ends first.
 
-    Only Linux forks: Apple's libraries may crash after a fork, and Windows has none. They run
-    `command`, which must get here again.
+    Only Linux forks: Apple's libraries may crash after a fork, and Windows has none. These systems
+    run `command`, which must call this function again.
     """
     sys.stdout.flush()
     if sys.platform == "linux":
@@ -46,25 +46,27 @@ def detach(command: Sequence[str]) -> int | Release:
 if sys.platform == "linux":
 
     def _fork() -> int | Release:
-        ready, tells = os.pipe()
+        # The child writes a byte when it is ready. If it ends first, the parent reads end of file.
+        reader, writer = os.pipe()
         process = os.fork()
         if process:
-            os.close(tells)
+            os.close(writer)
             try:
-                if os.read(ready, 1):
+                if os.read(reader, 1):
                     return 0
             except KeyboardInterrupt:
                 os.kill(process, signal.SIGINT)
-            return os.waitstatus_to_exitcode(os.waitpid(process, 0)[1])
-        os.close(ready)
+            _, status = os.waitpid(process, 0)
+            return os.waitstatus_to_exitcode(status)
+        os.close(reader)
         os.setsid()  # Ctrl-C and the end of the terminal do not reach it.
 
         def release(redirect: Callable[[], Log]) -> Log:
             log = redirect()
             with open(os.devnull, "rb") as nothing:
                 os.dup2(nothing.fileno(), 0)
-            os.write(tells, b"\n")
-            os.close(tells)
+            os.write(writer, b"\n")
+            os.close(writer)
             return log
 
         return release
@@ -77,7 +79,7 @@ def _start_again(command: Sequence[str]) -> int | Release:
             open(os.dup(sys.stderr.fileno()), "wb") as errors,
         ):
             log = redirect()
-            # A library may have a copy of a pipe, so its end is no sign.
+            # Closing the pipes would not be enough, because a library may have duplicated them.
             for pipe in (output, errors):
                 pipe.write(_READY)
         return log

@@ -1,5 +1,6 @@
-"""The machine's clocks, also while a test has replaced `time.time` and `time.monotonic`, and its
-time zone.
+"""The machine's real clocks, and its time zone.
+
+These clocks keep working while a test has replaced `time.time` and `time.monotonic`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ if sys.platform == "win32":
     from collections.abc import Callable
 
     _UNIX_EPOCH_100_NS: Final = 116_444_736_000_000_000  # Windows counts from the year 1601.
-    _kernel: Final = ctypes.PyDLL("kernel32")  # These calls never wait, so they keep Python's lock.
+    _kernel: Final = ctypes.PyDLL("kernel32")  # These calls never wait, so they keep the GIL.
 
     def _number_from(function: Callable[[object], object]) -> int:
         number = ctypes.c_int64()
@@ -43,18 +44,15 @@ def monotonic_s() -> float:
 
 
 def with_local_zone(moment: datetime) -> datetime:
-    """Return a time without a zone as one in the machine's zone.
+    """Attach the machine's time zone to a naive datetime.
 
-    Python can't ask for the zone on its first and last days, and Windows only between 1970 and
-    3000. A similar day answers for those.
+    Python can't look up the zone on the first and last days of its range, and on Windows only
+    between 1970 and 3000. For such a date, the zone of a similar day is used.
     """
-    near = (
-        moment.replace(day=15) if moment.year in (datetime.min.year, datetime.max.year) else moment
-    )
     if sys.platform == "win32" and not 1970 < moment.year < 3000:
-        near = moment.replace(year=1972)  # It has the 29th of February.
-    return (
-        moment.replace(tzinfo=near.astimezone().tzinfo)
-        if near is not moment
-        else moment.astimezone()
-    )
+        similar = moment.replace(year=1972)  # A leap year, so every date exists in it.
+    elif moment.year in (datetime.min.year, datetime.max.year):
+        similar = moment.replace(day=15)
+    else:
+        return moment.astimezone()
+    return moment.replace(tzinfo=similar.astimezone().tzinfo)

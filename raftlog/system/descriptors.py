@@ -35,7 +35,7 @@ def limit() -> int:
     else:
         import resource
 
-        soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         return sys.maxsize if soft == resource.RLIM_INFINITY else soft
 
 
@@ -62,9 +62,9 @@ def path_of(fd: int) -> str:
     if sys.platform == "darwin":
         import fcntl
 
-        return os.fsdecode(
-            fcntl.fcntl(fd, fcntl.F_GETPATH, bytes(_PATH_BYTES_MAX)).partition(b"\0")[0]
-        )
+        padded = fcntl.fcntl(fd, fcntl.F_GETPATH, bytes(_PATH_BYTES_MAX))
+        path, _, _ = padded.partition(b"\0")
+        return os.fsdecode(path)
     return os.readlink(f"/proc/self/fd/{fd}")
 
 

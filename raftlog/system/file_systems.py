@@ -1,7 +1,7 @@
 """Operations on a whole file system.
 
-Only Linux can reserve room or sync all files at once. Few nodes need that, so ctypes is imported
-late.
+Only Linux can preallocate space or sync all files at once. Few nodes need that, so ctypes is
+imported on first use.
 """
 
 from __future__ import annotations
@@ -27,9 +27,7 @@ _STATFS_BYTES: Final = 256  # More than any system's `struct statfs`, which begi
 
 
 def space_of(directory: str | os.PathLike[str]) -> tuple[int, int]:
-    """Return the size of a directory's file system, and how many bytes of it are free for this
-    user.
-    """
+    """Return the size of a directory's file system and the bytes that are free for this user."""
     usage = shutil.disk_usage(native_path(directory))
     return usage.total, usage.free
 
@@ -43,10 +41,10 @@ def is_read_only(directory: str | os.PathLike[str]) -> bool:
 
 @functools.cache
 def reserver() -> Callable[[int, int], int] | None:
-    """Return a function of a descriptor and a size that reserves room and returns an errno or 0, or
-    None if there is none.
+    """Return a function that preallocates space for a file, or None if the system has none.
 
-    os.posix_fallocate would change the file's size.
+    The function takes a descriptor and a size, and returns an errno or 0. Unlike
+    `os.posix_fallocate`, it does not change the file's size.
     """
     if sys.platform != "linux":
         return None
@@ -73,14 +71,14 @@ def can_sync(fd: int) -> bool:
     import ctypes
 
     release = re.match(r"(\d+)\.(\d+)", os.uname().release)
-    if release is None or (int(release[1]), int(release[2])) < _REPORTING_KERNEL:
+    if release is None or tuple(map(int, release.groups())) < _REPORTING_KERNEL:
         return False
     result = (ctypes.c_long * (_STATFS_BYTES // ctypes.sizeof(ctypes.c_long)))()
     return not ctypes.CDLL(None).fstatfs(fd, result) and int(result[0]) in _RELIABLE_TYPES
 
 
 def sync(fd: int) -> None:
-    """Bring all files of a file system to disk."""
+    """Flush all files of a file system to disk."""
     import ctypes
 
     if ctypes.CDLL(None, use_errno=True).syncfs(fd):

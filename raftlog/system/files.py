@@ -1,24 +1,25 @@
-"""Files as every system offers them.
+"""File operations that work the same on every system.
 
 On Linux, the functions of the data path are those of `os` themselves.
 
-open_file(path, flags)          As `os.open`, for bytes; also an `opener` for `open`. Only the owner
-                                can read a file that it creates, so every secret is written through
-                                it. It needs no `native_path`, and holds no file.
+open_file(path, flags)          Like `os.open`, in binary mode; also an `opener` for `open`. Only
+                                the owner can read a file that it creates, so every secret is
+                                written through it. It needs no `native_path`, and the open file
+                                can be renamed or removed.
 native_path(path)               The spelling for `os` and `shutil`. Windows needs it for long paths
                                 and for names like `aux.events-0`.
-absolute_path(path)             As `os.path.abspath`, also for such names.
+absolute_path(path)             Like `os.path.abspath`, also for such names.
 pread, pwritev, truncate        As in `os`. They do not use the file's position.
 pread_cached                    Reads into buffers without waiting for the disk: `os.preadv` with
                                 READ_CACHED. None if the system can't.
-duplicate(fd)                   A descriptor of the same file, for a thread.
-sync_data(fd), sync_file(fd)    Bring a file to the disk itself, past the drive's cache. `sync_data`
-                                may leave out its times.
-sync_directory(path)            Brings the names in a directory to the disk.
-is_busy(error)                  True if the error may pass, because the file is open somewhere. Only
-                                Windows has such errors.
-is_held(path)                   True if another program has a file open so that it can't be renamed
-                                or removed now.
+duplicate(fd)                   Another descriptor of the same file, for use in a thread.
+sync_data(fd), sync_file(fd)    Flush a file to disk, including the drive's cache. `sync_data` may
+                                skip the file's timestamps.
+sync_directory(path)            Flushes the entries of a directory to disk.
+is_busy(error)                  True if the error may be temporary, because the file is open
+                                somewhere. Only Windows has such errors.
+is_held(path)                   True if another program has locked a file against renaming and
+                                removal by opening it.
 """
 
 from __future__ import annotations
@@ -58,10 +59,9 @@ _Result = TypeVar("_Result")
 
 
 def patiently(action: Callable[..., _Result], *arguments: object) -> _Result:
-    """Call `action`, and repeat that for up to BUSY_S_MAX while its file is busy, for instance
-    because of a virus scanner.
+    """Call `action`, and retry with backoff for up to BUSY_S_MAX while its file is busy.
 
-    Blocks.
+    A virus scanner can keep a file busy, for example. This function blocks.
     """
     waited_s = 0.0
     while True:

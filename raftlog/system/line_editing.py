@@ -21,9 +21,9 @@ Complete: TypeAlias = Callable[[str, str, str], Sequence[str]]
 
 @contextmanager
 def editing_lines(history: Path | None, complete: Complete, *, word_breaks: str) -> Iterator[None]:
-    """Let Tab complete words, and keep the lines in a file that only its owner may read.
+    """Enable Tab completion, and keep the history in a file that only its owner may read.
 
-    A file that can't be used is no error.
+    A history file that can't be read or written is ignored.
     """
     try:
         readline: Any = import_module("readline")
@@ -33,11 +33,12 @@ def editing_lines(history: Path | None, complete: Complete, *, word_breaks: str)
     matches: list[str] = []
 
     def match(word: str, number: int) -> str | None:
+        # readline asks for one match at a time, starting with number 0.
         if number == 0:
             line = readline.get_line_buffer()
-            matches[:] = complete(
-                word, line[: readline.get_begidx()], line[readline.get_endidx() :]
-            )
+            before = line[: readline.get_begidx()]
+            after = line[readline.get_endidx() :]
+            matches[:] = complete(word, before, after)
         return matches[number] if number < len(matches) else None
 
     readline.parse_and_bind(

@@ -1,9 +1,8 @@
-"""Finds out whether standard input has the answer `n` for a question, without reading anything of
-it.
+"""Peeks at standard input for the answer `n` to a question, without consuming any of it.
 
-Scripts run commands with all kinds of input. In `while read`, it is the list of the loop: the next
-item may be called `no`, and must stay there for the loop. So an answer counts only if no other
-process can read the same input.
+Scripts run commands with all kinds of input. In a `while read` loop, standard input is the list of
+the loop. Its next item may be called `no`, and must stay there for the loop. So an answer counts
+only if no other process can read the same input.
 """
 
 from __future__ import annotations
@@ -30,22 +29,22 @@ NEVER_READING: Final = ("timeout", "time", "uv")
 
 
 def is_refused() -> bool:
-    """True if the first line of a pipe or file on standard input is `n` or `no`, and only this
-    process can read it.
-    """
+    """True if the first line on standard input is `n` or `no`, and no other process can read it."""
     try:
         start = _first_bytes(wait_s=0)
-        if start is None:
-            start = (_is_own_input() and _first_bytes(wait_s=ANSWER_S_MAX)) or b""
-        return start.partition(b"\n")[0].strip().lower() in REFUSALS and _is_own_input()
+        # Wait for an answer only if it could count.
+        if start is None and _is_own_input():
+            start = _first_bytes(wait_s=ANSWER_S_MAX)
+        first_line, _, _ = (start or b"").partition(b"\n")
+        return first_line.strip().lower() in REFUSALS and _is_own_input()
     except OSError:
         return False
 
 
 def _first_bytes(*, wait_s: float) -> bytes | None:
-    """The first bytes of standard input, which stay there.
+    """Return the first bytes of standard input without consuming them.
 
-    None if there are none yet. Raises OSError.
+    Returns None if there are none yet. Raises OSError.
     """
     kind = os.fstat(INPUT).st_mode
     if stat.S_ISREG(kind):
@@ -85,7 +84,8 @@ def _is_own_input() -> bool:
     own = os.readlink(PROCESSES / "self/fd/0")
     parent = os.getppid()
     if parent:  # It is 0 if the parent is outside of this container.
-        # The loop is most likely there. If it belongs to another user, that can't be seen.
+        # The parent most likely runs the loop. If its descriptors are hidden from this user, this
+        # call raises an error, and the answer does not count.
         os.listdir(PROCESSES / str(parent) / "fd")
     others = (
         entry
@@ -104,7 +104,6 @@ def _can_read(process: Path, name: str) -> bool:
         for file in (process / "fd").iterdir():
             with suppress(OSError):  # It may have been closed in the meantime.
                 if os.readlink(file) == name and os.lstat(file).st_mode & stat.S_IRUSR:
-                    return (process / "comm").read_text(
-                        "utf-8", "replace"
-                    ).strip() not in NEVER_READING
+                    program = (process / "comm").read_text("utf-8", "replace").strip()
+                    return program not in NEVER_READING
     return False

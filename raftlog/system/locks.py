@@ -1,7 +1,7 @@
-"""Exclusive locks.
+"""Exclusive locks on files and directories.
 
-One lasts until its descriptor is closed or its process ends, and also excludes other descriptors of
-the same process.
+A lock lasts until its descriptor is closed or its process ends. It also excludes other descriptors
+of the same process.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ _LOCK_OF_DIRECTORY: Final = ".directory.lock"  # Windows can only lock files.
 
 
 def try_lock(fd: int, *, excludes_java: bool = False) -> bool:
-    """Lock an open file.
+    """Lock an open file, or return False if it is locked already.
 
-    Return False if it is locked already. Others can still read and write its content.
+    Others can still read and write the file's content.
 
     `excludes_java` needs a file that is open for writing. It only matters on Linux, where Java's
-    kind of lock is a separate one. macOS keeps both kinds in one table, so there the first lock
-    would refuse the second.
+    `fcntl` locks are independent of `flock`. macOS keeps both kinds in one table, so there a second
+    lock would conflict with the first.
     """
     if sys.platform == "win32":
         return windows_files.try_lock(fd)
@@ -47,9 +47,10 @@ def try_lock(fd: int, *, excludes_java: bool = False) -> bool:
 if sys.platform == "linux":
 
     def _exclude_java(fd: int) -> None:
-        """NFS turns `flock` into a lock of the open file, which `lockf` would conflict with.
+        """Also take an `fcntl` lock, which is the kind that Java uses.
 
-        So this lock has the same owner.
+        NFS turns `flock` into an open file description (OFD) lock, which would conflict with
+        `lockf`. So this is an OFD lock too, and both have the same owner.
         """
         try:
             # The zeros mean the whole file.

@@ -27,21 +27,19 @@ def new_fast_loop() -> asyncio.AbstractEventLoop:
 
 
 def new_loop(original: Callable[[str, str], Any] | None = None) -> asyncio.AbstractEventLoop:
-    """Return a loop of Python's own for any number of sockets.
+    """Return a standard asyncio loop that handles any number of sockets.
 
-    `original` returns what a module had under a name before gevent replaced it.
+    `original(module, name)` returns an attribute of a module as it was before gevent patched it.
     """
     if sys.platform == "win32":
         return windows_loop.Loop()
     if original is None:
         return asyncio.SelectorEventLoop()
-    # gevent has removed it, and replaced the poll of PollSelector.
+    # gevent has removed `select.kqueue`, and has patched the `poll` that PollSelector uses.
     if sys.platform != "linux" and not hasattr(select, "kqueue"):
-        return asyncio.SelectorEventLoop(
-            type(
-                "Selector", (selectors.PollSelector,), {"_selector_cls": original("select", "poll")}
-            )()
-        )
+        attributes = {"_selector_cls": original("select", "poll")}
+        selector_class = type("Selector", (selectors.PollSelector,), attributes)
+        return asyncio.SelectorEventLoop(selector_class())
     return asyncio.SelectorEventLoop(original("selectors", "DefaultSelector")())
 
 

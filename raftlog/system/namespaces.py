@@ -19,7 +19,7 @@ _NEEDS_LINUX: Final = "network namespaces need Linux"
 
 
 def what_is_missing() -> str | None:
-    """Why this system can't have network namespaces, in one line. None if it can."""
+    """Return the reason why network namespaces can't be used, or None if they can."""
     if sys.platform != "linux":
         return _NEEDS_LINUX
     if os.geteuid() != 0:
@@ -50,9 +50,9 @@ def enter_new() -> None:
 
 
 def open_device(interface: str) -> int:
-    """Create an interface in the current namespace.
+    """Create a TUN interface in the current namespace.
 
-    Return the descriptor that reads and writes its IP packets without waiting.
+    Return a non-blocking descriptor that reads and writes its IP packets.
     """
     if sys.platform != "linux":
         raise OSError(_NEEDS_LINUX)

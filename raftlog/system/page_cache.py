@@ -1,9 +1,9 @@
-"""Asks Linux what its page cache has of a file, and moves parts of a file into it and out of it.
+"""Finds out which pages of a file are in Linux's page cache, and loads, sends and evicts pages.
 
 On other systems, nothing counts as cached.
 
-`mincore` is used, not `cachestat`, which also counts pages that the disk is still reading. It takes
-some µs for a MiB.
+This module uses `mincore`, which takes a few µs for a MiB. `cachestat` would also count pages that
+the disk is still reading.
 """
 
 from __future__ import annotations
@@ -73,17 +73,18 @@ def _are_addresses_limited() -> bool:
         return False
     import resource  # Windows does not have it.
 
-    return resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY
+    soft, _ = resource.getrlimit(resource.RLIMIT_AS)
+    return soft != resource.RLIM_INFINITY
 
 
 class Pages:
-    """The pages of an open file.
+    """Tells which pages of an open file are cached.
 
-    It must be open for writing: otherwise Linux may call all of them cached.
+    The file must be open for writing. Otherwise Linux may report all pages as cached.
 
-    `mincore` needs a mapping. The last one is kept until `close`, because to make and remove it
-    costs more than the question. Under `ulimit -v` none is kept: the mappings of all open files
-    would leave no addresses for memory.
+    `mincore` needs a memory mapping. The last mapping is kept until `close`, because creating and
+    removing it costs more than the query. Under `ulimit -v` no mapping is kept, because the
+    mappings of all open files would use up the address space.
     """
 
     __slots__ = ("_address", "_end", "_fd", "_is_kept", "_start")
@@ -99,16 +100,19 @@ class Pages:
         return states is not None and 0 not in states
 
     def states(self, position: int, size_bytes: int) -> bytearray | None:
-        """Return 1 for each page of a range that is cached and 0 for the others, or None if that is
-        not known.
+        """Return a byte for each page of a range: 1 if it is cached, otherwise 0.
+
+        Returns None if the system can't tell.
         """
         calls = _calls()
         start = position - position % _PAGE_BYTES
         end = position + size_bytes
-        if calls is None or not (
-            self._start <= start < end <= self._end or self._map(calls, start, end)
-        ):
+        if calls is None:
             return None
+        is_mapped = self._start <= start < end <= self._end
+        if not is_mapped and not self._map(calls, start, end):
+            return None
+        # The division rounds up to whole pages.
         found = bytearray(-((start - end) // _PAGE_BYTES))
         has_failed = calls.mincore(
             self._address + start - self._start, end - start, calls.first_byte(found)
@@ -130,7 +134,7 @@ class Pages:
         return address != -1
 
     def close(self) -> None:
-        """Remove the mapping. It keeps the file, as a descriptor does."""
+        """Remove the mapping, which keeps the file open as a descriptor does."""
         if self._end and (calls := _calls()) is not None:
             calls.unmap(self._address, self._end - self._start)
             self._start = self._end = 0
@@ -140,17 +144,18 @@ def load(fd: int, position: int, size_bytes: int) -> None:
     """Bring a range into the page cache without copying it, and wait for that."""
     if sys.platform == "linux":
         with open(os.devnull, "wb", buffering=0) as nowhere:
-            while size_bytes > 0 and (
-                loaded_bytes := os.sendfile(nowhere.fileno(), fd, position, size_bytes)
-            ):
-                position = position + loaded_bytes
-                size_bytes = size_bytes - loaded_bytes
+            while size_bytes > 0:
+                loaded_bytes = os.sendfile(nowhere.fileno(), fd, position, size_bytes)
+                if not loaded_bytes:  # The end of the file.
+                    break
+                position += loaded_bytes
+                size_bytes -= loaded_bytes
 
 
 def read_around(fd: int, position: int, size_bytes: int) -> memoryview | None:
-    """Read a range from the disk, without the page cache.
+    """Read a range with direct I/O, bypassing the page cache.
 
-    Return None if the system or the file system can't.
+    Return None if the system or the file system does not support that.
     """
     if sys.platform != "linux":
         return None
@@ -175,9 +180,10 @@ def read_around(fd: int, position: int, size_bytes: int) -> memoryview | None:
 
 
 def send(fd: int, socket_fd: int, position: int, size_bytes: int) -> int:
-    """Give a socket references to the pages of a range, and return how many bytes it took.
+    """Send a range to a socket with zero-copy, and return the number of bytes that it accepted.
 
-    The peer sees later changes of these pages.
+    The socket refers to the cached pages. If they change before they are delivered, the peer sees
+    that.
     """
     if sys.platform != "linux":
         raise NotImplementedError
@@ -185,12 +191,10 @@ def send(fd: int, socket_fd: int, position: int, size_bytes: int) -> int:
 
 
 def evict(fd: int, position: int) -> bool:
-    """Drop a synced file's pages from `position` on.
+    """Drop a synced file's pages from the page cache, from `position` on.
 
-    Return True if none is left, so that no change of the file can reach a socket.
-
-    Linux does not drop a page while a socket refers to it, also if the process that has sent it has
-    ended.
+    Return True if no page is left. Then a later change of the file can't reach a socket: Linux does
+    not drop a page while a socket refers to it, even if the process that sent it has ended.
     """
     size_bytes = os.fstat(fd).st_size - position
     if sys.platform != "linux" or size_bytes <= 0:

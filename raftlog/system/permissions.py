@@ -35,14 +35,19 @@ def let_others_read(path: Path) -> None:
 
 
 def inherit_owner(path: Path, owner_of: Path | None = None) -> None:
-    """If this is root, give its files at or below `path` to the owner of the directory above them,
-    or to the `owner_of` another one.
+    """Give root's files at or below `path` to the owner of their parent directory.
+
+    `owner_of` names another directory to use in place of the parent of `path`. This function does
+    nothing unless the process runs as root.
     """
     if sys.platform != "win32" and os.geteuid() == 0:
-        with contextlib.suppress(FileNotFoundError):  # A running node may remove it.
-            own, above = path.lstat(), (owner_of or path.parent).stat()
+        with contextlib.suppress(FileNotFoundError):  # A running node may remove the file.
+            own = path.lstat()
+            parent = (owner_of or path.parent).stat()
             is_directory = stat.S_ISDIR(own.st_mode)
-            if own.st_uid == 0 and above.st_uid != 0 and (is_directory or own.st_nlink == 1):
-                os.lchown(path, above.st_uid, above.st_gid)
-            for child in path.iterdir() if is_directory else ():
-                inherit_owner(child)
+            # A file with several hard links may also be a file of root in another place.
+            if own.st_uid == 0 and parent.st_uid != 0 and (is_directory or own.st_nlink == 1):
+                os.lchown(path, parent.st_uid, parent.st_gid)
+            if is_directory:
+                for child in path.iterdir():
+                    inherit_owner(child)

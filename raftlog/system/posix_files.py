@@ -1,4 +1,4 @@
-"""The files of Linux and macOS. See files.py."""
+"""Implements files.py for Linux and macOS."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ if sys.platform == "darwin":
     _UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
 
     def sync_file(fd: int, /) -> None:
-        """The fsync of macOS only hands the data to the drive, which may keep it in its cache."""
+        """Use F_FULLFSYNC, because the fsync of macOS may leave data in the drive's cache."""
         try:
             fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
         except OSError as error:

@@ -42,7 +42,8 @@ def start_apart(
         if command[0] == sys.executable != python:
             # The python.exe of a virtual environment only starts the real one. Like
             # `multiprocessing`, skip it to get the real process id.
-            command, environment["__PYVENV_LAUNCHER__"] = [python, *command[1:]], sys.executable
+            command = [python, *command[1:]]
+            environment["__PYVENV_LAUNCHER__"] = sys.executable
         options["creationflags"] = (
             options.get("creationflags", 0)
             | subprocess.CREATE_NEW_PROCESS_GROUP
@@ -54,9 +55,9 @@ def start_apart(
 
 
 def start_detached(command: Sequence[str], **options: Any) -> Process:
-    """Do what `start_apart` does.
+    """Start a process with `start_apart` so that it survives a logout.
 
-    On Windows the process also leaves this one's job, all of whose processes OpenSSH kills at the
+    On Windows it leaves this process's job object, because OpenSSH kills the whole job at the
     logout.
     """
     if sys.platform == "win32":
@@ -70,11 +71,9 @@ def start_detached(command: Sequence[str], **options: Any) -> Process:
 def start_child(
     command: Sequence[str], *, variables: Mapping[str, str] | None = None, **options: Any
 ) -> Process:
-    """Do what `start_apart` does.
+    """Start a process with `start_apart`. It gets SIGTERM when this process ends or is killed.
 
-    The process gets SIGTERM when this one ends, even if this one is killed.
-
-    On Linux, that needs a call from the main thread. Elsewhere, the process must call
+    On Linux, this needs a call from the main thread. Elsewhere, the child must call
     `signals.listen_for_stop`, as every command does.
     """
     if sys.platform != "linux":
@@ -87,9 +86,7 @@ def start_child(
 
 @functools.cache
 def _prctl() -> Callable[..., int]:
-    """Load the function before the fork, because loading a library between fork and exec could
-    deadlock.
-    """
+    """Load `prctl` before the fork. Loading a library between fork and exec could deadlock."""
     import ctypes
 
     return ctypes.CDLL(None, use_errno=True).prctl
@@ -98,7 +95,8 @@ def _prctl() -> Callable[..., int]:
 def terminate(process: Process) -> None:
     """Send SIGTERM to a child that has not ended.
 
-    On Windows, a child that can't get it, as while it is loading, ends with FORCED_STATUS.
+    On Windows, a child that can't receive it, for example while it loads, is killed with
+    FORCED_STATUS.
     """
     if sys.platform == "win32":
         import _winapi
@@ -118,9 +116,9 @@ def set_paused(process: Process, is_paused: bool) -> None:
 
 
 def lower_own_priority() -> None:
-    """Let other processes compute first.
+    """Lower the CPU priority of this process.
 
-    On Linux, this applies to the calling thread and to those that it starts later.
+    On Linux, this applies to the calling thread and to the threads that it starts later.
     """
     if sys.platform == "win32":
         import ctypes

@@ -33,11 +33,9 @@ def watchdog_timeout_s() -> float:
 
 
 def notify(fields: Mapping[str, str]) -> None:
-    """Send a notification, if a service manager is listening.
+    """Send a notification if a service manager is listening. A failure is ignored.
 
-    A failure is ignored: the process works without.
-
-    One for the watchdog is repeated anyway, so it does not wait for a manager that is busy.
+    A watchdog notification does not wait for a busy manager, because it is repeated anyway.
     """
     if sys.platform != "win32" and is_listening():
         address = os.environ[SOCKET_VARIABLE]
@@ -46,5 +44,6 @@ def notify(fields: Mapping[str, str]) -> None:
             socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender,
         ):
             sender.settimeout(0 if "WATCHDOG" in fields else SEND_TIMEOUT_S)
+            # A leading @ stands for the abstract socket namespace.
             sender.connect("\0" + address[1:] if address.startswith("@") else address)
             sender.send("".join(f"{name}={value}\n" for name, value in fields.items()).encode())

@@ -1,5 +1,6 @@
-"""The user's shell, for commands that are printed to be copied: PowerShell on Windows, and a POSIX
-shell elsewhere.
+"""Builds commands that the user can paste into a shell.
+
+The shell is PowerShell on Windows, and a POSIX shell elsewhere.
 """
 
 from __future__ import annotations
@@ -67,18 +68,18 @@ class PosixShell:
 
 
 class PowerShell(PosixShell):
-    """Before version 7.3, it drops empty words and the double quotes in a word when it runs a
-    program, however they are quoted.
+    """The shell on Windows.
 
-    All versions drop the word `--%`.
+    Some arguments can't be passed to a program, however they are quoted. Versions before 7.3 drop
+    empty words, and the double quotes in a word. All versions drop the word `--%`.
     """
 
     SCRIPT_SUFFIX = ".bat"
     KAFKA_SCRIPTS = "bin\\windows\\"
 
-    # It splits a word such as -a.b in two.
+    # The words that need no quotes. PowerShell would split an unquoted -a.b in two.
     _PLAIN: Final = re.compile(r"(?:--|[\w./\\])[\w./\\:=+-]*|-[\w-]*", re.ASCII)
-    # It takes typographic quotes for plain ones.
+    # PowerShell treats typographic quotes like plain ones.
     _SINGLE_QUOTES: Final = re.compile("['\u2018-\u201b]")
     _SPECIAL: Final = '`$"\u201c\u201d\u201e'
 
@@ -99,7 +100,7 @@ class PowerShell(PosixShell):
 
     def command(self, *words: AnyPath) -> str:
         line = super().command(*words)
-        # A string alone is not run.
+        # A quoted program name needs the call operator.
         return f"& {line}" if len(words) > 1 and line.startswith(("'", '"')) else line
 
     def set_variable(self, name: str, value: AnyPath) -> str:

@@ -1,7 +1,7 @@
-"""How a process is asked to stop, and the timer of its processor time.
+"""Signals that ask a process to stop, and timers that count its CPU time.
 
-SIGTERM means the same on every system. Windows has no such signal between processes, so there a
-thread of the process raises it.
+SIGTERM means the same on every system. Windows can't send it between processes, so there a thread
+of the receiving process raises it.
 """
 
 from __future__ import annotations
@@ -46,10 +46,9 @@ def ask_to_stop(process_id: int) -> None:
 
 @functools.cache
 def listen_for_stop() -> None:
-    """Get SIGTERM from `ask_to_stop`, and when the process ends that has called
-    `processes.start_child`.
+    """Make this process receive SIGTERM from `ask_to_stop`, and when its parent ends.
 
-    Linux does both by itself.
+    The parent must have used `processes.start_child`. On Linux, both work without this call.
     """
     named = os.environ.pop(PARENT_VARIABLE, "")
     parent = int(named) if named.isdecimal() else None
@@ -83,7 +82,7 @@ def start_cpu_timer(handler: Callable[[int, FrameType | None], None], interval_s
 def stop_cpu_timer() -> None:
     if sys.platform != "win32":
         signal.setitimer(signal.ITIMER_PROF, 0)
-        # One may be on its way, and would end the process.
+        # A SIGPROF may still be pending, and its default action would end the process.
         signal.signal(signal.SIGPROF, signal.SIG_IGN)
 
 

@@ -1,4 +1,4 @@
-"""Listening and connecting, the reasons of socket errors, and sockets that are passed to a child."""
+"""Binds and connects sockets, describes their errors, and passes them to child processes."""
 
 from __future__ import annotations
 
@@ -39,9 +39,9 @@ _USUAL_TEXTS: Final = {
 
 
 def allow_restart(listener: socket.socket) -> None:
-    """Let a socket take a port whose connections are still closing.
+    """Let a socket bind to a port whose connections are still closing (SO_REUSEADDR).
 
-    Windows does so anyway, and its option would take a port that is in use.
+    Windows allows that by default. There, the option would take over a port that is in use.
     """
     if sys.platform != "win32":
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -76,10 +76,9 @@ def check_unshared(host: str, port: int) -> None:
 
 
 def bind_unshared(listener: socket.socket, host: str, port: int) -> None:
-    """Bind a socket to a port that no other server has, even if connections of an earlier one are
-    still closing.
+    """Bind a socket to a port that no other server uses. Raises OSError.
 
-    Raises OSError.
+    Connections of an earlier server that are still closing do not prevent it.
     """
     check_unshared(host, port)
     allow_restart(listener)
@@ -92,11 +91,10 @@ def connect(host: str, port: int, *, timeout_s: float) -> socket.socket:
     On Windows, IPv4 is tried first: see CONNECT_OPTIONS.
     """
     if sys.platform == "win32":
-        found = sorted(
-            socket.getaddrinfo(host, port, type=socket.SOCK_STREAM),
-            key=lambda entry: entry[0] != socket.AF_INET,
-        )
-        addresses = [str(entry[4][0]) for entry in found]
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        ipv4 = [str(address[0]) for family, *_, address in found if family == socket.AF_INET]
+        others = [str(address[0]) for family, *_, address in found if family != socket.AF_INET]
+        addresses = ipv4 + others
         if len(addresses) > 1:
             host = addresses[-1]  # Its error is the one that is raised.
         for address in addresses[:-1]:
@@ -106,7 +104,7 @@ def connect(host: str, port: int, *, timeout_s: float) -> socket.socket:
 
 
 def forget_unsent(connection: socket.socket) -> None:
-    """Let the close of a socket reset its connection, and drop what the other end has not received."""
+    """Make `close` reset the connection, and discard the data that the peer has not received."""
     # macOS refuses it if the other end has closed the connection.
     with contextlib.suppress(OSError):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGERING)
@@ -128,7 +126,7 @@ def start_with(
 
     The child calls `passed(listener.fileno())`.
     """
-    import subprocess  # Nodes use this module, and do not need that one.
+    import subprocess  # Imported here, because nodes load this module but never need it.
 
     if sys.platform == "win32":
         process = start(stdin=subprocess.PIPE)

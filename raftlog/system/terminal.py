@@ -22,9 +22,10 @@ _OUTPUTS: Final = {"stdout": 1, "stderr": 2}
 
 
 def prepare_output() -> None:
-    """Let the output take all characters.
+    """Configure the output so that it accepts all characters.
 
-    Windows gets UTF-8 in pipes and files instead of the code page, and escape codes in consoles.
+    On Windows, pipes and files get UTF-8 instead of the code page, and consoles accept escape
+    codes.
     """
     if sys.platform == "win32":
         for stream in (sys.stdout, sys.stderr):
@@ -37,9 +38,9 @@ def prepare_output() -> None:
 
 
 def _escape(error: UnicodeError) -> tuple[bytes, int]:
-    """Write a character that the locale lacks as JSON does.
+    """Encode a character that the locale lacks as a JSON escape.
 
-    A byte of an argument or a file name stays as it is.
+    An undecodable byte of an argument or a file name stays as it is.
     """
     assert isinstance(error, UnicodeEncodeError)
     character = error.object[error.start]
@@ -76,18 +77,10 @@ def redirect_output(path: str | os.PathLike[str]) -> None:
             is_console = sys.platform == "win32" and os.isatty(fd)
             os.dup2(file.fileno(), fd)
             if is_console:  # Python's stream for a console of Windows can't write to a file.
-                setattr(
-                    sys,
-                    name,
-                    open(  # noqa: SIM115
-                        fd,
-                        "w",
-                        buffering=1,
-                        encoding="utf-8",
-                        errors="backslashreplace",
-                        closefd=False,
-                    ),
+                stream = open(  # noqa: SIM115
+                    fd, "w", buffering=1, encoding="utf-8", errors="backslashreplace", closefd=False
                 )
+                setattr(sys, name, stream)
 
 
 def take_output() -> int:

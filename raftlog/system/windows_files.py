@@ -1,7 +1,4 @@
-"""The files of Windows, through its own functions where those of `os` are not enough.
-
-See files.py.
-"""
+"""Implements files.py for Windows, with Win32 functions where those of `os` are not enough."""
 
 from __future__ import annotations
 
@@ -35,7 +32,8 @@ _ATTRIBUTE_NORMAL: Final = 0x80
 _BACKUP_SEMANTICS: Final = 0x02000000  # It is needed to open a directory.
 _END_OF_FILE_INFO: Final = 6
 _LOCK_EXCLUSIVE_AT_ONCE: Final = 3
-# Others can't read what is locked, so this is far behind the content. Java's locks include it.
+# Other processes can't read a locked range, so the locked byte is far beyond the file's content.
+# Java's locks cover it too.
 _LOCKED_BYTE: Final = 1 << 40
 _CURRENT_PROCESS: Final = -1
 _TOKEN_QUERY: Final = 8
@@ -151,7 +149,7 @@ absolute_path = windows_paths.absolute_path
 def _owner_only() -> _SecurityAttributes:
     """Return the permissions of a new file.
 
-    It inherits none: only this user has access, and the system and its administrators, like root.
+    The file inherits none. Only this user, the system and the administrators have access.
     """
     token = HANDLE()
     user = (c_void_p * 64)()
@@ -172,16 +170,14 @@ def _owner_only() -> _SecurityAttributes:
 
 
 def open_file(path: str | os.PathLike[str], flags: int) -> int:
-    if flags & os.O_CREAT:
-        disposition = (
-            _CREATE_NEW
-            if flags & os.O_EXCL
-            else _CREATE_ALWAYS
-            if flags & os.O_TRUNC
-            else _OPEN_ALWAYS
-        )
-    else:
+    if not flags & os.O_CREAT:
         disposition = _TRUNCATE_EXISTING if flags & os.O_TRUNC else _OPEN_EXISTING
+    elif flags & os.O_EXCL:
+        disposition = _CREATE_NEW
+    elif flags & os.O_TRUNC:
+        disposition = _CREATE_ALWAYS
+    else:
+        disposition = _OPEN_ALWAYS
     access = _ACCESS[flags & (os.O_WRONLY | os.O_RDWR)]
     handle = _create_file(
         native_path(path),
@@ -209,8 +205,10 @@ def _descriptor_of(handle: int, flags: int = 0) -> int:
 
 
 def duplicate(fd: int, /) -> int:
-    """Calls through copies of one handle wait for each other, so a thread's sync would hold up the
-    writes of the event loop.
+    """Open the file again, and fall back to `os.dup` if that fails.
+
+    Calls through duplicates of one handle wait for each other, so a sync in a thread would block
+    the writes of the event loop.
     """
     handle = _reopen_file(msvcrt.get_osfhandle(fd), _ACCESS[os.O_RDWR], _SHARE_ALL, 0)
     return os.dup(fd) if handle == _INVALID_HANDLE else _descriptor_of(handle)
@@ -246,7 +244,7 @@ def pwritev(fd: int, buffers: Sequence[bytes | bytearray | memoryview], offset: 
 
 
 def truncate(fd: int, size_bytes: int, /) -> None:
-    """`os.ftruncate` cuts at the file's position, which a thread that reads can move."""
+    """Set the file's size. `os.ftruncate` uses the file position, which a reader can move."""
     size = ctypes.c_int64(size_bytes)
     _require(
         _set_information(
@@ -264,9 +262,9 @@ sync_data = sync_file
 
 
 def sync_directory(path: str | os.PathLike[str]) -> None:
-    """Microsoft does not document this for directories.
+    """Flush a directory, although Microsoft does not document this call for directories.
 
-    If the file system refuses it, only its own journal protects the names.
+    If the file system refuses it, only its own journal protects the entries.
     """
     handle = _create_file(
         native_path(path), _GENERIC_WRITE, _SHARE_ALL, None, _OPEN_EXISTING, _BACKUP_SEMANTICS, None

@@ -1,8 +1,8 @@
 """The event loop on Windows.
 
-Python's default loop there closes a listening socket if a client resets its connection before it is
-accepted, and can't listen on a socket that an earlier process has used. Its other loop takes only
-512 sockets. That limit is Python's: this loop calls Windows itself.
+Python's proactor loop closes a listening socket if a client resets its connection before it is
+accepted, and can't listen on a socket that an earlier process has used. Python's selector loop
+takes only 512 sockets. Windows has no such limit, so this loop calls its `select` directly.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class _Selector(selectors.SelectSelector):
 
         There is always a reader, because the loop has a socket that wakes it.
         """
-        # The third gets the connections that have failed.
+        # Windows reports failed connection attempts in the third set.
         sets = _socket_set(readers), _socket_set(writers), _socket_set(writers)
         wait_us = round(1e6 * (_WAIT_S_MAX if timeout is None else min(timeout, _WAIT_S_MAX)))
         if _sockets.select(0, *sets, (ctypes.c_long * 2)(*divmod(wait_us, 1_000_000))) < 0:
@@ -62,8 +62,10 @@ class Loop(asyncio.SelectorEventLoop):
         self._handlers_before: dict[int, Any] = {}
 
     def add_signal_handler(self, sig: int, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
-        """Python runs a handler only when the main thread has woken up, so the signal also writes
-        to the socket that wakes this loop.
+        """Call `callback` on this loop when the signal arrives.
+
+        Python runs a handler only when the main thread wakes up, so the signal also writes to the
+        socket that wakes this loop.
         """
         signal.set_wakeup_fd(self._csock.fileno(), warn_on_full_buffer=False)  # type: ignore[attr-defined]
         self._handlers_before.setdefault(

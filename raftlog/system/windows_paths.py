@@ -18,17 +18,18 @@ _DEVICE: Final = "\\\\.\\"
 
 
 def absolute_path(path: str | os.PathLike[str]) -> str:
-    """As `ntpath.abspath`, which only gets the drive here, because it would turn `aux.events-0`
-    into the device.
+    """Return an absolute path, like `ntpath.abspath`.
+
+    That function gets only the drive here, because it would turn `aux.events-0` into the device
+    AUX.
     """
     path = os.fspath(path).replace("/", "\\")
     path = path.replace(_LITERAL_SHARE, "\\\\", 1)
     if path.startswith(LITERAL):  # A volume without a letter can only be named with a prefix.
-        path = (
-            path.removeprefix(LITERAL)
-            if ntpath.splitdrive(path)[0].endswith(":")
-            else _DEVICE + path.removeprefix(LITERAL)
-        )
+        prefixed_drive, _ = ntpath.splitdrive(path)
+        path = path.removeprefix(LITERAL)
+        if not prefixed_drive.endswith(":"):
+            path = _DEVICE + path
     drive, rest = ntpath.splitdrive(path)
     if not drive or not rest.startswith("\\"):
         drive = ntpath.abspath(drive or ".")

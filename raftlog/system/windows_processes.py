@@ -20,11 +20,11 @@ from typing import Final
 
 assert sys.platform == "win32"
 
-# Other sessions of the user find only the first.
+# Other sessions of the user can find only the global name.
 _STOP_EVENTS: Final = ("Global\\raftlog-stop-{}", "Local\\raftlog-stop-{}")
 _APPENDING_MUTEX: Final = "Local\\raftlog-appending"
 _EVENT_MODIFY_STATE: Final = 2
-_ENDING_MS_MAX: Final = 2000  # A process that ends loses its event a moment earlier.
+_ENDING_MS_MAX: Final = 2000  # A process loses its event shortly before it has ended.
 _ALREADY_EXISTS: Final = 183
 _NO_SUCH_PROCESS: Final = 87
 # FILE_APPEND_DATA, FILE_READ_ATTRIBUTES, READ_CONTROL and SYNCHRONIZE.
@@ -65,11 +65,9 @@ def request_stop(process_id: int) -> None:
         ) from None
     has_ended = _winapi.WaitForSingleObject(process, _ENDING_MS_MAX) == _winapi.WAIT_OBJECT_0
     _winapi.CloseHandle(process)
-    raise (
-        ProcessLookupError(process_id)
-        if has_ended
-        else OSError(f"it can't be asked from here; run `Stop-Process -Id {process_id}`")
-    )
+    if has_ended:
+        raise ProcessLookupError(process_id)
+    raise OSError(f"it can't be asked from here; run `Stop-Process -Id {process_id}`")
 
 
 def _new_stop_event() -> int:
@@ -89,27 +87,24 @@ def _new_stop_event() -> int:
 
 
 def stop_listener(parent: int | None) -> Callable[[], None]:
-    """Create the event of this process.
+    """Create the stop event of this process, and return the target function for a thread.
 
-    Return the work of a thread that raises SIGTERM at each request, and at the end of `parent`.
+    That function raises SIGTERM at each stop request, and when `parent` ends.
     """
     event = _new_stop_event()
     handles = [event]
     try:
-        handles += (
-            [] if parent is None else [_winapi.OpenProcess(_winapi.SYNCHRONIZE, False, parent)]
-        )
+        if parent is not None:
+            handles.append(_winapi.OpenProcess(_winapi.SYNCHRONIZE, False, parent))
     except OSError as error:
         if error.winerror == _NO_SUCH_PROCESS:
             _kernel.SetEvent(HANDLE(event))
 
     def listen() -> None:
         while True:
-            if (
-                _winapi.WaitForMultipleObjects(handles, False, _winapi.INFINITE)
-                != _winapi.WAIT_OBJECT_0
-            ):
-                handles.pop()  # The parent ends only once.
+            signaled = _winapi.WaitForMultipleObjects(handles, False, _winapi.INFINITE)
+            if signaled != _winapi.WAIT_OBJECT_0:
+                handles.pop()  # The parent has ended, and its handle would stay signaled.
             signal.raise_signal(signal.SIGTERM)
 
     return listen
@@ -128,9 +123,9 @@ def open_appending(path: str) -> int:
 
 @contextlib.contextmanager
 def turn_to_append() -> Iterator[None]:
-    """Let the other processes of this session wait.
+    """Hold a mutex, so that no other process of this session appends meanwhile.
 
-    Windows ends the turn of a process that is killed.
+    Windows releases the mutex of a process that is killed.
     """
     mutex = _kernel.CreateMutexW(None, False, _APPENDING_MUTEX)
     _winapi.WaitForSingleObject(mutex, _winapi.INFINITE)
