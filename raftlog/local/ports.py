@@ -11,7 +11,8 @@ from raftlog.client.errors import ClientError
 from raftlog.system.sockets import BOUND_PORT_REFUSES, allow_restart, check_unshared
 
 HOST: Final = "127.0.0.1"
-# Below those of outgoing connections, which could take a port while its node is down.
+# These are below the ephemeral ports. An outgoing connection could take an ephemeral port while
+# its node is down.
 PORTS: Final = range(10_000, 32_000)
 TRIES_MAX: Final = 1000
 
@@ -31,7 +32,8 @@ def free_ports(count: int) -> list[int]:
                 check_unshared(HOST, port)
                 probe.bind((HOST, port))
             if BOUND_PORT_REFUSES:
-                # Now a node can listen on the port, but it does not look free.
+                # Keep the probes bound. After this, a node can still listen on these ports,
+                # but the probe of another process fails.
                 for probe in probes:
                     allow_restart(probe)
                 _reserved.append(stack.pop_all())

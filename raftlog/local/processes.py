@@ -58,23 +58,21 @@ def wait_for_end(
     impatient: Callable[[], bool] = lambda: False,
     sleep: Callable[[float], None] = time.sleep,
 ) -> list[Process]:
-    """Wait until all processes have ended, the time is over, or `impatient()` is true.
+    """Wait until all processes have ended, the timeout expires, or `impatient()` is true.
 
-    Return those that are still running.
+    Return the processes that are still running.
     """
     deadline_s = time.monotonic() + timeout_s
-    left = list(processes)
-    while (
-        (running := [process for process in left if is_running(process)])
-        and time.monotonic() < deadline_s
-        and not impatient()
-    ):
+    candidates = list(processes)
+    while True:
+        running = [process for process in candidates if is_running(process)]
+        if not running or time.monotonic() >= deadline_s or impatient():
+            return running
         sleep(POLL_S)
-    return running
 
 
 def kill_processes(processes: Iterable[Process | None]) -> list[Process]:
-    """Send SIGKILL to all of them, then wait until they have ended.
+    """Send SIGKILL to the processes, and wait until they have ended.
 
     Return those that were running.
     """
@@ -90,10 +88,10 @@ def stop_processes(
     timeout_s: float = STOP_TIMEOUT_S,
     impatient: Callable[[], bool] = lambda: False,
 ) -> list[Process]:
-    """Send SIGTERM to all of them.
+    """Send SIGTERM to the processes, and wait until they have ended.
 
-    Kill and return those that have not ended in time, or when `impatient()` becomes true.
+    Kill and return those that still run after the timeout, or when `impatient()` becomes true.
     """
-    return kill_processes(
-        wait_for_end(tell_running(processes, terminate), timeout_s=timeout_s, impatient=impatient)
-    )
+    stopping = tell_running(processes, terminate)
+    remaining = wait_for_end(stopping, timeout_s=timeout_s, impatient=impatient)
+    return kill_processes(remaining)

@@ -1,6 +1,8 @@
-"""Turns the option `--archive` into settings, and checks the store before a cluster first uses it.
+"""Turns the option `--archive` into settings, and checks the store before its first use.
 
-The restore shares the settings.
+A cluster is never given the archive of another cluster, or a directory that would be lost together
+with its own. Keys from environment variables are never written to files. `raftlog restore` builds
+its settings with the same functions.
 """
 
 from __future__ import annotations
@@ -19,8 +21,7 @@ from .node_files import (
     check_path,
     directories_of,
     edit_properties,
-    found_cluster_id,
-    log_directories,
+    first_cluster_id,
     read_properties,
 )
 
@@ -36,16 +37,20 @@ ENVIRONMENT: Final = "environment"
 ENDPOINT: Final = "archive.s3.endpoint"
 KEYS: Final = ("archive.s3.access.key.id", "archive.s3.secret.access.key")
 KEY_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+# The AWS variables that can supply each setting, in order of precedence.
 OF_VARIABLES: Final = {
     ENDPOINT: ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"),
     "archive.s3.region": ("AWS_REGION", "AWS_DEFAULT_REGION"),
 }
+# The additional settings of a cluster that is created with an archive.
 NEW_CLUSTER: Final = {"log.remote.storage.enable": "true", "log.segment.bytes": str(128 * 2**20)}
 CHECK_TIMEOUT_S: Final = 30
+# Placeholder settings, because the settings of a store can only be loaded as those of a node.
 ANY_NODE: Final = (
     "node.id=0\ncontroller.quorum.voters=0@127.0.0.1:1\n"
     "listeners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1"
 )
+# The note for an existing cluster that gets an archive.
 OF_EXISTING: Final = (
     "the topics are backed up as copies, and all their records stay on the disks; to tier one, run "
     "`raftlog topics alter TOPIC --config remote.storage.enable=true --config "
@@ -77,10 +82,8 @@ def store_settings(
 ) -> dict[str, str]:
     """Return `archive.url` and `archive.s3.…`, from `overrides` or else from variables.
 
-    Raises ClientError.
-
-    Keys from variables are left out, and `settings_of_store` finds them there. `tell` gets a line
-    about each such choice.
+    Keys from variables are left out, because `settings_of_store` finds them in the environment.
+    `tell` receives messages about what was taken from variables. Raises ClientError.
     """
     from raftlog.config.variables import variable_of
     from raftlog.storage.stores import opening
@@ -107,21 +110,18 @@ def store_settings(
 
 
 def _with_absolute_paths(settings: Mapping[str, str]) -> dict[str, str]:
-    return {
-        name: os.path.abspath(os.path.expanduser(value))
-        if name.endswith(".location") and value
-        else value
-        for name, value in settings.items()
-    }
+    result = dict(settings)
+    for name, value in settings.items():
+        if name.endswith(".location") and value:
+            result[name] = os.path.abspath(os.path.expanduser(value))
+    return result
 
 
 def _from_variables(given: Mapping[str, str]) -> dict[str, str]:
-    """Return what AWS's variables add, unless other credentials are given.
+    """Return the settings that the AWS variables add, unless other credentials are given.
 
-    The keys themselves stay in the environment. Raises ClientError.
-
-    The server and the region are stored, so that a later start with fewer variables does not turn
-    to another server.
+    The keys stay in the environment. The endpoint and the region are stored, so that a later start
+    with fewer variables does not use another server. Raises ClientError.
     """
     if given.get(CREDENTIALS, ENVIRONMENT) != ENVIRONMENT or any(name in given for name in KEYS):
         return {}
@@ -140,7 +140,7 @@ def _from_variables(given: Mapping[str, str]) -> dict[str, str]:
             chosen[name] = os.environ[variable]
             if name == ENDPOINT:
                 try:
-                    # It must not be printed if it has a password.
+                    # Check it before it is printed, because it may contain a password.
                     archive_url.check_endpoint(chosen[name], name=variable)
                 except ConfigError as error:
                     raise InvalidArgument(str(error)) from None
@@ -148,8 +148,7 @@ def _from_variables(given: Mapping[str, str]) -> dict[str, str]:
 
 
 def settings_of_store(pairs: Mapping[str, str]) -> Settings:
-    """Return settings with which `open_store` finds the store of these pairs, with the variables of
-    a node.
+    """Return the settings for `open_store`, from `pairs` and the variables that a node reads.
 
     Raises ConfigError.
     """
@@ -160,12 +159,9 @@ def settings_of_store(pairs: Mapping[str, str]) -> Settings:
 
 
 def begin_archive(pairs: Mapping[str, str], *, home: Path, cluster_id: str | None) -> None:
-    """Create the directory if that is the store, and check that the cluster in `home` can have the
-    archive.
+    """Check that the cluster in `home` can use the archive, and create it if it is a directory.
 
-    Raises ClientError.
-
-    `cluster_id` is None for a new cluster.
+    `cluster_id` is None for a new cluster. Raises ClientError.
     """
     if not pairs[URL].startswith(S3):
         place = Path(os.path.realpath(pairs[URL]))
@@ -176,6 +172,7 @@ def begin_archive(pairs: Mapping[str, str], *, home: Path, cluster_id: str | Non
                 "because one is inside the other: choose another place"
             )
         try:
+            # Do not create the parents: a missing parent may be a drive that is not mounted.
             place.mkdir(mode=0o700, exist_ok=True)
         except FileNotFoundError:
             raise ClientError(
@@ -215,15 +212,14 @@ async def _why_unusable(settings: Settings, cluster_id: str | None) -> str | Non
     url = settings.archive_url
     try:
         if (owner := await read_owner(store)) is not None:
-            instead = (
+            if owner.cluster_id == cluster_id:
+                return None
+            return (
+                f"{url} is the archive of another cluster ({owner.cluster_id}). "
                 "Give this cluster an empty place; `raftlog restore` brings the other one back"
             )
-            return (
-                None
-                if owner.cluster_id == cluster_id
-                else f"{url} is the archive of another cluster ({owner.cluster_id}). {instead}"
-            )
-        # An existing cluster may have the segments that Apache Kafka has tiered.
+        # Only a new cluster needs an empty store. The store of an existing one may contain the
+        # segments that Apache Kafka has tiered.
         if cluster_id is None:
             async for stored in store.list(""):
                 if not stored.key.startswith((".", "lost+found/")):
@@ -245,74 +241,70 @@ async def check_writable(store: ObjectStore) -> None:
 
 
 class ArchiveChange(NamedTuple):
-    """What `raftlog up` writes into the files of all nodes about their archive, and what it says
-    about it.
-    """
+    """The archive settings that `raftlog up` writes for all nodes, and its notes for the user."""
 
     settings: Mapping[str, str]
     notes: tuple[str, ...]
 
     def write(self, configs: Sequence[Path]) -> None:
-        """Raises ClientError."""
-        for config in configs if self.settings else ():
-            edit_properties(config, self.settings)
+        """Write the settings into these files. Raises ClientError."""
+        if self.settings:
+            for config in configs:
+                edit_properties(config, self.settings)
 
 
 def choose_archive(
     text: str | None, overrides: Mapping[str, str], *, home: Path, configs: Sequence[Path]
 ) -> ArchiveChange:
-    """Decide about the archive of the cluster with these files, of which a new one has none.
+    """Decide how `--archive` changes the settings of the cluster in `home`.
 
-    Raises ClientError.
-
-    The store is used only if the cluster has no archive yet.
+    `text` is the value of the option. `configs` are the files of the nodes; a new cluster has none.
+    The store is contacted only if the cluster has no archive yet. Raises ClientError.
     """
     found = [read_properties(config) for config in configs]
     stored = next((of_store(settings) for settings in found if settings.get(URL)), None)
     if stored is not None:
-        asked = [absolute_url(each) for each in (text, overrides.get(URL)) if each is not None]
-        if other := next((url for url in asked if not _is_same(url, stored[URL])), None):
-            instead = (
-                f"If you have moved all its objects to {other}, "
-                f"change {URL} in {home}/node-*/server.properties"
-            )
-            raise InvalidArgument(f"the cluster in {home} has the archive {stored[URL]}. {instead}")
-        unfinished = {} if all(settings.get(URL) for settings in found) else stored
-        if (
-            stored.get(CREDENTIALS) == ENVIRONMENT
-            and CREDENTIALS not in overrides
-            and not all(map(os.environ.get, KEY_VARIABLES))
-        ):
-            raise InvalidArgument(
-                f"the archive {stored[URL]} needs the variables {' and '.join(KEY_VARIABLES)}, "
-                "as at the first start"
-            )
-        return ArchiveChange(
-            {}
-            if text is None
-            else unfinished | _with_absolute_paths(of_store(overrides)) | {URL: stored[URL]},
-            (f"archive: {stored[URL]}",),
-        )
+        _check_stored_archive(stored, text, overrides, home=home)
+        changes: dict[str, str] = {}
+        if text is not None:
+            # An interrupted start may have written the settings for only some of the nodes.
+            unfinished = {} if all(settings.get(URL) for settings in found) else stored
+            changes = unfinished | _with_absolute_paths(of_store(overrides)) | {URL: stored[URL]}
+        return ArchiveChange(changes, (f"archive: {stored[URL]}",))
     if text is None:
         return ArchiveChange({}, ())
+
     notes: list[str] = []
     pairs = store_settings(text, overrides, tell=notes.append)
-    cluster_id = next(
-        filter(
-            None,
-            (found_cluster_id(place) for settings in found for place in log_directories(settings)),
-        ),
-        None,
-    )
-    begin_archive(pairs, home=home, cluster_id=cluster_id)
-    return ArchiveChange(
-        pairs if found else pairs | NEW_CLUSTER,
-        (f"archive: {pairs[URL]}", *notes, *([_note_on_existing(found)] if found else [])),
-    )
+    begin_archive(pairs, home=home, cluster_id=first_cluster_id(found))
+    if found:
+        notes.append(_note_on_existing(found))
+    else:
+        pairs |= NEW_CLUSTER
+    return ArchiveChange(pairs, (f"archive: {pairs[URL]}", *notes))
+
+
+def _check_stored_archive(
+    stored: Mapping[str, str], text: str | None, overrides: Mapping[str, str], *, home: Path
+) -> None:
+    """Raise InvalidArgument if the options name another archive, or if its keys are missing."""
+    asked = [absolute_url(each) for each in (text, overrides.get(URL)) if each is not None]
+    if other := next((url for url in asked if not _is_same(url, stored[URL])), None):
+        instead = (
+            f"If you have moved all its objects to {other}, "
+            f"change {URL} in {home}/node-*/server.properties"
+        )
+        raise InvalidArgument(f"the cluster in {home} has the archive {stored[URL]}. {instead}")
+    needs_variables = stored.get(CREDENTIALS) == ENVIRONMENT and CREDENTIALS not in overrides
+    if needs_variables and not all(map(os.environ.get, KEY_VARIABLES)):
+        raise InvalidArgument(
+            f"the archive {stored[URL]} needs the variables {' and '.join(KEY_VARIABLES)}, "
+            "as at the first start"
+        )
 
 
 def _note_on_existing(nodes: Sequence[Mapping[str, str]]) -> str:
-    """Return what becomes of the records of a cluster whose files had no archive."""
+    """Explain what happens to the records of an existing cluster when it gets an archive."""
     from raftlog.core.archive.owners import RUN_NEW, has_claimed, tokens_of
     from raftlog.datadir.stored import read_metadata
 

@@ -1,7 +1,9 @@
 """The files of a machine with several brokers.
 
-Its directory is that of its first node, whose settings have `broker.machine`. Each further broker
-is an ordinary node in a folder `node-ID`.
+The directory of the machine is the directory of its first node, whose settings have
+`broker.machine`. Each other broker is called a further broker. It is an ordinary node in a
+subfolder `node-ID`. All of them must name the same machine; otherwise two of them could get
+replicas of the same partition.
 """
 
 from __future__ import annotations
@@ -44,47 +46,37 @@ def machine_in(directory: Path) -> str | None:
 
 
 def further_settings(directory: Path) -> dict[Path, dict[str, str]]:
-    """Return the settings in the `node-ID` folders of a directory by their files, without those
-    that can't be read.
-    """
+    """Return the settings of the further brokers, by file. Unreadable files are skipped."""
     configs = (config_of(directory, number) for number in prepared_nodes(directory))
     return {config: read_properties(config) for config in configs if why_unreadable(config) is None}
 
 
 def further_machine_in(directory: Path) -> str | None:
     """Return the machine that the further brokers in a directory name, or None."""
-    return next(
-        filter(
-            None,
-            (
-                settings.get(MACHINE_SETTING, "").strip()
-                for settings in further_settings(directory).values()
-            ),
-        ),
-        None,
-    )
+    for settings in further_settings(directory).values():
+        if name := settings.get(MACHINE_SETTING, "").strip():
+            return name
+    return None
 
 
 def machine_of_neighbours(directory: Path) -> str | None:
-    """Return the machine of a new node in this directory, by the files of the other brokers there,
-    or None.
+    """Return the machine that a new node in this directory would belong to, or None.
 
-    Raises ClientError.
+    The name comes from the files of the machine's other brokers. Raises ClientError.
     """
-    return (
-        machine_in(directory.parent) if directory.name.startswith("node-") else None
-    ) or further_machine_in(directory)
+    if directory.name.startswith("node-") and (name := machine_in(directory.parent)):
+        return name
+    return further_machine_in(directory)
 
 
 def machine_to_run(directory: Path) -> str | None:
-    """Do what `machine_in` does.
+    """Return the name of the machine that `raftlog start` would run in this directory, or None.
 
-    Raises InvalidArgument if only the further brokers name the machine, so that they would not be
+    Raises InvalidArgument if only the further brokers name the machine, because they would not be
     started.
     """
-    if (name := machine_in(directory)) is None and (
-        other := further_machine_in(directory)
-    ) is not None:
+    name = machine_in(directory)
+    if name is None and (other := further_machine_in(directory)) is not None:
         raise InvalidArgument(
             f"{directory / CONFIG_FILE} needs {MACHINE_SETTING}={other}, "
             "as the further brokers in its directory have"
@@ -93,11 +85,15 @@ def machine_to_run(directory: Path) -> str | None:
 
 
 def machine_directory(config: Path) -> Path | None:
-    """Return the directory of the machine that has this node's file and other brokers, or None."""
+    """Return the directory of a node's machine, or None if the machine has no other broker."""
     if config.name != CONFIG_FILE or not os.path.isfile(config):
         return None
     folder = config.absolute().parent
-    for home in (config.parent, *([folder.parent] if folder.name.startswith("node-") else [])):
+    # The file belongs to the first node, or to a further broker one level below it.
+    candidates = [config.parent]
+    if folder.name.startswith("node-"):
+        candidates.append(folder.parent)
+    for home in candidates:
         is_node = os.path.isfile(home / CONFIG_FILE) and why_unreadable(home / CONFIG_FILE) is None
         if is_node and prepared_nodes(home) and (machine_in(home) or further_machine_in(home)):
             return home
@@ -133,9 +129,7 @@ def left_out_warning(config: Path, command: str) -> str | None:
 
 
 def check_not_machine(directory: Path) -> None:
-    """Raise InvalidArgument if a directory that was given for a cluster of `raftlog up` is that of
-    a machine.
-    """
+    """Raise InvalidArgument if `raftlog up` was given the directory of a machine."""
     if machine_directory(directory / CONFIG_FILE) == directory:
         start = start_command(directory / CONFIG_FILE)
         raise InvalidArgument(
@@ -145,24 +139,26 @@ def check_not_machine(directory: Path) -> None:
 
 
 def unusable_brokers(directory: Path) -> dict[int, str]:
-    """Return why, for each further broker whose settings can't be read or are missing, as in a
-    mount point without its disk.
+    """Return the reason for each further broker whose settings are unreadable or missing, by id.
 
-    Raises ClientError.
+    They are missing, for example, if the broker's disk is not mounted. Raises ClientError.
     """
     first = read_properties(directory / CONFIG_FILE).get("node.id", "").strip()
     found = {}
     for number in node_numbers(directory):
         config = config_of(directory, number)
-        if str(number) != first and ((problem := why_unreadable(config)) or not config.exists()):
+        if str(number) == first:
+            continue
+        problem = why_unreadable(config)
+        if problem or not config.exists():
             found[number] = problem or f"{config} is missing. Mount its disk, or delete the folder"
     return found
 
 
 def why_not_all_start(directory: Path) -> list[str]:
-    """Return what keeps the brokers of a machine from starting together.
+    """Return the problems that keep the brokers of a machine from starting together.
 
-    There is nothing for any other directory.
+    The list is empty if the directory is not that of a machine.
     """
     try:
         if machine_to_run(directory) is None:
@@ -174,18 +170,12 @@ def why_not_all_start(directory: Path) -> list[str]:
         f"node {number} can't start: {problem}"
         for number, problem in unusable_brokers(directory).items()
     ]
-    users: dict[str, Path] = {}
+    owners: dict[str, Path] = {}  # The first file that has each address.
     for config in (directory / CONFIG_FILE, *further_settings(directory)):
-        fixed = [
-            address
-            for address in addresses_of(read_properties(config))
-            if address and not address.endswith(":0")
-        ]
-        found += [
-            f"{users[each]} and {config} both have the address {each}"
-            for each in fixed
-            if users.setdefault(each, config) != config
-        ]
+        for address in addresses_of(read_properties(config)):
+            is_fixed = address and not address.endswith(":0")
+            if is_fixed and owners.setdefault(address, config) != config:
+                found.append(f"{owners[address]} and {config} both have the address {address}")
     return found
 
 
@@ -199,21 +189,21 @@ def configs_in(directory: Path) -> list[Path]:
 
 
 def checked_configs(directory: Path) -> list[Path]:
-    """Do what `configs_in` does.
+    """Return the files of `configs_in` after checking them.
 
-    Raises InvalidArgument if the nodes would not be treated as one machine, or have several
-    controllers.
+    Raises InvalidArgument if the nodes name different machines, or if several are controllers.
     """
     configs = configs_in(directory)
     name = machine_in(directory)
+    first = configs[0]
+    nodes = {first: read_properties(first)}
+    if name:
+        nodes |= further_settings(directory)
     controllers = []
-    for config, settings in {
-        configs[0]: read_properties(configs[0]),
-        **(further_settings(directory) if name else {}),
-    }.items():
-        if config != configs[0] and settings.get(MACHINE_SETTING, "").strip() != name:
+    for config, settings in nodes.items():
+        if config != first and settings.get(MACHINE_SETTING, "").strip() != name:
             raise InvalidArgument(
-                f"{config} needs {MACHINE_SETTING}={name}, as in {configs[0]}: "
+                f"{config} needs {MACHINE_SETTING}={name}, as in {first}: "
                 "otherwise both may get replicas of one partition"
             )
         if is_controller(settings):
@@ -231,9 +221,10 @@ def is_controller(settings: Mapping[str, str]) -> bool:
 
 
 def machine_name(host: str, node_id: int) -> str:
-    """Return the default name of a machine.
+    """Return the default name of a machine, which is its host.
 
-    Those that are tried out on a loopback address count as different ones.
+    On a loopback address each gets its own name, so that one computer can simulate several
+    machines.
     """
     return f"machine-{node_id}" if host.strip("[]") in LOCAL_HOSTS else host.strip("[]")
 
@@ -247,7 +238,7 @@ def check_machine_options(
     host: str,
     is_controller: bool,
 ) -> None:
-    """Raise InvalidArgument if a machine with several brokers can't be prepared with these options."""
+    """Raise InvalidArgument if these options do not fit a machine with several brokers."""
     if not 0 < node_id < IDS_PER_MACHINE:
         raise InvalidArgument(
             f"with --brokers, --node-id must be from 1 to {IDS_PER_MACHINE - 1}: "
@@ -310,12 +301,13 @@ def settings_of_brokers(
     overrides: Mapping[str, str],
     taken: Collection[str],
 ) -> dict[Path, dict[str, str]]:
-    """Return the settings of the further brokers by their files, from the first node's.
+    """Derive the settings of the further brokers from those of the first node, by file.
 
-    They get no `taken` address. Raises InvalidArgument.
+    Their addresses avoid those in `taken`. Raises InvalidArgument.
     """
     ids = further_ids(int(first["node.id"]), brokers)
-    name, _, address = first["listeners"].partition(",")[0].partition("://")
+    client_listener, _, _ = first["listeners"].partition(",")
+    name, _, address = client_listener.partition("://")
     taken = {*taken, address, first["metrics.listener"]}
     clients = addresses_from(address, len(ids), taken)
     metrics = (
@@ -344,10 +336,10 @@ def settings_of_brokers(
 def own_disks(
     overrides: Mapping[str, str], node_id: int, *, is_for_one: bool = False
 ) -> dict[str, str]:
-    """Return the settings that give a broker a folder of its own in each directory that was given
-    for the machine.
+    """Return the settings that give a broker its own folder on each disk of the machine.
 
-    If the directories were given for this one broker, they may be its folders already.
+    `overrides` names the disks. With `is_for_one`, they were given for this broker alone, so they
+    may be its folders already.
     """
     folder = f"node-{node_id}"
     found = {}
@@ -363,16 +355,17 @@ def own_disks(
 
 
 def disks_in(directory: Path) -> dict[str, str]:
-    """Return the disks of a machine, as settings: those in which the node in `directory` has a
-    folder.
+    """Return the disks of a machine, as `log.dirs` and `metadata.log.dir`.
 
-    Raises ClientError.
+    They are the directories in which the node in `directory` has its own folder. Raises
+    ClientError.
     """
     node = read_properties(directory / CONFIG_FILE)
     folder = f"node-{node.get('node.id')}"
     found = {}
     if places := [place.parent for place in log_directories(node) if place.name == folder]:
         found["log.dirs"] = join_list(places)
-    if (place := Path(node.get("metadata.log.dir", "").strip())).name == folder:
-        found["metadata.log.dir"] = str(place.parent)
+    metadata_directory = Path(node.get("metadata.log.dir", "").strip())
+    if metadata_directory.name == folder:
+        found["metadata.log.dir"] = str(metadata_directory.parent)
     return found

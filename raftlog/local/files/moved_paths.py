@@ -1,9 +1,14 @@
-"""Corrects the absolute paths in the files of a cluster or node whose directory was moved or
-copied.
+"""Corrects the absolute paths in a cluster's or node's files after a move or a copy.
 
 Settings and client files name the directory by its absolute path, so that they work from any
-working directory. `prometheus.yml`, which every start of `raftlog up` and `raftlog quorum init`
-write, tells where the directory was.
+working directory. The first line of `prometheus.yml` records the previous path. Every start of
+`raftlog up` and `raftlog quorum init` writes that file.
+
+A clone must never write to the log directories of its original. The steps are:
+
+1. Refuse a clone that would still share a log directory with its original.
+2. Replace the previous path in the files of nodes and clients.
+3. Replace it in `prometheus.yml` last, so that an interrupted correction is repeated.
 """
 
 from __future__ import annotations
@@ -42,11 +47,7 @@ CLIENT_FILES: Final = ("*.properties", "*.conf")
 
 
 def correct_paths(directory: Path, *, warn: Callable[[str], object] = warnings.warn) -> None:
-    """Write the present path of a cluster or node into its files, in place of the path that it had
-    before.
-
-    Raises ClientError.
-    """
+    """Replace the previous path of a cluster or node by its current one. Raises ClientError."""
     check_path(directory)
     nodes = _configs_in(directory)
     # The other brokers of a machine start without one whose file can't be read.
@@ -59,18 +60,14 @@ def correct_paths(directory: Path, *, warn: Callable[[str], object] = warnings.w
             _replace(path, {str(before): str(directory)})
         for path in prometheus_files(directory):
             if written_as(path) is not None:
-                replace_file(
-                    path,
-                    path.read_text(encoding="utf-8").replace(str(before), str(directory), 1),
-                    keeps_access=True,
-                )
+                text = path.read_text(encoding="utf-8").replace(str(before), str(directory), 1)
+                replace_file(path, text, keeps_access=True)
     for path in nodes:
         _replace(path, _left_behind(path.parent, read_properties(path), directory, warn))
 
 
 def correct_paths_of_node(config: Path, *, warn: Callable[[str], object] = warnings.warn) -> None:
-    """Correct the paths in the directory of a node's .properties file, or in the directory of its
-    cluster.
+    """Correct the paths of the node with this file, or of its whole cluster.
 
     Raises ClientError.
     """
@@ -90,21 +87,21 @@ def corrected_settings(config: Path) -> dict[str, str]:
     if (before := _other_place_before(directory)) is not None:
         _check_shares_no_data(directory, before)
         settings |= _changes(settings, {str(before): str(directory)})
-    return settings | _changes(
-        settings, _left_behind(config.absolute().parent, settings, directory, warn=lambda _: None)
-    )
+    stale = _left_behind(config.absolute().parent, settings, directory, warn=lambda _: None)
+    return settings | _changes(settings, stale)
 
 
 def prepared_directory(config: Path) -> Path | None:
-    """Return the directory of a .properties file, or the one above, if a command has prepared a
-    node or a cluster in it.
+    """Return the directory in which a command has prepared this node or its cluster, or None.
+
+    It is the directory of the .properties file, or the one above it.
     """
     home = config.absolute().parent
     return next((place for place in (home, home.parent) if _place_before(place) is not None), None)
 
 
 def prometheus_files(directory: Path) -> tuple[Path, ...]:
-    """Where the configuration of Prometheus may be: a protected cluster has it among its secrets."""
+    """Return the possible paths of `prometheus.yml`. With --secure, it is among the secrets."""
     return directory / PROMETHEUS_FILE, directory / FOLDER / PROMETHEUS_FILE
 
 
@@ -117,10 +114,10 @@ def _configs_in(directory: Path) -> list[Path]:
 
 
 def _check_shares_no_data(copy: Path, original: Path) -> None:
-    """Raise ClientError if a copy would use a log directory of the original: one outside of it, or
-    behind a link.
+    """Raise ClientError if a clone would use a log directory of its original.
 
-    A move leaves no original.
+    That happens if the log directory is outside the original, or behind a symbolic link. After a
+    move there is no original, so the check passes.
     """
     used = {
         os.path.realpath(place)
@@ -144,30 +141,33 @@ def _place_before(directory: Path) -> Path | None:
     for path in prometheus_files(directory):
         written = written_as(path)
         if written is not None:
-            return written.parents[len(path.relative_to(directory).parts) - 1]
+            depth = len(path.relative_to(directory).parts)
+            return written.parents[depth - 1]
     return None
 
 
 def _other_place_before(directory: Path) -> Path | None:
-    """Return the path from which the directory was moved or copied since the last start, or None."""
+    """Return the previous path if the directory was moved or copied since the last start."""
     before = _place_before(directory)
-    return None if before is None or before == directory or _is_same(before, directory) else before
+    if before is None or before == directory or _is_same(before, directory):
+        return None
+    return before
 
 
 def _left_behind(
     home: Path, settings: Mapping[str, str], directory: Path, warn: Callable[[str], object]
 ) -> dict[str, str]:
-    """Paths of a node that still name the original of a copy, although the copy was started:
-    earlier versions did not correct them.
+    """Map the paths of a clone that still point to its original to the clone's own paths.
+
+    Earlier versions started a clone without correcting them.
     """
     found = {}
-    data, own = (
-        Path(*named) if len(named := log_directories(settings)) == 1 else Path(),
-        home / DATA_DIRECTORY,
-    )
-    is_of_original = data.name == DATA_DIRECTORY and log_directories(
-        read_properties(data.parent / CONFIG_FILE)
-    ) == [data]
+    named = log_directories(settings)
+    data = named[0] if len(named) == 1 else Path()
+    own = home / DATA_DIRECTORY
+    is_of_original = False
+    if data.name == DATA_DIRECTORY:
+        is_of_original = log_directories(read_properties(data.parent / CONFIG_FILE)) == [data]
     if is_of_original and (own / META_PROPERTIES).exists() and not _is_same(data, own):
         found[str(data)] = str(own)
         warn(
@@ -216,6 +216,7 @@ def _changes(settings: Mapping[str, str], places: Mapping[str, str]) -> dict[str
 
 
 def _replaced(text: str, places: Mapping[str, str]) -> str:
+    """Replace each old path where it is a whole path, or the leading directories of one."""
     for old, new in places.items():
         text = re.sub(
             rf"(?<![^=,\s\"']){re.escape(old)}(?![^/{re.escape(os.sep)};\"'])",

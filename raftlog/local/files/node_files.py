@@ -1,5 +1,7 @@
-"""The files that a node needs before its first start: its .properties file and its
-`meta.properties`.
+"""The files that a node needs before its first start: its settings and `meta.properties`.
+
+A data directory belongs to one node of one cluster. An existing identity in `meta.properties` is
+never overwritten here, and a directory that has logs never gets a new one.
 
 Source: KIP-631 (meta.properties version 1), KIP-858 (directory.id).
 """
@@ -9,7 +11,7 @@ from __future__ import annotations
 import base64
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -35,16 +37,17 @@ CLIENT_LISTENERS: Final = ("PLAINTEXT", "SASL_SSL")
 # The settings that another node must not copy.
 OF_ONE_NODE: Final = frozenset(
     {
-        *(
-            "node.id",
-            "broker.id",
-            "broker.machine",
-            "process.roles",
-            "listeners",
-            "advertised.listeners",
-            "metrics.listener",
-        ),
-        *("log.dir", "log.dirs", "metadata.log.dir", "cordoned.log.dirs"),
+        "node.id",
+        "broker.id",
+        "broker.machine",
+        "process.roles",
+        "listeners",
+        "advertised.listeners",
+        "metrics.listener",
+        "log.dir",
+        "log.dirs",
+        "metadata.log.dir",
+        "cordoned.log.dirs",
     }
 )
 
@@ -88,7 +91,7 @@ def check_path(directory: Path) -> None:
 
 
 def read_properties(path: Path) -> dict[str, str]:
-    """Return the values in a .properties file by name, none if it does not exist.
+    """Return the settings in a .properties file. A missing file has no settings.
 
     Raises ClientError.
     """
@@ -116,11 +119,8 @@ def write_properties(path: Path, pairs: Mapping[str, str], *, heading: str) -> N
 
     Raises ClientError.
     """
-    replace_file(
-        path,
-        "".join(f"# {line}\n" for line in heading.splitlines())
-        + properties.format_properties(pairs),
-    )
+    comments = "".join(f"# {line}\n" for line in heading.splitlines())
+    replace_file(path, comments + properties.format_properties(pairs))
 
 
 def edit_properties(path: Path, changes: Mapping[str, str | None]) -> None:
@@ -130,9 +130,10 @@ def edit_properties(path: Path, changes: Mapping[str, str | None]) -> None:
     """
     try:
         text = properties.read_text(path)
-        edited = (
-            properties.edit_conf if properties.is_conf(path, text) else properties.edit_properties
-        )(text, changes)
+        if properties.is_conf(path, text):
+            edited = properties.edit_conf(text, changes)
+        else:
+            edited = properties.edit_properties(text, changes)
     except (OSError, ValueError) as error:
         raise file_error(path, error) from None
     if edited != text:
@@ -151,7 +152,7 @@ def node_numbers(directory: Path) -> list[int]:
 
 
 def prepared_nodes(directory: Path) -> list[int]:
-    """The ids of the nodes that have their .properties file there, sorted."""
+    """Return the sorted ids of the nodes that have a .properties file, even an unreadable one."""
     return [
         number
         for number in node_numbers(directory)
@@ -193,16 +194,12 @@ def voters_of(settings: Mapping[str, str]) -> dict[int, str]:
 
 def log_directories(settings: Mapping[str, str]) -> list[Path]:
     """The log directories that the settings name."""
-    return [
-        Path(path)
-        for path in split_paths(settings.get("log.dirs", ""))
-        or [settings.get("log.dir", "").strip()]
-        if path
-    ]
+    paths = split_paths(settings.get("log.dirs", "")) or [settings.get("log.dir", "").strip()]
+    return [Path(path) for path in paths if path]
 
 
 def directories_of(settings: Mapping[str, str]) -> list[Path]:
-    """The log directories, and that of the metadata log if it has its own."""
+    """Return the log directories, and the metadata log directory if it is a separate one."""
     own = settings.get("metadata.log.dir", "").strip()
     return [*log_directories(settings), *([Path(own)] if own else [])]
 
@@ -222,7 +219,7 @@ def node_settings(
     more: Mapping[str, str],
     listener_name: str = "PLAINTEXT",
 ) -> dict[str, str]:
-    """The settings in which nodes differ, and `more`.
+    """Return the settings in which nodes differ, with `more` added.
 
     A node that is one of the voters is also a controller.
     """
@@ -243,17 +240,22 @@ def node_settings(
 
 
 def metrics_address(settings: Mapping[str, str], host: str) -> str:
-    """The address where Prometheus reaches the metrics of a node, whose clients connect to `host`.
+    """Return the address at which Prometheus scrapes a node, or "" if it serves no metrics.
 
-    Empty if it has none.
+    `host` is the advertised host of the node. It replaces a wildcard address.
     """
-    own, _, port = settings.get("metrics.listener", "").rpartition(":")
-    return f"{host if own.strip('[]') in ALL_ADDRESSES else own}:{port}" if port else ""
+    metrics_host, _, port = settings.get("metrics.listener", "").rpartition(":")
+    if not port:
+        return ""
+    if metrics_host.strip("[]") in ALL_ADDRESSES:
+        return f"{host}:{port}"
+    return f"{metrics_host}:{port}"
 
 
 def cluster_settings(nodes: int) -> dict[str, str]:
-    """Settings for the size of the cluster: with two or more nodes, it continues if one replica is
-    lost.
+    """Return the replication settings for a cluster of this size.
+
+    With two or more nodes, a partition still accepts writes if one replica is lost.
     """
     replicas = min(nodes, REPLICATION_MAX)
     return {
@@ -282,11 +284,12 @@ def prepare_data_directory(directory: Path, *, cluster_id: str, node_id: int) ->
 def check_data_directory(directory: Path, *, cluster_id: str, node_id: int) -> bool:
     """True if the directory is already prepared for this node.
 
-    Raises ClientError if it is for another cluster or node.
+    Raises ClientError in these cases:
 
-    Raises ClientError also if the directory has logs but no `meta.properties`: with a new directory
-    id, the cluster would ignore them. The same holds if another log directory has it in a folder
-    that is named like a partition: its node would set that folder aside.
+    - The directory belongs to another cluster or node.
+    - It has logs but no `meta.properties`. With a new directory id, the cluster would ignore them.
+    - It is inside another log directory, in a folder that is named like a partition. The node of
+      that log directory would set the folder aside.
     """
     path = directory / META_PROPERTIES
     found = read_properties(path)
@@ -333,9 +336,20 @@ def found_cluster_id(directory: Path) -> str | None:
     return read_properties(directory / META_PROPERTIES).get("cluster.id")
 
 
+def first_cluster_id(nodes: Iterable[Mapping[str, str]]) -> str | None:
+    """Return the first cluster id in the log directories that these settings name, or None."""
+    for settings in nodes:
+        for directory in log_directories(settings):
+            if cluster_id := found_cluster_id(directory):
+                return cluster_id
+    return None
+
+
 def remembered_cluster_id(config: Path) -> str | None:
-    """The cluster id of a node without data: from the commands at the top of its settings, or from
-    another node of `raftlog up`.
+    """Return the cluster id of a node that has lost its data, or None.
+
+    The id is taken from the comment at the top of its settings, or from the other nodes of
+    `raftlog up` if they agree.
     """
     try:
         written = re.search(
@@ -344,7 +358,7 @@ def remembered_cluster_id(config: Path) -> str | None:
     except OSError:
         return None
     if written is not None:
-        return written[1]
+        return written.group(1)
     others = (
         config.parent.parent.glob(f"node-*/{DATA_DIRECTORY}")
         if config.parent.name.startswith("node-")

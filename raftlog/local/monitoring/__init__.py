@@ -1,1 +1,5 @@
-"""Part of `local`."""
+"""Configures the monitoring of a cluster. Start with prometheus.py.
+
+prometheus.py  writes the scrape configuration and the alert rules
+grafana.py     builds the dashboard
+"""

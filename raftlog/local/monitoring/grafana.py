@@ -29,9 +29,11 @@ PANELS: Final = (
         "Lag of consumer groups",
         "short",
         {
-            "{{group}} {{topic}}": "sum by (group, topic) (max by (topic, partition) (kafka_log_end_offset)"
-            " - on (topic, partition) group_right () max by (group, topic, "
-            "partition) (kafka_group_committed_offset))"
+            "{{group}} {{topic}}": (
+                "sum by (group, topic) (max by (topic, partition) (kafka_log_end_offset)"
+                " - on (topic, partition) group_right ()"
+                " max by (group, topic, partition) (kafka_group_committed_offset))"
+            )
         },
     ),
     Panel(
@@ -53,8 +55,8 @@ PANELS: Final = (
         "s",
         {
             "{{api}}": (
-                "histogram_quantile(0.99, sum by (api, "
-                f"le) (rate(kafka_network_request_seconds_bucket{RATE})))"
+                "histogram_quantile(0.99, "
+                f"sum by (api, le) (rate(kafka_network_request_seconds_bucket{RATE})))"
             )
         },
     ),
@@ -103,46 +105,40 @@ PANELS: Final = (
 
 def dashboard_json() -> dict[str, Any]:
     """Return the dashboard in the form that Grafana imports."""
-    source = {"type": "prometheus", "uid": "${source}"}
+    source_variable = {
+        "name": "source",
+        "label": "Data source",
+        "type": "datasource",
+        "query": "prometheus",
+    }
     return {
         "title": "raftlog",
         "uid": "raftlog",
         "schemaVersion": 39,
         "refresh": "10s",
         "time": {"from": "now-30m", "to": "now"},
-        "templating": {
-            "list": [
-                {
-                    "name": "source",
-                    "label": "Data source",
-                    "type": "datasource",
-                    "query": "prometheus",
-                }
-            ]
-        },
-        "panels": [
+        "templating": {"list": [source_variable]},
+        "panels": [_panel_json(panel, position) for position, panel in enumerate(PANELS)],
+    }
+
+
+def _panel_json(panel: Panel, position: int) -> dict[str, Any]:
+    source = {"type": "prometheus", "uid": "${source}"}
+    row, column = divmod(position, COLUMNS)
+    return {
+        "id": position + 1,
+        "title": panel.title,
+        "type": "timeseries",
+        "datasource": source,
+        "gridPos": {"x": column * WIDTH, "y": row * HEIGHT, "w": WIDTH, "h": HEIGHT},
+        "fieldConfig": {"defaults": {"unit": panel.unit, "min": 0}, "overrides": []},
+        "targets": [
             {
-                "id": place + 1,
-                "title": panel.title,
-                "type": "timeseries",
+                "refId": chr(ord("A") + number),
                 "datasource": source,
-                "gridPos": {
-                    "x": place % COLUMNS * WIDTH,
-                    "y": place // COLUMNS * HEIGHT,
-                    "w": WIDTH,
-                    "h": HEIGHT,
-                },
-                "fieldConfig": {"defaults": {"unit": panel.unit, "min": 0}, "overrides": []},
-                "targets": [
-                    {
-                        "refId": chr(ord("A") + number),
-                        "datasource": source,
-                        "expr": query,
-                        "legendFormat": legend,
-                    }
-                    for number, (legend, query) in enumerate(panel.queries.items())
-                ],
+                "expr": query,
+                "legendFormat": legend,
             }
-            for place, panel in enumerate(PANELS)
+            for number, (legend, query) in enumerate(panel.queries.items())
         ],
     }

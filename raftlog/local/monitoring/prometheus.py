@@ -1,6 +1,4 @@
-"""The configuration with which Prometheus watches a cluster: where the metrics are, and when to
-raise an alert.
-"""
+"""Writes the scrape configuration and the alert rules for Prometheus."""
 
 from __future__ import annotations
 
@@ -17,7 +15,7 @@ from raftlog.text.shell import shell_command
 CONFIG_FILE: Final = "prometheus.yml"
 ALERTS_FILE: Final = "alerts.yml"  # In the same folder, as is the certificate authority.
 USER: Final = "prometheus"
-# `written_as` needs it.
+# The file's own path follows this heading. `written_as` reads it to detect a moved directory.
 HEADING: Final = (
     "# The metrics of the cluster and its alerts, for Prometheus: prometheus --config.file="
 )
@@ -50,39 +48,48 @@ groups:
       - alert: PartitionsWithoutLeader
         expr: max(kafka_controller_offline_partitions_count) > 0
         for: 1m
-        annotations: {summary: "{{ $value }} partitions can't be written or read, because all their in-sync replicas are down."}
+        annotations: {summary: "{{ $value }} partitions can't be written or read, because \
+all their in-sync replicas are down."}
       - alert: PartitionsUnderReplicated
         expr: sum(kafka_server_replica_manager_under_replicated_partitions) > 0
         for: 5m
-        annotations: {summary: "{{ $value }} partitions have fewer in-sync replicas than they should."}
+        annotations: {summary: "{{ $value }} partitions have fewer in-sync replicas than \
+they should."}
       - alert: DiskHangs
         expr: kafka_log_disk_hung > 0
         for: 1m
-        annotations: {summary: "A disk of the node at {{ $labels.instance }} hangs. Run raftlog doctor."}
+        annotations: {summary: "A disk of the node at {{ $labels.instance }} hangs. Run \
+raftlog doctor."}
       - alert: PartitionsDamaged
         expr: kafka_log_damaged_partitions > 0
         for: 5m
-        annotations: {summary: "The node at {{ $labels.instance }} has damaged records that it could not repair. Run raftlog doctor."}
+        annotations: {summary: "The node at {{ $labels.instance }} has damaged records that \
+it could not repair. Run raftlog doctor."}
       - alert: CompactionStopped
         expr: kafka_log_cleaner_uncleanable_partitions_count > 0
         for: 5m
-        annotations: {summary: "The node at {{ $labels.instance }} no longer compacts {{ $value }} partitions. Run raftlog doctor."}
+        annotations: {summary: "The node at {{ $labels.instance }} no longer compacts {{ \
+$value }} partitions. Run raftlog doctor."}
       - alert: RecordsSetAside
         expr: kafka_log_set_aside_bytes > 0 or kafka_log_set_aside_waiting_replicas > 0
         for: 1m
-        annotations: {summary: "The node at {{ $labels.instance }} has records that may be committed and that a topic lacks. Run raftlog doctor."}
+        annotations: {summary: "The node at {{ $labels.instance }} has records that may be \
+committed and that a topic lacks. Run raftlog doctor."}
       - alert: ArchiveBehind
         expr: kafka_server_archive_unarchived_age_seconds > kafka_server_archive_interval_seconds
         for: 5m
-        annotations: {summary: "The archive may lack the last {{ $value }} seconds of the node at {{ $labels.instance }}. Run raftlog doctor."}
+        annotations: {summary: "The archive may lack the last {{ $value }} seconds of the \
+node at {{ $labels.instance }}. Run raftlog doctor."}
       - alert: ArchiveFails
         expr: kafka_server_archive_problems > 0
         for: 5m
-        annotations: {summary: "The node at {{ $labels.instance }} can't use the archive, or a part of it. Run raftlog doctor."}
+        annotations: {summary: "The node at {{ $labels.instance }} can't use the archive, \
+or a part of it. Run raftlog doctor."}
       - alert: NoActiveController
         expr: sum(kafka_controller_active_controller_count) < 1
         for: 1m
-        annotations: {summary: "No controller is active, so topics and leaders can't change. A majority of the controllers must run."}
+        annotations: {summary: "No controller is active, so topics and leaders can't \
+change. A majority of the controllers must run."}
 """
 
 
@@ -94,32 +101,26 @@ def write_prometheus_files(
     authority: str = "",
     password: str = "",
 ) -> Path:
-    """Write the configuration and the alerts.
+    """Write the configuration and the alerts, and return the path of the configuration.
 
-    Return the path of the configuration. Raises ClientError.
-
-    Files that exist stay as they are, except that the `addresses` take the place of the `former`
-    ones among the targets. With a `password`, the nodes have TLS, with certificates of `authority`.
+    Existing files keep the user's edits: only the heading changes, and `addresses` replace the
+    `former` targets. With a `password`, Prometheus logs in over TLS and trusts the file
+    `authority`. Raises ClientError.
     """
     path = folder / CONFIG_FILE
     try:
         text = path.read_text(encoding="utf-8")
     except FileNotFoundError:
-        login = (
-            LOGIN.format(user=USER, authority=json.dumps(authority), password=json.dumps(password))
-            if password
-            else ""
+        login = ""
+        if password:
+            login = LOGIN.format(
+                user=USER, authority=json.dumps(authority), password=json.dumps(password)
+            )
+        targets = json.dumps(list(addresses))
+        text = CONFIG.format(
+            heading=HEADING, path=path, alerts=ALERTS_FILE, login=login, targets=targets
         )
-        replace_file(
-            path,
-            CONFIG.format(
-                heading=HEADING,
-                path=path,
-                alerts=ALERTS_FILE,
-                login=login,
-                targets=json.dumps(list(addresses)),
-            ),
-        )
+        replace_file(path, text)
     except (OSError, UnicodeDecodeError) as error:
         raise file_error(path, error) from None
     else:
@@ -133,35 +134,36 @@ def write_prometheus_files(
 
 
 def _with_targets(text: str, addresses: Sequence[str], former: Collection[str]) -> str:
-    """The configuration with other targets.
+    """Return the configuration with `addresses` in place of the `former` targets.
 
-    It stays as it is if a person has written them in another form.
+    It stays unchanged if the user has written the targets in another form.
     """
     found = TARGETS.search(text)
-    try:
-        present = None if found is None else [str(target) for target in json.loads(found[1])]
-    except ValueError:
-        present = None
-    if found is None or present is None or set(addresses) == set(former):
+    if found is None or set(addresses) == set(former):
         return text
-    targets = dict.fromkeys((*(target for target in present if target not in former), *addresses))
-    return text[: found.start(1)] + json.dumps(list(targets)) + text[found.end(1) :]
+    try:
+        present = [str(target) for target in json.loads(found.group(1))]
+    except ValueError:
+        return text
+    kept = [target for target in present if target not in former]
+    targets = list(dict.fromkeys((*kept, *addresses)))
+    return text[: found.start(1)] + json.dumps(targets) + text[found.end(1) :]
 
 
 def written_as(path: Path) -> Path | None:
-    """The path under which `write_prometheus_files` wrote this configuration.
+    """Return the path at which `write_prometheus_files` wrote this configuration.
 
-    None if there is none, or if it is another one.
+    Returns None if the file is unreadable, or if that function did not write it.
     """
     try:
-        first = path.read_text(encoding="utf-8").partition("\n")[0]
+        first, _, _ = path.read_text(encoding="utf-8").partition("\n")
     except (OSError, UnicodeDecodeError):
         return None
     return Path(first.removeprefix(HEADING)) if first.startswith(HEADING) else None
 
 
 def how_to_watch(config: Path) -> str:
-    """Return what to paste to watch the cluster."""
+    """Return the instructions for monitoring the cluster."""
     return f"""\
 Watch it with Prometheus and Grafana:
 

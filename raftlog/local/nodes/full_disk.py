@@ -24,11 +24,12 @@ def free_disk(
     execute: bool,
     on_plan: Callable[[FreeingPlan], object],
 ) -> FreeingPlan:
-    """See `free_space`. It also gets what the node's settings beside the directory say."""
+    """Call `free_space` with the settings of the node that owns the log directory."""
     directory = directory.absolute()
     config = directory.parent / CONFIG_FILE
     settings = read_properties(config) if config.is_file() else {}
-    if directory not in directories_of(settings):  # They are another node's.
+    # The file next to the directory may belong to another node.
+    if directory not in directories_of(settings):
         settings = {}
     others = [place for place in directories_of(settings) if place != directory]
     policy = settings.get("log.cleanup.policy", "delete")
@@ -45,7 +46,7 @@ def free_disk(
 
 
 def _open_archive(settings: Mapping[str, str]) -> ObjectStore:
-    """Variables override the file, as they do for the node. Raises ConfigError."""
+    """Open the node's archive. Variables override its file. Raises ConfigError."""
     pairs = of_store({**settings, **settings_in(os.environ)})
     if not pairs.get(URL):
         raise ConfigError(

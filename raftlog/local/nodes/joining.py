@@ -1,7 +1,7 @@
-"""Prepares a node that joins a running cluster, for `raftlog cluster add` and
-`raftlog cluster replace`.
+"""Prepares a node that joins a running cluster, for `raftlog cluster add` and `replace`.
 
-The cluster supplies its settings.
+The node copies the static settings of a running broker, except those that differ between nodes.
+The cluster does not return secrets, so they come from `--set` or from the folder `security`.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ from raftlog.system.files import open_file, patiently
 from raftlog.system.sockets import check_unshared
 from raftlog.text.shell import shell_command
 
-from .neighbours import find_neighbours, remember_node
+from .neighbours import Neighbour, find_neighbours, remember_node
 from .new_node import (
     CLIENT_PORT,
     METRICS_PORT,
@@ -107,37 +107,22 @@ def add_node(
     }
     taken = find_voters(brokers) | known
     neighbours = find_neighbours(directory, _cluster_id(brokers))
-    if (
-        node_id is None
-        and (folder := re.fullmatch(r"node-([0-9]{1,9})", directory.name))
-        and machine_in(directory.parent)
-    ):
-        node_id = int(folder[1])
     if node_id is None:
-        derived = [
-            number
-            for number in taken
-            if number > IDS_PER_MACHINE and number // IDS_PER_MACHINE in taken
-        ]
-        # Further brokers have ids of their own.
-        node_id = (
-            max(taken.keys() - machines_of(brokers, derived, asked=brokers.node_ids()).keys()) + 1
-        )
-        while node_id in taken or any(other.node_id == node_id for other in neighbours):
-            node_id += 1
+        node_id = _default_node_id(brokers, directory, taken, neighbours)
     if node_id in taken:
         command = shell_command("raftlog", "cluster", "replace", node_id)
         raise ClientError(
             f"node {node_id} exists ({taken[node_id]}); choose another id. "
             f"If its machine is lost, use `{command}`"
         )
-    if twin := next(
-        (other for other in neighbours if other.node_id == node_id and not other.has_started), None
-    ):
-        raise ClientError(
-            f"node {node_id} is already prepared in {twin.directory}; choose another id, "
-            "or delete that directory"
-        )
+    for other in neighbours:
+        if other.node_id == node_id and not other.has_started:
+            raise ClientError(
+                f"node {node_id} is already prepared in {other.directory}; choose another id, "
+                "or delete that directory"
+            )
+
+    # Avoid the addresses of prepared nodes that the cluster does not know yet.
     reserved = [
         address
         for other in neighbours
@@ -158,6 +143,27 @@ def add_node(
     return replace(node, warning=_beside_plain_node(directory))
 
 
+def _default_node_id(
+    brokers: Brokers, directory: Path, taken: Mapping[int, str], neighbours: Sequence[Neighbour]
+) -> int:
+    """Return the id in the folder name of a further broker, or else the next unused id."""
+    folder = re.fullmatch(r"node-([0-9]{1,9})", directory.name)
+    if folder and machine_in(directory.parent):
+        return int(folder.group(1))
+
+    # Further brokers have their own range of ids, so they do not count for the highest id.
+    derived = [
+        number
+        for number in taken
+        if number > IDS_PER_MACHINE and number // IDS_PER_MACHINE in taken
+    ]
+    further = machines_of(brokers, derived, asked=brokers.node_ids())
+    node_id = max(taken.keys() - further.keys()) + 1
+    while node_id in taken or any(other.node_id == node_id for other in neighbours):
+        node_id += 1
+    return node_id
+
+
 def prepare_joining_node(
     brokers: Brokers,
     directory: Path,
@@ -176,70 +182,41 @@ def prepare_joining_node(
     directory = directory.absolute()
     cluster_id = _cluster_id(brokers)
     registered = registered_brokers(brokers)
-    racks = sorted({broker.rack for broker in registered if broker.rack})
-    if rack is not None and overrides.get("broker.rack", rack) != rack:
-        raise InvalidArgument(
-            f"--set broker.rack={overrides['broker.rack']} contradicts the rack {rack}; "
-            "give it with --rack only"
-        )
-    if racks and rack is None and "broker.rack" not in overrides:
-        raise InvalidArgument(
-            f"the other brokers are in racks ({', '.join(racks)}): "
-            "give the one of this node with --rack"
-        )
+    _check_rack(rack, overrides, registered)
     check_is_new(directory / CONFIG_FILE, node_id)
     check_data_directory(directory / DATA_DIRECTORY, cluster_id=cluster_id, node_id=node_id)
+
+    # Read the settings of a running broker, and the addresses of all others.
     voters = find_voters(brokers)
-    donor = next(
-        broker.broker_id
-        for broker in registered
-        if not broker.is_fenced and broker.broker_id != node_id
-    )
-    settings = static_configs(brokers, donor)
-    is_protected = Path(settings.get("ssl.truststore.location") or "").parts[-2:] == (
-        FOLDER,
-        AUTHORITY_FILE,
-    )
-    others = {
-        f"{broker.host}:{broker.port}" for broker in registered if broker.broker_id != node_id
-    }
-    metrics = _metrics_of(brokers, [broker for broker in registered if broker.broker_id != node_id])
-    machine = _machine_around(
-        directory, node_id, is_voter=controller is not None or node_id in voters
-    )
-    # The directory of its machine, if it has one.
-    home = directory.parent if machine else directory
+    peers = [broker for broker in registered if broker.broker_id != node_id]
+    template_id = next(broker.broker_id for broker in peers if not broker.is_fenced)
+    settings = static_configs(brokers, template_id)
+    truststore = Path(settings.get("ssl.truststore.location") or "")
+    is_protected = truststore.parts[-2:] == (FOLDER, AUTHORITY_FILE)
+    others = {f"{broker.host}:{broker.port}" for broker in peers}
+    metrics = _metrics_of(brokers, peers)
+
+    is_voter = controller is not None or node_id in voters
+    home, machine, overrides = _join_machine(directory, node_id, overrides, is_voter=is_voter)
+    taken = {*others, *voters.values(), *metrics, *reserved, controller or ""}
     if machine:
-        overrides = {**overrides, **own_disks(overrides, node_id, is_for_one=True)}
-    elif name := further_machine_in(home):
-        machine = {MACHINE_SETTING: name}
-        # The first node's file is lost, so a further broker's names the disks.
-        if disks := disks_in(next(iter(further_settings(home))).parent):
-            overrides = {**overrides, **own_disks({**disks, **overrides}, node_id, is_for_one=True)}
-    # They may be down.
-    beside = (
-        [each.get("metrics.listener", "") for each in further_settings(home).values()]
-        if machine
-        else []
-    )
-    taken = {*others, *voters.values(), *metrics, *reserved, *beside, controller or ""}
+        # The machine's other brokers may be down, so read their metrics addresses from files.
+        taken.update(each.get("metrics.listener", "") for each in further_settings(home).values())
     if listener is None:
-        listener = _free_address(
-            host_of(controller or "") or brokers.client().own_host, CLIENT_PORT, taken
-        )
+        own_host = host_of(controller or "") or brokers.client().own_host
+        listener = _free_address(own_host, CLIENT_PORT, taken)
     host = host_of(listener)
-    more = {
-        "metrics.listener": overrides.get("metrics.listener")
-        or _free_address(host, METRICS_PORT, taken),
-        **machine,
-    }
-    more |= _listeners_like(settings, host, is_protected=is_protected) | (
-        {"broker.rack": rack} if rack else {}
-    )
+    metrics_listener = overrides.get("metrics.listener") or _free_address(host, METRICS_PORT, taken)
+
+    more = {"metrics.listener": metrics_listener, **machine}
+    more |= _listeners_like(settings, host, is_protected=is_protected)
+    if rack:
+        more["broker.rack"] = rack
     if "listeners" in more and node_id in voters:
         more["listeners"] += f",{CONTROLLER}://{voters[node_id]}"
     more |= _copied_settings(settings, overrides, is_protected=is_protected)
     named = ",".join(f"{number}@{address}" for number, address in sorted(voters.items()))
+    # `prepare_node` checks them too, but only after the folder `security` is written.
     check_options(
         overrides,
         node_id=node_id,
@@ -248,6 +225,7 @@ def prepare_joining_node(
         controller=controller,
         is_host_checked=False,
     )
+
     folders = [
         place for place in directories_of({**more, **overrides}) if place.name == f"node-{node_id}"
     ]
@@ -268,6 +246,40 @@ def prepare_joining_node(
             running=Running(sorted(others), metrics),
             authority_key=authority_key,
         )
+
+
+def _check_rack(rack: str | None, overrides: Mapping[str, str], registered: Sequence[Any]) -> None:
+    """Raise InvalidArgument if the node has two racks, or none in a cluster that uses racks."""
+    racks = sorted({broker.rack for broker in registered if broker.rack})
+    if rack is not None and overrides.get("broker.rack", rack) != rack:
+        raise InvalidArgument(
+            f"--set broker.rack={overrides['broker.rack']} contradicts the rack {rack}; "
+            "give it with --rack only"
+        )
+    if racks and rack is None and "broker.rack" not in overrides:
+        raise InvalidArgument(
+            f"the other brokers are in racks ({', '.join(racks)}): "
+            "give the one of this node with --rack"
+        )
+
+
+def _join_machine(
+    directory: Path, node_id: int, overrides: Mapping[str, str], *, is_voter: bool
+) -> tuple[Path, dict[str, str], Mapping[str, str]]:
+    """Return the directory of the node's machine, its settings, and the adjusted `overrides`.
+
+    A node that is alone gets its own directory and no settings. Raises ClientError.
+    """
+    if machine := _machine_around(directory, node_id, is_voter=is_voter):
+        overrides = {**overrides, **own_disks(overrides, node_id, is_for_one=True)}
+        return directory.parent, machine, overrides
+    if name := further_machine_in(directory):
+        # This node replaces the machine's first node, so take the disks from a further broker.
+        further_config = next(iter(further_settings(directory)))
+        if disks := disks_in(further_config.parent):
+            overrides = {**overrides, **own_disks({**disks, **overrides}, node_id, is_for_one=True)}
+        return directory, {MACHINE_SETTING: name}, overrides
+    return directory, {}, overrides
 
 
 def _beside_plain_node(directory: Path) -> str | None:
@@ -291,17 +303,16 @@ def _beside_plain_node(directory: Path) -> str | None:
 
 
 def _machine_around(directory: Path, node_id: int, *, is_voter: bool) -> dict[str, str]:
-    """Return the settings that make a node one of the brokers of a machine, if it is in that
-    machine's directory.
+    """Return the settings of a further broker if the node is inside a machine's directory.
 
-    Raises ClientError.
+    Otherwise the result is empty. Raises ClientError.
     """
     home = directory.parent
-    if (
-        not directory.name.startswith("node-")
-        or "node.id" not in read_properties(home / CONFIG_FILE)
-        or (name := machine_in(home)) is None
-    ):
+    if not directory.name.startswith("node-"):
+        return {}
+    if "node.id" not in read_properties(home / CONFIG_FILE):
+        return {}
+    if (name := machine_in(home)) is None:
         return {}
     if is_voter and any(is_controller(read_properties(config)) for config in configs_in(home)):
         raise InvalidArgument(f"a machine has at most one controller, and {home} has one already")
@@ -321,13 +332,15 @@ def _cluster_id(brokers: Brokers) -> str:
 def _copied_settings(
     settings: Mapping[str, str | None], overrides: Mapping[str, str], *, is_protected: bool
 ) -> dict[str, str]:
-    """The settings of another broker that the new node takes over.
+    """Return the settings that the new node copies from another broker.
 
-    Raises ClientError if one of them is a secret.
+    The broker reports a secret as None. Raises ClientError if a secret is needed and not
+    overridden.
     """
     copied = {}
     secret = []
     for name, value in settings.items():
+        # The folder `security` supplies the certificates, and all secrets except the archive's.
         is_of_protection = name in OF_PROTECTION or (value is None and not name.startswith(OF_S3))
         if name in NOT_COPIED or name in overrides or (is_protected and is_of_protection):
             continue
@@ -343,9 +356,9 @@ def _copied_settings(
 
 
 def _metrics_of(brokers: Brokers, registered: Sequence[Any]) -> list[str]:
-    """The addresses of brokers for Prometheus.
+    """Return the metrics addresses of these brokers.
 
-    One that does not answer is assumed to have the usual port.
+    A broker that does not answer is assumed to use the default port.
     """
     found = []
     for broker in registered:
@@ -372,11 +385,10 @@ def _free_address(host: str, first_port: int, taken: set[str]) -> str:
 
 
 def why_not_free(host: str, port: int) -> int | None:
-    """The number of the error if this process can't listen there. None if it can."""
+    """Return the errno if this process can't listen on the address, or None if it can."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        socket.create_server(
-            (host.strip("[]"), port), family=socket.AF_INET6 if ":" in host else socket.AF_INET
-        ).close()
+        socket.create_server((host.strip("[]"), port), family=family).close()
         check_unshared(host.strip("[]"), port)
     except OSError as error:
         return error.errno
@@ -386,32 +398,28 @@ def why_not_free(host: str, port: int) -> int | None:
 def _listeners_like(
     settings: Mapping[str, Any], host: str, *, is_protected: bool
 ) -> dict[str, str]:
-    """The listeners of another broker on this host, if they are not just the usual one."""
+    """Return the listeners of another broker, moved to `host`, unless it has only the default."""
+    default_name = LISTENER if is_protected else "PLAINTEXT"
     pairs = {}
-    for name in ("listeners", "advertised.listeners"):
-        parts = [
-            part.strip().partition("://")
-            for part in (settings.get(name) or "").split(",")
-            if part.strip()
-        ]
-        parts = [part for part in parts if part[0] != CONTROLLER]
-        if len(parts) > 1 or any(
-            part[0] != (LISTENER if is_protected else "PLAINTEXT") for part in parts
-        ):
-            pairs[name] = ",".join(
-                f"{listener}://{host}:{address.rpartition(':')[2]}"
-                for listener, _, address in parts
-            )
+    for setting in ("listeners", "advertised.listeners"):
+        names = []
+        moved = []
+        for part in (settings.get(setting) or "").split(","):
+            name, _, address = part.strip().partition("://")
+            if part.strip() and name != CONTROLLER:
+                _, _, port = address.rpartition(":")
+                names.append(name)
+                moved.append(f"{name}://{host}:{port}")
+        if names and names != [default_name]:
+            pairs[setting] = ",".join(moved)
     return pairs
 
 
 def _provide_security(client_config: Path | None, directory: Path) -> Path:
-    """Give a new node its folder `security`, from the files beside the client properties.
+    """Copy the folder `security` from the directory of the client properties to a new node.
 
-    Raises ClientError.
-
-    Return the key that signs its certificate. The key is not copied: with it, anybody can act as a
-    node.
+    Returns the path of the key that signs the node's certificate. The key is not copied, because
+    anybody who has it can act as a node. Raises ClientError.
     """
     target = directory / FOLDER
     source = directory if client_config is None else client_config.absolute().parent
@@ -423,16 +431,15 @@ def _provide_security(client_config: Path | None, directory: Path) -> Path:
             and _is_key_of(key, target / AUTHORITY_FILE)
         )
         return key if is_usable else target / AUTHORITY_KEY_FILE
-    if missing := [
-        name
-        for name in (AUTHORITY_FILE, AUTHORITY_KEY_FILE, PASSWORDS_FILE)
-        if not (source / name).is_file()
-    ]:
+    required = (AUTHORITY_FILE, AUTHORITY_KEY_FILE, PASSWORDS_FILE)
+    if missing := [name for name in required if not (source / name).is_file()]:
         raise ClientError(
             f"{source} lacks {' and '.join(missing)}: "
             f"copy the folder {FOLDER!r} of the first node to this machine, "
             f"and give the {ADMIN}.properties in it with --client-config"
         )
+
+    # Fill a temporary folder and rename it, so that `security` is never incomplete.
     unfinished = target.with_name(f"{FOLDER}.new")
     try:
         unfinished.mkdir(parents=True, exist_ok=True)

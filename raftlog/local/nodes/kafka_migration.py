@@ -1,5 +1,7 @@
-"""Writes the settings with which Apache Kafka takes over a stopped node of raftlog, or the reverse,
-for `raftlog migrate`.
+"""Converts the settings of a stopped node to or from Apache Kafka, for `raftlog migrate`.
+
+The result goes into a separate file, whose first line has a checksum of the rest. A file that the
+user has written or edited is never overwritten.
 """
 
 from __future__ import annotations
@@ -54,15 +56,12 @@ def prepare_for_kafka(directory: Path, *, config: Path | None = None) -> KafkaMi
 
 
 def prepare_for_raftlog(directory: Path, *, config: Path | None = None) -> KafkaMigration:
-    """Examine a stopped node of Apache Kafka, and write `raftlog.properties` unless there are
-    obstacles.
+    """Examine a stopped Kafka node, and write `raftlog.properties` unless there are obstacles.
 
     Raises ClientError, RaftlogError.
     """
-    examined, target = (
-        from_kafka(config or directory / CONFIG_FILE),
-        directory / "raftlog.properties",
-    )
+    examined = from_kafka(config or directory / CONFIG_FILE)
+    target = directory / "raftlog.properties"
     if others := _other_brokers(directory, directory / CONFIG_FILE):
         note = (
             "this machine has more brokers, and each needs this command and a start of its own: "
@@ -79,7 +78,8 @@ def _other_brokers(directory: Path, config: Path) -> str:
 
     It is empty if there are none.
     """
-    configs = [] if (home := machine_directory(config)) is None else configs_in(home)
+    home = machine_directory(config)
+    configs = [] if home is None else configs_in(home)
     return ", ".join(
         str(path.parent) for path in configs if path.parent.absolute() != directory.absolute()
     )

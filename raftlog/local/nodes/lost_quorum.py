@@ -1,7 +1,7 @@
-"""Recovers a lost metadata quorum from the directories of nodes on this machine, for
-`raftlog quorum recover`.
+"""Recovers a lost metadata quorum from local directories, for `raftlog quorum recover`.
 
-`raftlog.datadir.recovery` decides which log is used, and writes it.
+`raftlog.datadir.recovery` chooses the metadata log and rewrites it. This module finds the nodes,
+shows the plan, asks for confirmation, and only then runs the recovery.
 """
 
 from __future__ import annotations
@@ -50,14 +50,17 @@ def recover_quorum(
     dry_run: bool = False,
     on_plan: Callable[[Plan], object] | None = None,
 ) -> Recovered:
-    """Make the controller with the most complete metadata log the only voter, if the quorum is
-    lost.
+    """Make the controller with the most complete metadata log the only voter of a lost quorum.
 
-    Raises ClientError, RaftlogError.
+    Args:
+        places: Directories of nodes or clusters, or .properties files of nodes.
+        confirm: Receives a question before anything is changed. It raises an error to refuse.
+        dry_run: Only make the plan.
+        on_plan: Receives the plan, before `confirm` is called.
 
-    Each place is the directory of a node or a cluster, or a node's .properties file. `on_plan` gets
-    the plan before anything is changed. Then `confirm` gets a question, and must raise an error to
-    refuse.
+    Raises:
+        ClientError: A place has no usable settings.
+        RaftlogError: The recovery was refused or has failed.
     """
     configs = _configs_at(places)
     nodes = [_stored_node(config) for config in configs]
@@ -72,22 +75,15 @@ def recover_quorum(
                 confirm(f"Make node {plan.node.settings.node_id} the only voter?")
         kept = recovery.recover(plan, now_ms=time.time_ns() // 1_000_000)
     with_data = {node.settings.node_id for node in nodes if node.identity() is not None}
-    return Recovered(
-        plan,
-        kept,
-        _start_command(
-            configs[nodes.index(plan.node)],
-            plan.node,
-            places,
-            empty=sorted(plan.voters.ids - with_data),
-        ),
-    )
+    config = configs[nodes.index(plan.node)]
+    empty = sorted(plan.voters.ids - with_data)
+    return Recovered(plan, kept, _start_command(config, plan.node, places, empty=empty))
 
 
 def undo_recovery(places: Sequence[Path]) -> list[int]:
-    """Give recovered nodes their former metadata log again, and return their ids.
+    """Restore the former metadata log of recovered nodes, and return their ids.
 
-    Raises RecoveryRefused if one has led since; ClientError.
+    Raises RecoveryRefused if a node has been the leader since the recovery, and ClientError.
     """
     nodes = [_stored_node(config) for config in _configs_at(places)]
     with keeping_owner(path for node in nodes for path in _written_paths(node)):
@@ -103,12 +99,10 @@ def _configs_at(places: Sequence[Path]) -> list[Path]:
 
 
 def _configs_in(place: Path) -> list[Path]:
-    """The .properties files of the nodes at a place, which may also be a log directory inside a
-    node's directory.
+    """Return the .properties files of the nodes at a place. Raises ClientError.
 
-    Raises ClientError.
-
-    The volume of a node that has only variables stands in the place of its file.
+    The place may also be a log directory inside a node's directory. A node that is configured only
+    by variables has no file, so its volume is returned instead.
     """
     if place.is_file():
         return [place]
@@ -143,10 +137,8 @@ def _settings_of_volume(place: Path) -> Settings | None:
 def _stored_node(config: Path) -> StoredNode:
     """Read the settings of a node. Raises ClientError."""
     try:
-        return StoredNode(
-            (config.is_dir() and _settings_of_volume(config))
-            or load("", overrides=read_properties(config))
-        )
+        from_variables = _settings_of_volume(config) if config.is_dir() else None
+        return StoredNode(from_variables or load("", overrides=read_properties(config)))
     except ConfigError as error:
         raise ClientError(f"{config}: {error}") from None
 
@@ -168,22 +160,16 @@ def _start_command(
     """
     if config.is_dir():
         return "raftlog start"
-    if (
-        config.parent.parent in (place.absolute() for place in places)
-        and machine_directory(config) is None
-    ):
-        return shell_command(
-            "raftlog",
-            "up",
-            "--dir",
-            config.parent.parent,
-            *(word for number in empty for word in ("--replace", number)),
-        )
+    cluster = config.parent.parent
+    is_cluster_given = cluster in (place.absolute() for place in places)
+    if is_cluster_given and machine_directory(config) is None:
+        options = [word for number in empty for word in ("--replace", str(number))]
+        return shell_command("raftlog", "up", "--dir", cluster, *options)
     return start_command(config, insecure=bool(exposed_addresses(node.settings)))
 
 
 def notes_of(plan: Plan) -> list[str]:
-    """What the recovery means, in sentences."""
+    """Explain the consequences of a recovery to the user."""
     if plan.node is None:
         return [plan.reason]
     node_id = plan.node.settings.node_id
@@ -217,12 +203,12 @@ def notes_of(plan: Plan) -> list[str]:
             f"The log lacks the last elections of {len(plan.newer_partitions)} partitions, "
             "so later changes were made."
         )
-    topics = plan.log.image.topics
-    if only := sorted(
+    only = sorted(
         name
-        for name, topic in topics.items()
+        for name, topic in plan.log.image.topics.items()
         if any(set(each.replicas) <= set(plan.lost) for each in topic.partitions.values())
-    ):
+    )
+    if only:
         notes.append(
             f"These topics have partitions with replicas only on the lost nodes: {', '.join(only)}"
         )
@@ -269,11 +255,9 @@ def _notes_of_damage(plan: Plan) -> list[str]:
         notes.append(f"These topics have records in the archive, so they are tiered again: {names}")
     if plan.unlimited_topics:
         notes.append(
-            (
-                "A retention may be lost. So these topics get -1, no limit, "
-                "where they have no retention.ms or retention.bytes of their own: "
-            )
-            + ", ".join(plan.unlimited_topics)
+            "A retention may be lost. So these topics get -1, no limit, "
+            "where they have no retention.ms or retention.bytes of their own: "
+            f"{', '.join(plan.unlimited_topics)}"
         )
     return notes
 

@@ -1,10 +1,9 @@
 """Finds the other nodes of a cluster that are prepared on this machine.
 
-The cluster knows nothing of a node before its first start.
-
-They are in the directories beside that of the new node, or in those that `raftlog cluster add` has
-noted in a file of the user. The file has only paths. All else is read from the directories, so a
-node that was deleted no longer counts.
+The cluster does not know a node before its first start, so it could give its id or ports to another
+node. The search covers the sibling directories of the new node, and the directories that
+`raftlog cluster add` has recorded in a file of the user. That file has only paths. Everything else
+is read from the directories, so a deleted node does not count.
 """
 
 from __future__ import annotations
@@ -49,18 +48,17 @@ def find_neighbours(directory: Path, cluster_id: str) -> list[Neighbour]:
         places += sorted(directory.parent.iterdir())
     found = []
     for place in dict.fromkeys(places):
-        if os.path.isfile(place / CONFIG_FILE) and os.path.realpath(place) != os.path.realpath(
-            directory
-        ):
+        is_node = os.path.isfile(place / CONFIG_FILE)
+        if is_node and os.path.realpath(place) != os.path.realpath(directory):
             with contextlib.suppress(ClientError, ValueError):
                 found.append(_read(place, cluster_id))
     return [node for node in found if node is not None]
 
 
 def remember_node(directory: Path) -> None:
-    """Note the directory of a new node, and forget those that are gone.
+    """Record the directory of a new node, and forget those that are gone.
 
-    It is no error if the user has no place for the file.
+    A failure to write the file is ignored.
     """
     places = dict.fromkeys(
         str(place) for place in (*_noted(), directory) if os.path.isfile(place / CONFIG_FILE)

@@ -1,6 +1,4 @@
-"""Lets a node on this machine continue with a new disk, or without logs that it has lost, for
-`raftlog disk accept`.
-"""
+"""Lets a node continue with a new disk or without lost logs, for `raftlog disk accept`."""
 
 from __future__ import annotations
 
@@ -25,10 +23,9 @@ def accept_disk(
 ) -> Literal["pending", "accepted", "unchanged"]:
     """Accept a log directory as it is.
 
-    The default cluster id is from the files beside it. Raises ClientError, StorageError.
-
-    Return "pending" if the node is stopped, "accepted" if the running node has acted, and
-    "unchanged" if it lacks no log.
+    `cluster_id` defaults to the id in the node's other files. Returns "pending" if the node is
+    stopped, "accepted" if the running node has acted, and "unchanged" if it lacks no log. Raises
+    ClientError, StorageError.
     """
     directory = directory.absolute()
     known = (
@@ -42,13 +39,15 @@ def accept_disk(
             f"use `{shell_command('raftlog', 'disk', 'accept', *folders)}`"
         )
     has_acted = disks.accept(str(directory), cluster_id=known or "")
-    return "pending" if has_acted is None else "accepted" if has_acted else "unchanged"
+    if has_acted is None:
+        return "pending"
+    return "accepted" if has_acted else "unchanged"
 
 
 def _folders_of_brokers(disk: Path) -> list[Path]:
-    """Return the log directories on a disk of a machine.
+    """Return the log directories of the brokers if this is a disk of a machine.
 
-    In any other log directory, such a folder is a partition, which has segments.
+    A folder `node-N` that has segments does not count: it is a partition of a topic called `node`.
     """
     if (
         not os.path.isdir(disk)
@@ -56,8 +55,5 @@ def _folders_of_brokers(disk: Path) -> list[Path]:
         or os.path.exists(disk / CONFIG_FILE)
     ):
         return []
-    return [
-        folder
-        for number in node_numbers(disk)
-        if not any((folder := disk / f"node-{number}").glob("*.log"))
-    ]
+    folders = [disk / f"node-{number}" for number in node_numbers(disk)]
+    return [folder for folder in folders if not any(folder.glob("*.log"))]

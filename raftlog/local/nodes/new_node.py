@@ -1,8 +1,11 @@
 """Prepares one node of a cluster on several machines, for `raftlog quorum init`.
 
-`joining.py` uses it for a cluster that is running.
+`joining.py` uses it for a cluster that is running. The node may have further brokers on its
+machine: see `files/machine_files.py`.
 
-The node may have further brokers on its machine: see `machine_files.py`.
+A node counts as prepared as soon as its .properties file exists. So that file is written after the
+certificate, the log directories and the files for clients, and the command can be repeated if it
+was interrupted before.
 """
 
 from __future__ import annotations
@@ -74,13 +77,11 @@ class Running(NamedTuple):
 
 
 class _Advice(NamedTuple):
-    """The command that prepares each node, the settings that these commands lack, and the lines for
-    the top of the node's file.
-    """
+    """The instructions for preparing the other nodes, or this one again."""
 
-    commands: Mapping[int, str]
-    unshared: tuple[str, ...]
-    lines: Sequence[str]
+    commands: Mapping[int, str]  # The command that prepares each node, by its id.
+    unshared: tuple[str, ...]  # The settings that these commands lack.
+    lines: Sequence[str]  # The comment for the top of the node's file.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -91,7 +92,7 @@ class PreparedNode:
     node_id: int
     config: Path
     data_directory: str
-    is_first: bool  # The node founds a new cluster.
+    is_first: bool  # The node bootstraps a new cluster.
     other_commands: Mapping[int, str]  # The command that prepares each other node, by its id.
     # The settings that these commands lack: secrets, and values of this node alone.
     unshared: tuple[str, ...]
@@ -123,13 +124,26 @@ def prepare_node(
     brokers: int = 1,
     archive: str | None = None,
 ) -> PreparedNode:
-    """Write the files of a node, its .properties file last.
+    """Write the files of a node.
 
-    Without `cluster_id`, it is the first node. Raises ClientError, ConfigError.
+    Args:
+        directory: The directory of the node.
+        node_id: The id of the node.
+        voters: The value of `controller.quorum.voters`.
+        cluster_id: The cluster to join. None for the first node of a new cluster.
+        listener: The address for clients.
+        controller: The controller address of a node that will become a voter later.
+        secure: Require TLS and a login.
+        overrides: Settings that replace the defaults.
+        running: The addresses of the other brokers, if the cluster is running.
+        authority_key: The key that signs the node's certificate. The default is the key in the
+            node's folder `security`.
+        brokers: The number of brokers on the machine, including this node.
+        archive: A directory, or s3://BUCKET/PREFIX.
 
-    `authority_key` signs the node's certificate. The default is the key in the node's folder
-    `security`. `brokers` is the number of brokers on the machine, with this node. `archive` is a
-    directory, or s3://BUCKET/PREFIX.
+    Raises:
+        ClientError: The options contradict each other or existing files, or a write has failed.
+        ConfigError: A setting is invalid.
     """
     from raftlog.config.loading import load
     from raftlog.server.own_certificate import hosts_of
@@ -157,28 +171,30 @@ def prepare_node(
             f"node {node_id} is not one of the voters, so it joins their cluster: "
             "add its --cluster-id"
         )
-    cluster_id = (
+    if cluster_id is None:
+        # An interrupted attempt may have written an id already.
+        cluster_id = found_cluster_id(data) or _new_cluster_id(directory)
+    else:
         check_cluster_id(cluster_id)
-        if cluster_id is not None
-        else found_cluster_id(data) or _new_cluster_id(directory)
-    )
+
+    # Choose the addresses. Count the voters first: a node that is only a broker must get the same
+    # replication settings as they have.
     replication = cluster_settings(len(clients))
-    clients[node_id] = listener = listener or clients.get(
-        node_id, f"{host_of(controller or '') or '127.0.0.1'}:{CLIENT_PORT}"
-    )
+    default_listener = f"{host_of(controller or '') or '127.0.0.1'}:{CLIENT_PORT}"
+    listener = listener or clients.get(node_id, default_listener)
+    clients[node_id] = listener
+    host = host_of(listener)
     metrics = addresses_of_voters(voters, METRICS_PORT, brokers)
-    metrics.setdefault(node_id, f"{host_of(listener)}:{METRICS_PORT}")
+    metrics.setdefault(node_id, f"{host}:{METRICS_PORT}")
+
+    # Collect the settings. The user's overrides take precedence over the defaults.
     notes: list[str] = []
+    more = replication | {"metrics.listener": metrics[node_id]}
     if archive is not None:
         overrides = {**overrides, **store_settings(archive, overrides, tell=notes.append)}
-    more = (
-        replication
-        | {"metrics.listener": metrics[node_id]}
-        | ({} if archive is None else NEW_CLUSTER)
-        | dict(overrides)
-    )
+        more |= NEW_CLUSTER
+    more |= overrides
     if brokers > 1:
-        host = host_of(listener)
         check_machine_options(
             overrides,
             brokers=brokers,
@@ -190,12 +206,9 @@ def prepare_node(
         more = {MACHINE_SETTING: machine_name(host, node_id)} | more | own_disks(overrides, node_id)
     if archive is not None and not is_joining:
         begin_archive(more, home=directory, cluster_id=found_cluster_id(data))
-    protection = (
-        _open_protection(directory, is_joining=is_joining, authority_key=authority_key)
-        if secure
-        else None
-    )
-    if protection is not None:
+    protection = None
+    if secure:
+        protection = _open_protection(directory, is_joining=is_joining, authority_key=authority_key)
         more = protection.node_settings(directory / CERTIFICATE_FILE) | more
     name = "PLAINTEXT" if protection is None else LISTENER
     pairs = node_settings(
@@ -205,41 +218,34 @@ def prepare_node(
         pairs = _joining_controller(pairs, voters, controller)
     settings = load("", overrides=pairs)
     taken = {*voters_of({"controller.quorum.voters": voters}).values(), controller or ""}
-    further = (
-        settings_of_brokers(pairs, directory, brokers=brokers, overrides=overrides, taken=taken)
-        if brokers > 1
-        else {}
-    )
-    further = _unprepared(further, cluster_id)
-    if protection is not None:
-        protection.issue(
-            directory / CERTIFICATE_FILE, [host_of(listener).strip("[]"), *hosts_of(settings)]
+    further: dict[Path, dict[str, str]] = {}
+    if brokers > 1:
+        further = settings_of_brokers(
+            pairs, directory, brokers=brokers, overrides=overrides, taken=taken
         )
+    further = _unprepared(further, cluster_id)
+
+    # Write the certificate, the log directories, and the files for clients and Prometheus.
+    if protection is not None:
+        protection.issue(directory / CERTIFICATE_FILE, [host.strip("[]"), *hosts_of(settings)])
     for each in (settings, *(load("", overrides=own) for own in further.values())):
         for log_directory in each.log_dirs:
             prepare_data_directory(Path(log_directory), cluster_id=cluster_id, node_id=each.node_id)
-    metrics[node_id] = metrics_address(pairs, host_of(listener))
+    metrics[node_id] = metrics_address(pairs, host)
     scraped = list(metrics.values()) if running is None else [*running.metrics, metrics[node_id]]
-    if brokers > 1:  # The other machines are assumed to have as many brokers.
-        scraped = [
-            address
-            for first in filter(None, scraped)
-            for address in addresses_from(first, brokers, taken)
-        ]
     servers = list(clients.values()) if running is None else sorted({*running.clients, listener})
-    watched = _write_for_tools(
+    prometheus_config = _write_for_tools(
         directory,
         protection,
         metadata_directory=Path(settings.metadata_directory),
         servers=servers,
-        scraped=scraped,
+        scraped=_with_further_brokers(scraped, brokers, taken),
     )
+
     common = ["--cluster-id", cluster_id, "--voters", voters, *(["--secure"] if secure else [])]
     if archive is not None:
-        common, overrides = (
-            [*common, "--archive", pairs[URL]],
-            {name: value for name, value in overrides.items() if name != URL},
-        )
+        common += ["--archive", pairs[URL]]
+        overrides = {name: value for name, value in overrides.items() if name != URL}
     advice = _advice(
         node_id,
         directory,
@@ -250,15 +256,14 @@ def prepare_node(
         controller=controller,
         is_running=running is not None,
     )
+    # The first node's file comes last, because `check_is_new` refuses a repetition after it.
     for config, written in (*further.items(), (path, pairs)):
-        write_properties(
-            config,
-            written,
-            heading=f"Node {written['node.id']} of the raftlog cluster {cluster_id}. "
-            + "\n".join(advice.lines),
-        )
+        title = f"Node {written['node.id']} of the raftlog cluster {cluster_id}. "
+        write_properties(config, written, heading=title + "\n".join(advice.lines))
     if protection is not None:
         replace_file(protection.folder / CLUSTER_ID_FILE, f"{cluster_id}\n")
+
+    must_check_archive = is_joining and pairs.get(URL) and not settings.archive_read_only
     return PreparedNode(
         cluster_id=cluster_id,
         node_id=node_id,
@@ -272,17 +277,26 @@ def prepare_node(
         is_exposed=bool(exposed_addresses(settings)),
         awaits_vote=controller is not None,
         new_target=None if running is None else metrics[node_id] or None,
-        prometheus_config=watched,
+        prometheus_config=prometheus_config,
         protection=protection,
         further_ids=tuple(
             further_ids(node_id, brokers)
             or (prepared_nodes(directory) if pairs.get(MACHINE_SETTING) else ())
         ),
         archive_notes=(f"archive: {pairs[URL]}", *notes) if pairs.get(URL) else (),
-        archive_problem=why_unusable(pairs, cluster_id=cluster_id)
-        if is_joining and pairs.get(URL) and not settings.archive_read_only
-        else None,
+        archive_problem=why_unusable(pairs, cluster_id=cluster_id) if must_check_archive else None,
     )
+
+
+def _with_further_brokers(scraped: list[str], brokers: int, taken: set[str]) -> list[str]:
+    """Add the metrics addresses of the further brokers, assuming that all machines are alike."""
+    if brokers == 1:
+        return scraped
+    return [
+        address
+        for first in filter(None, scraped)
+        for address in addresses_from(first, brokers, taken)
+    ]
 
 
 def _unprepared(
@@ -290,7 +304,8 @@ def _unprepared(
 ) -> dict[Path, dict[str, str]]:
     """Return the further brokers that have no file yet.
 
-    The others keep their settings and data. Raises ClientError if those are foreign.
+    The others keep their settings and data. Raises ClientError if that data belongs to another
+    cluster or node.
     """
     for config, settings in further.items():
         for place in log_directories(read_properties(config)):
@@ -328,9 +343,9 @@ def _advice(
     controller: str | None,
     is_running: bool,
 ) -> _Advice:
-    """Return how the nodes are prepared again.
+    """Build the commands that prepare the other nodes, and this one after a loss of its disk.
 
-    `common` are options of all nodes. `is_running` says that the cluster runs already.
+    `common` are the options that all nodes need. `is_running` is true for a running cluster.
     """
     shared, own = _sort_overrides(overrides)
     unshared = tuple(sorted(overrides.keys() - shared.keys()))
@@ -449,7 +464,7 @@ def _open_protection(
 def _sort_overrides(overrides: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
     """Return the settings that all nodes need, and those of this node alone.
 
-    Secrets are in neither: they are never printed.
+    Secrets are in neither, because they must never be printed.
     """
     public = {name: value for name, value in overrides.items() if not SECRET.search(name)}
     own = {
@@ -500,38 +515,35 @@ def check_is_new(path: Path, node_id: int) -> None:
 def _client_addresses(
     voters: str, node_id: int, listener: str | None, brokers: int
 ) -> dict[int, str]:
-    """An address for the clients of each voter.
+    """Return the address for clients of each voter.
 
-    Voters on one host begin at the port that gives this node its `listener`.
+    Voters that share a host get ascending ports. If possible, the first port is chosen so that this
+    node gets its `listener`.
     """
-    if not (text := (listener or "").rpartition(":")[2]).isdecimal():
+    _, _, port_text = (listener or "").rpartition(":")
+    if not port_text.isdecimal():
         return addresses_of_voters(voters, CLIENT_PORT, brokers)
-    found = addresses_of_voters(voters, int(text), brokers)
-    port = int(text)
-    first_ports = (
-        range(port, max(port - len(found) * (brokers + 1), 0), -1) if node_id in found else ()
-    )
-    return next(
-        (
-            tried
-            for first in first_ports
-            if (tried := addresses_of_voters(voters, first, brokers))[node_id] == listener
-        ),
-        found,
-    )
+    port = int(port_text)
+    found = addresses_of_voters(voters, port, brokers)
+    if node_id in found:
+        lower_bound = max(port - len(found) * (brokers + 1), 0)
+        for first_port in range(port, lower_bound, -1):
+            candidate = addresses_of_voters(voters, first_port, brokers)
+            if candidate[node_id] == listener:
+                return candidate
+    return found
 
 
 def addresses_of_voters(voters: str, first_port: int, brokers: int) -> dict[int, str]:
-    """An address for each voter: its host with `first_port`, or the next free port if voters share
-    a host.
+    """Return an address for each voter: its host with `first_port`.
 
-    Each needs `brokers` ports.
+    Voters that share a host get the next free ports. Each voter takes `brokers` ports.
     """
     hosts = voters_of({"controller.quorum.voters": voters})
     taken = set(hosts.values())
     found = {}
     for number, address in hosts.items():
-        host = address.rpartition(":")[0]
+        host = host_of(address)
         port = first_port
         while f"{host}:{port}" in taken:
             port += 1

@@ -28,18 +28,17 @@ def replace_node(
     controller: str | None,
     overrides: Mapping[str, str],
 ) -> tuple[PreparedNode, list[TopicPartition]]:
-    """Prepare the node in `directory`.
+    """Prepare the replacement of a lost node in `directory`.
 
-    Its addresses, rack and machine default to those of the lost node. Raises ClientError.
-
-    Also returns the partitions that will stay without a leader, because only the lost node may have
-    had all their records.
+    Its addresses, rack and machine default to those of the lost node. Returns the prepared node,
+    and the partitions that will stay without a leader because only the lost node may have had all
+    their records. Raises ClientError.
     """
     found = survey(brokers)
     lost = check_replaceable(brokers, found, node_id, by_new_node=True)
     if (broker := find_broker(brokers, found, node_id)) is not None:
         rack = rack or broker.rack
-        # This machine has the address of the old one.
+        # Keep the lost node's address if this machine can bind to its host.
         if listener is None and why_not_free(broker.host, 0) is None:
             listener = f"{broker.host}:{broker.port}"
     if (voter := find_voters(brokers).get(node_id)) is None:
@@ -48,12 +47,14 @@ def replace_node(
         ).get(node_id)
     elif controller == voter:
         controller = None
+
     place = directory.absolute()
+    # Without other brokers in the directory, only the cluster knows the name of the machine.
     if machine_of_neighbours(place) is None:
-        if MACHINE_SETTING not in overrides and (
-            machine := machines_of(brokers, [node_id], asked=found.racks).get(node_id)
-        ):
-            overrides = {**overrides, MACHINE_SETTING: machine}
+        if MACHINE_SETTING not in overrides:
+            machines = machines_of(brokers, [node_id], asked=found.racks)
+            if machine := machines.get(node_id):
+                overrides = {**overrides, MACHINE_SETTING: machine}
         is_further = (
             node_id > IDS_PER_MACHINE
             and place.name == f"node-{node_id}"
@@ -64,7 +65,8 @@ def replace_node(
                 f"node {node_id} gets its disks from the first node of its machine: "
                 f"prepare that one in {place.parent} first, or give --set log.dirs"
             )
-    return prepare_joining_node(
+
+    node = prepare_joining_node(
         brokers,
         place,
         node_id=node_id,
@@ -72,4 +74,5 @@ def replace_node(
         rack=rack or None,
         controller=controller,
         overrides=overrides,
-    ), lost
+    )
+    return node, lost

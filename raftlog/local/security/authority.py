@@ -51,7 +51,8 @@ class Authority:
 
         try:
             content = path.read_bytes()
-            return cls(load_pem_private_key(content, None), x509.load_pem_x509_certificate(content))  # type: ignore[arg-type]
+            key = load_pem_private_key(content, None)
+            return cls(key, x509.load_pem_x509_certificate(content))  # type: ignore[arg-type]
         except OSError as error:
             raise file_error(path, error) from None
         except ValueError as error:
@@ -68,9 +69,9 @@ class Authority:
         return _pem(self._certificate)
 
     def renewed(self) -> Authority:
-        """The same name and key with a new end.
+        """Return an authority with the same name and key, and a new expiry date.
 
-        All that was issued stays valid, under the old certificate and under the new one.
+        Certificates that it has issued are valid under both the old and the new certificate.
         """
         from cryptography.x509 import NameOID
 
@@ -78,10 +79,7 @@ class Authority:
         return Authority(self._key, _certificate(name, self._key, issuer=None, hosts=()))
 
     def own_in(self, pem: str) -> list[str]:
-        """The certificates of this authority in a file of trusted ones.
-
-        Each renewal has made another.
-        """
+        """Return the certificates of this authority in a truststore. Each renewal creates one."""
         from cryptography import x509
 
         blocks = [block for block in CERTIFICATE.findall(pem) if self.has_issued(block.encode())]
@@ -122,15 +120,21 @@ def _certificate(
     issuer: tuple[Certificate, EllipticCurvePrivateKey] | None,
     hosts: tuple[str, ...],
 ) -> Certificate:
+    """Return a certificate that `issuer` signs, or a self-signed CA certificate without one."""
     from cryptography import x509
     from cryptography.hazmat.primitives.hashes import SHA256
 
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+    issuer_name = subject
+    signing_key = key
+    if issuer is not None:
+        issuer_certificate, signing_key = issuer
+        issuer_name = issuer_certificate.subject
     now = datetime.datetime.now(datetime.UTC)
     builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
-        .issuer_name(subject if issuer is None else issuer[0].subject)
+        .issuer_name(issuer_name)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - CLOCK_SKEW)
@@ -140,14 +144,14 @@ def _certificate(
     )
     if issuer is not None:
         builder = builder.add_extension(
-            x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer[1].public_key()),
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(signing_key.public_key()),
             critical=False,
         )
     if hosts:
         builder = builder.add_extension(
             x509.SubjectAlternativeName([_general_name(host) for host in hosts]), critical=False
         )
-    return builder.sign(key if issuer is None else issuer[1], SHA256())
+    return builder.sign(signing_key, SHA256())
 
 
 def _general_name(host: str) -> GeneralName:

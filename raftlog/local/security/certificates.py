@@ -52,10 +52,10 @@ def issue_node_certificate(
     renew_authority: bool = False,
     warn: Callable[[str], object] = warnings.warn,
 ) -> Issued:
-    """Give a node a new key and certificate, for `hosts` and the names in its settings and its
-    present certificate.
+    """Give a node a new key and certificate.
 
-    Raises ClientError, ConfigError.
+    The certificate is valid for `hosts`, for the hosts in the node's settings, and, unless
+    `drop_old_names` is set, for those in its current certificate. Raises ClientError, ConfigError.
     """
     if isinstance(hosts, str):
         raise InvalidArgument(f"hosts is a list of names, such as [{hosts!r}]")
@@ -71,21 +71,19 @@ def issue_node_certificate(
     except (OSError, ValueError) as error:
         raise file_error(config, error) from None
     path, authority, present = _find_certificate(settings, config, authority_key)
-    names = issue_certificate(
-        authority,
-        path,
-        [*hosts_of(settings), *wanted, *(() if drop_old_names else hosts_in(present))],
-    )
+
+    old_names = [] if drop_old_names else hosts_in(present)
+    names = issue_certificate(authority, path, [*hosts_of(settings), *wanted, *old_names])
     trusted = Path(settings.ssl_truststore_location or "")
     if renew_authority:
         _renew_authority(authority, trusted)
+
     if (home := machine_directory(config)) is not None:
         for other in configs_in(home):
-            if (
-                why_unreadable(other) is None
-                and read_properties(other).get("ssl.keystore.location", str(path))
-                != settings.ssl_keystore_location
-            ):
+            if why_unreadable(other) is not None:
+                continue
+            keystore = read_properties(other).get("ssl.keystore.location", str(path))
+            if keystore != settings.ssl_keystore_location:
                 warn(
                     f"{other} on this machine names another certificate: repeat this command for it"
                 )
@@ -101,21 +99,19 @@ def issue_node_certificate(
 
 
 def _renew_authority(authority: Authority, trusted: Path) -> None:
-    """Replace the certificate of the authority among the trusted ones, and in the files for clients
-    beside them.
+    """Replace the authority's certificate in the truststore and in the client files next to it.
 
     Raises ClientError.
     """
     renewed = authority.renewed().certificate.strip()
-    for path in (
-        trusted,
-        *(path for pattern in CLIENT_FILES for path in trusted.parent.glob(pattern)),
-    ):
+    client_files = [path for pattern in CLIENT_FILES for path in trusted.parent.glob(pattern)]
+    for path in (trusted, *client_files):
         try:
             text = changed = read_text(path)
         except (OSError, ValueError) as error:
             raise file_error(path, error) from None
         for block in authority.own_in(text):
+            # Client properties have the certificate on a single line.
             changed = changed.replace(
                 block, renewed if "\n" in block else renewed.replace("\n", " ")
             )
@@ -126,9 +122,10 @@ def _renew_authority(authority: Authority, trusted: Path) -> None:
 def _find_certificate(
     settings: Settings, config: Path, key: Path | None
 ) -> tuple[Path, Authority, bytes]:
-    """Return the file of a node's certificate, the authority that may replace it, and its content.
+    """Return the path of a node's certificate, the cluster's authority, and the file's content.
 
-    Raises ClientError.
+    Raises ClientError if the node does not trust that authority, or if another authority has issued
+    its current certificate.
     """
     if (
         not (settings.ssl_keystore_location and settings.ssl_truststore_location)

@@ -1,4 +1,4 @@
-"""Writes the client properties for a new user or token, so that a program can log in with one file."""
+"""Writes the client properties with which a program logs in as a new user or with a token."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ def write_client_properties(
 
     `options` are more options of its login module.
     """
-
     own = {} if session.config is None else read_client_properties(session.config)
     kept = {
         key: value
@@ -31,7 +30,7 @@ def write_client_properties(
             "ssl.truststore.type": "PEM",
             "ssl.truststore.location": own["ssl.ca.location"],
         } | kept
-    # The new file should work on other machines, too.
+    # Embed the authority's certificate, so that the new file also works on other machines.
     if Path(kept.get("ssl.truststore.location", "")).name == AUTHORITY_FILE:
         kept |= trusting(Path(kept.pop("ssl.truststore.location")))
     protocol = {

@@ -1,9 +1,8 @@
-"""What `--secure` creates: a certificate authority, an administrator, a user for programs, and the
-settings of nodes and clients.
+"""Creates the certificates, users and settings of a cluster with `--secure`.
 
-All of it is in the folder `security`. Only its owner can read the secrets. A node on another
-machine is prepared with a copy of the folder. The key of the authority is needed only to issue
-certificates.
+There is a certificate authority, an administrator, and a user for programs. All of it is in the
+folder `security`, and only its owner can read the secrets. A node on another machine is prepared
+with a copy of the folder. The key of the authority is needed only to issue certificates.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ PASSWORDS_FILE: Final = "passwords.properties"
 CLUSTER_ID_FILE: Final = "cluster.id"
 LISTENER: Final = "SASL_SSL"
 MECHANISM: Final = "SCRAM-SHA-512"
-# Older ones send a wrong nonce for SCRAM. Kafka refuses it since 3.8.1, and so do we.
+# Older versions send a wrong nonce for SCRAM. Kafka refuses it since 3.8.1, and so do we.
 LIBRDKAFKA_MIN: Final = "2.6.1"
 PLAIN_MODULE: Final = "org.apache.kafka.common.security.plain.PlainLoginModule"
 JAAS: Final = (
@@ -69,12 +68,8 @@ class Protection:
             from raftlog.server.own_certificate import AUTHORITY_NAME
 
             authority = Authority.create(AUTHORITY_NAME)
-            replace_file(
-                passwords,
-                "".join(
-                    f"{user}={secrets.token_urlsafe(24)}\n" for user in (*USERS, TOKENS, PROMETHEUS)
-                ),
-            )
+            names = (*USERS, TOKENS, PROMETHEUS)
+            replace_file(passwords, _lines({name: secrets.token_urlsafe(24) for name in names}))
             authority.save(folder / AUTHORITY_KEY_FILE)
             replace_file(self._authority, authority.certificate)
         for path in (self._authority, passwords):
@@ -121,13 +116,13 @@ class Protection:
             "super.users": f"User:{NODE};User:{ADMIN}",
             "listener.name.controller.ssl.client.auth": "required",
             "listener.name.controller.ssl.principal.mapping.rules": "RULE:^CN=(.*)$/$1/",
-            (
-                "listener.name.metrics.plain.sasl.jaas.config"
-            ): f'{PLAIN_MODULE} required user_{PROMETHEUS}="{self.passwords[PROMETHEUS]}";',
+            "listener.name.metrics.plain.sasl.jaas.config": (
+                f'{PLAIN_MODULE} required user_{PROMETHEUS}="{self.passwords[PROMETHEUS]}";'
+            ),
         }
 
     def write_first_users(self, metadata_directory: Path) -> None:
-        """Raises ClientError."""
+        """Store the users that the cluster creates at its first start. Raises ClientError."""
         from raftlog.config.security import REGISTRY_ACLS
         from raftlog.errors import StorageError
         from raftlog.server.first_users import FirstUser, write_first_users
@@ -142,21 +137,17 @@ class Protection:
             raise ClientError(str(error)) from None
 
     def write_client_files(self, servers: Sequence[str], *, former: Collection[str] = ()) -> None:
-        """Write the settings of the administrator and of programs, for Java (.properties) and for
-        librdkafka (.conf).
+        """Write the client settings of the administrator and of programs. Raises ClientError.
 
-        Raises ClientError.
-
-        Files that exist stay as they are, except for the path of the authority, and for bootstrap
-        servers that are all `former` or present ones.
+        Each user gets a .properties file for Java and a .conf file for librdkafka. In an existing
+        file, only the path of the authority and the bootstrap servers are updated. The servers stay
+        if the user has added one that is in neither `servers` nor `former`.
         """
         common = {"bootstrap.servers": ",".join(servers), "security.protocol": "SASL_SSL"}
         for user in (ADMIN, PROGRAM):
-            java, native, password = (
-                self.folder / f"{user}.properties",
-                self.folder / f"{user}.conf",
-                self.passwords[user],
-            )
+            java = self.folder / f"{user}.properties"
+            native = self.folder / f"{user}.conf"
+            password = self.passwords[user]
             if not java.exists():
                 write_java_properties(
                     java,
@@ -210,24 +201,25 @@ class Protection:
         return self.folder / f"{ADMIN}.properties"
 
     def how_to_connect(self) -> str:
-        """Return what to paste to connect. The secrets stay in the files."""
+        """Return the instructions for connecting clients. They contain no secrets."""
         native = self.folder / f"{PROGRAM}.conf"
         java = self.folder / f"{PROGRAM}.properties"
-        return f"""\
-This cluster accepts only TLS with a login. Programs log in as {PROGRAM!r}:
-
-  Python   settings = dict(line.strip().split("=", 1) for line in open({json.dumps(str(native), ensure_ascii=False)}, encoding="utf-8"))
-           producer = confluent_kafka.Producer(settings)
-  Java     settings.load(new FileReader({json.dumps(str(java), ensure_ascii=False)}));
-           {shell_command("kafka-console-producer" + SHELL.SCRIPT_SUFFIX, "--command-config", java)} …
-  kcat     {shell_command("kcat", "-F", native, "-L")}
-
-Python and kcat need librdkafka {LIBRDKAFKA_MIN} or newer. With an older one, such as that of Debian 12, the login fails. `kcat -V` shows it.
-
-The administrator is {ADMIN!r}:
-
-  {SHELL.set_variable("RAFTLOG_CLIENT_CONFIG", self.admin_config)}
-"""
+        native_literal = json.dumps(str(native), ensure_ascii=False)
+        java_literal = json.dumps(str(java), ensure_ascii=False)
+        producer_script = "kafka-console-producer" + SHELL.SCRIPT_SUFFIX
+        return (
+            f"This cluster accepts only TLS with a login. Programs log in as {PROGRAM!r}:\n\n"
+            '  Python   settings = dict(line.strip().split("=", 1) '
+            f'for line in open({native_literal}, encoding="utf-8"))\n'
+            "           producer = confluent_kafka.Producer(settings)\n"
+            f"  Java     settings.load(new FileReader({java_literal}));\n"
+            f"           {shell_command(producer_script, '--command-config', java)} …\n"
+            f"  kcat     {shell_command('kcat', '-F', native, '-L')}\n\n"
+            f"Python and kcat need librdkafka {LIBRDKAFKA_MIN} or newer. With an older one, "
+            "such as that of Debian 12, the login fails. `kcat -V` shows it.\n\n"
+            f"The administrator is {ADMIN!r}:\n\n"
+            f"  {SHELL.set_variable('RAFTLOG_CLIENT_CONFIG', self.admin_config)}\n"
+        )
 
 
 def issue_certificate(authority: Authority, path: Path, hosts: Iterable[str]) -> list[str]:
@@ -243,11 +235,7 @@ def issue_certificate(authority: Authority, path: Path, hosts: Iterable[str]) ->
 
 
 def trusting(authority: Path) -> dict[str, str]:
-    """Kafka's client properties that contain the certificate of an authority, so that they need no
-    other file.
-
-    Raises ClientError.
-    """
+    """Return client properties that embed an authority's certificate. Raises ClientError."""
     try:
         words = authority.read_text(encoding="ascii", errors="ignore").split()
     except OSError as error:

@@ -66,7 +66,8 @@ class Reports:
 class MachineNode:
     """One node of the machine.
 
-    Without a process, it starts at `start_s`. It has an `exit_status` if it has ended for good.
+    If it has no process, it is started at `start_s`. If it has an `exit_status`, it is not
+    restarted.
     """
 
     node_id: int
@@ -99,15 +100,10 @@ class Machine:
         return not is_trying and any(node.reports.has_started for node in self.nodes)
 
     def state(self) -> str:
-        """Return "ready", or what those nodes are doing that are not."""
-        return (
-            "; ".join(
-                f"node {node.node_id}: {node.reports.state}"
-                for node in self.nodes
-                if node.reports.state != READY
-            )
-            or READY
-        )
+        """Return "ready", or the states of the nodes that are not ready."""
+        not_ready = [node for node in self.nodes if node.reports.state != READY]
+        states = [f"node {node.node_id}: {node.reports.state}" for node in not_ready]
+        return "; ".join(states) or READY
 
     def tick(self) -> None:
         now_s = self.clock()
@@ -123,7 +119,7 @@ class Machine:
                     node.node_id,
                     self.silence_s_max,
                 )
-                node.reports.watched_s = math.inf
+                node.reports.watched_s = math.inf  # Log and kill only once.
                 node.process.kill()
 
     def _start(self, node: MachineNode) -> None:
@@ -146,10 +142,8 @@ class Machine:
     def _ended(self, node: MachineNode, status: int) -> None:
         node.process = None
         if status in STOPPED or status == EXIT_USAGE:
-            node.exit_status, node.reports = (
-                status,
-                Reports("stopped" if status in STOPPED else "failed"),
-            )
+            node.exit_status = status
+            node.reports = Reports("stopped" if status in STOPPED else "failed")
             logger.warning(
                 "node %d has %s; it starts again only with the whole service",
                 node.node_id,
@@ -159,7 +153,8 @@ class Machine:
             self._retry(node, f"has ended with status {status}")
 
     def _retry(self, node: MachineNode, problem: str) -> None:
-        node.start_s, node.reports = self.clock() + RESTART_PAUSE_S, Reports("restarting")
+        node.start_s = self.clock() + RESTART_PAUSE_S
+        node.reports = Reports("restarting")
         logger.error(
             "node %d %s; it starts again in %.0f s", node.node_id, problem, RESTART_PAUSE_S
         )
@@ -218,7 +213,7 @@ def run_machine(
 
 
 def _without_settings(directory: Path) -> list[MachineNode]:
-    """Return a failed node for each folder without settings that can be read."""
+    """Return a failed node for each folder whose settings are unreadable or missing."""
     unusable = unusable_brokers(directory)
     for number, problem in unusable.items():
         logger.error("node %d can't start: %s", number, problem)
@@ -229,7 +224,7 @@ def _without_settings(directory: Path) -> list[MachineNode]:
 
 
 def _node_id(config: Path) -> int:
-    """Raises ClientError."""
+    """Read the id of a node from its file. Raises ClientError."""
     text = read_properties(config).get("node.id", "").strip()
     if not text.isdecimal():
         raise InvalidArgument(f"{config}: setting 'node.id' must be a number, not {text!r}")

@@ -46,9 +46,8 @@ def service_options(
 
 def _address(text: str) -> tuple[str, int]:
     host, colon, port = text.strip().rpartition(":")
-    if not (
-        colon and port.isdecimal() and len(port) <= len(str(PORT_MAX)) and 0 < int(port) <= PORT_MAX
-    ):
+    is_number = port.isdecimal() and len(port) <= len(str(PORT_MAX))
+    if not (colon and is_number and 0 < int(port) <= PORT_MAX):
         raise InvalidArgument(
             f"--health-listener ({HEALTH_LISTENER}) must be HOST:PORT, such as 0.0.0.0:9405, "
             f"not {text!r}"
@@ -57,9 +56,10 @@ def _address(text: str) -> tuple[str, int]:
 
 
 def _time_ms(text: str) -> int:
-    """Accept only a time that is the same at each start.
+    """Parse `--new-cluster-at`, which must be an absolute time with its zone.
 
-    `now` or `12:00` would allow a new cluster again and again.
+    A relative time such as `now` or `12:00` would allow bootstrapping a new cluster at later
+    starts.
     """
     try:
         moment = parse_moment(text)

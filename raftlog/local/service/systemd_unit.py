@@ -29,6 +29,7 @@ from raftlog.text.shell import shell_command
 STOP_TIMEOUT_S: Final = 660
 # Everybody can read a unit, so the keys for the archive are in this file of the node's directory.
 KEYS_FILE: Final = "archive.env"
+# A backslash at the end of a line is Python's line continuation. It is not part of the unit.
 UNIT: Final = """\
 # {title} of raftlog. Save this as /etc/systemd/system/raftlog.service. Then, as root:
 #   {create_user}
@@ -51,13 +52,15 @@ WorkingDirectory={directory}
 SyslogIdentifier=raftlog
 NoNewPrivileges=yes
 LimitNOFILE=524288
-# The node has started when its logs are open. After a crash it checks them first, which can take long.
+# The node has started when its logs are open. After a crash it checks them first, which \
+can take long.
 TimeoutStartSec=infinity
 # The watchdog is off while the node starts or stops.
 WatchdogSec=60
 Restart=on-failure
 RestartSec=5
-# A restart can't fix wrong settings or directories, and must not bring back a node that was replaced.
+# A restart can't fix wrong settings or directories, and must not bring back a node that \
+was replaced.
 RestartPreventExitStatus={final_status}
 # The node hands over leadership and flushes its logs.
 TimeoutStopSec={stop_s}
@@ -88,6 +91,7 @@ def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys
         _checked_settings(path, insecure=insecure)
         for path in (checked_configs(home) if machine else [config])
     ]
+
     settings = nodes[0]
     name = f"machine {machine}" if machine else f"node {settings.node_id}"
     logs = [
@@ -102,19 +106,16 @@ def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys
             raise ClientError(
                 f"systemd can't use the path {path!r}: it has a control character, or is not UTF-8"
             )
-    arguments = [
-        python,
-        "-P",
-        "-m",
-        "raftlog_cli",
-        "start",
-        "-c",
-        str(home if machine else config),
-        *(["--insecure"] if insecure else []),
-    ]
-    # systemd refuses or changes these in the name of a program, but not in its arguments.
+
+    arguments = [python, "-P", "-m", "raftlog_cli", "start", "-c", str(home if machine else config)]
+    if insecure:
+        arguments.append("--insecure")
+    # systemd refuses or changes these characters in the name of a program, but not in arguments.
     if re.search(r"""["'\\$]""", python):
         arguments = ["/bin/sh", "-c", 'exec "$@"', "sh", *arguments]
+    variables = "".join(
+        "Environment=" + _words([f"{compiled.VARIABLE}={path}"]) + "\n" for path in builds
+    )
     return UNIT.format(
         title=name[0].upper() + name[1:],
         name=name.replace("%", "%%"),
@@ -126,12 +127,9 @@ def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys
         ),
         mounts=_words(map(str, directories)),
         user=user,
-        # This setting knows no quotes.
+        # This setting can't be quoted. A final slash protects a trailing space or backslash.
         directory=str(home).replace("%", "%%") + ("/" if str(home).endswith((" ", "\\")) else ""),
-        variables="".join(
-            "Environment=" + _words([f"{compiled.VARIABLE}={path}"]) + "\n" for path in builds
-        )
-        + _keys_of_archive(nodes, home),
+        variables=variables + _keys_of_archive(nodes, home),
         command=_words(argument.replace("$", "$$") for argument in arguments),
         final_status=EXIT_USAGE,
         stop_s=STOP_TIMEOUT_S,
@@ -142,7 +140,7 @@ def _keys_of_archive(nodes: Iterable[Settings], home: Path) -> str:
     """Return the lines that give the nodes the variables for their archive, if they need any."""
     if all(node.archive_s3_credentials != ENVIRONMENT for node in nodes):
         return ""
-    # This setting takes a pattern, and knows no quotes.
+    # EnvironmentFile takes a glob pattern, and can't be quoted.
     path = re.sub(r"([*?\[\\])", r"\\\1", str(home / KEYS_FILE)).replace("%", "%%")
     return (
         f"# Write {' and '.join(f'{name}=VALUE' for name in KEY_VARIABLES)} into this file, "
@@ -156,9 +154,9 @@ def _checked_settings(config: Path, *, insecure: bool) -> Settings:
         settings = load(overrides=corrected_settings(config))
     except ConfigError as error:
         raise ClientError(f"{config}: {error}") from None
-    if not (insecure or settings.allow_insecure_listeners) and (
-        exposed := exposed_addresses(settings)
-    ):
+    if insecure or settings.allow_insecure_listeners:
+        return settings
+    if exposed := exposed_addresses(settings):
         raise InvalidArgument(
             f"everybody who can reach {' and '.join(exposed)} would have access, "
             "so the node starts only with --insecure"
@@ -169,7 +167,8 @@ def _checked_settings(config: Path, *, insecure: bool) -> Settings:
 def _own_directories(config: Path, settings: Settings, logs: list[Path]) -> list[Path]:
     """Return the directories that the node's user must own.
 
-    That of the settings may be /etc, so it counts only if it was prepared for the node.
+    The directory of the settings may be /etc, so it is included only if it was prepared for the
+    node.
     """
     home = config.parent
     prepared = prepared_directory(config)
@@ -179,7 +178,7 @@ def _own_directories(config: Path, settings: Settings, logs: list[Path]) -> list
         or (prepared != home and not home.name.startswith("node-"))
     ):
         return logs
-    # By the nodes of `raftlog up`.
+    # The nodes of `raftlog up` share the folder `security` of their cluster.
     is_shared = (
         prepared != home
         and Path(settings.ssl_truststore_location or "").parent == prepared / FOLDER

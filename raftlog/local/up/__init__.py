@@ -1,1 +1,23 @@
-"""Part of `local`."""
+"""Runs a whole cluster on this machine, for `raftlog up`, `status` and `down`.
+
+Start with up.py, which opens and runs the cluster. up_options.py has its options.
+
+Before the nodes start:
+  cluster_files.py  writes and checks the files of all nodes, with the help of the modules below
+  first_start.py    cleans up after a failed first start
+  last_start.py     stores the nodes and ports of the last start
+  base_port.py      moves the cluster to other ports
+  added_nodes.py    adds brokers, and reassigns partitions to them
+  lost_nodes.py     detects and replaces nodes that have lost their files
+
+While they run:
+  supervisor.py     restarts nodes that crash
+  up_watch.py       polls the state of the cluster
+  archive_watch.py  checks that the cluster can use its archive
+  side_services.py  runs the schema registry and the console (lazy_console.py)
+  running.py        locks the directory, and lets another process stop the cluster
+  status.py         reports the state to another process
+
+After they stop:
+  last_uploads.py   warns if the archive lacks records
+"""

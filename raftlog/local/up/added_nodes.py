@@ -1,4 +1,4 @@
-"""More nodes for a cluster of `raftlog up`: their files, and then their partitions."""
+"""Adds brokers to a cluster of `raftlog up`, and reassigns partitions to them."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from raftlog.local.files.node_files import (
     CONTROLLER,
     DATA_DIRECTORY,
     OF_ONE_NODE,
+    Listener,
     cluster_settings,
     config_of,
     edit_properties,
-    found_cluster_id,
+    first_cluster_id,
     listeners_of,
-    log_directories,
     prepare_data_directory,
     read_properties,
     voters_of,
@@ -43,7 +43,8 @@ def add_nodes(
 ) -> list[int]:
     """Write the files of `count` more nodes, which are only brokers.
 
-    They copy the settings of the others. Returns all nodes. Raises ClientError.
+    They copy the settings of the nodes in `before`. Returns the ids of all nodes. Raises
+    ClientError.
     """
     added = list(range(max(before) + 1, max(before) + 1 + count))
     write_nodes(directory, before, added, protection, controllers={})
@@ -62,92 +63,103 @@ def write_nodes(
     *,
     controllers: Mapping[int, str],
 ) -> None:
-    """Prepare nodes that are like the first of the `others`, on the lowest free ports.
+    """Prepare the nodes `numbers` on the lowest free ports, with `others[0]` as their template.
 
-    Raises ClientError.
-
-    `controllers` has the addresses of those that have or await a vote. The settings may not name
-    all of them.
+    `controllers` has the addresses of the controllers that are voters or wait to become voters.
+    The settings may not name all of them. Raises ClientError.
     """
-    found = [read_properties(config_of(directory, number)) for number in others]
-    first = config_of(directory, others[0])
-    like = found[0]
-    cluster_id = next(
-        filter(
-            None,
-            (found_cluster_id(place) for settings in found for place in log_directories(settings)),
-        ),
-        None,
-    )
+    existing = [read_properties(config_of(directory, number)) for number in others]
+    template_path = config_of(directory, others[0])
+    template = existing[0]
+    cluster_id = first_cluster_id(existing)
     if cluster_id is None:
         raise ClientError(
             f"none of the nodes in {directory} has the id of the cluster in its log.dirs"
         )
-    listeners = [listener for listener in listeners_of(first) if listener.name != CONTROLLER]
-    advertised = (
-        listeners_of(first, "advertised.listeners") if "advertised.listeners" in like else []
-    )
-    used = {int(port) for settings in found for port in ports_of(settings, WITH_PORTS)}
-    used |= {int(address.rpartition(":")[2]) for address in controllers.values()}
-    free = [
-        port for port in range(base_port_of(directory, others), PORT_MAX + 1) if port not in used
-    ]
+
+    listeners = [each for each in listeners_of(template_path) if each.name != CONTROLLER]
+    advertised = []
+    if "advertised.listeners" in template:
+        advertised = listeners_of(template_path, "advertised.listeners")
+    free = _unused_ports(base_port_of(directory, others), existing, controllers)
+    # Each node needs one more port for its metrics.
     if len(free) < len(numbers) * (len(listeners) + 1):
         raise InvalidArgument(
             f"there are no ports for {counted(len(numbers), 'more node')}; "
             "move all with --base-port"
         )
+
+    template_certificate = str(template_path.parent / CERTIFICATE_FILE)
     for number in numbers:
         path = config_of(directory, number)
-        data, controller = (
-            path.parent / DATA_DIRECTORY,
-            voters_of(like).get(number, controllers.get(number)),
-        )
+        data = path.parent / DATA_DIRECTORY
         ports = {listener.name: free.pop(0) for listener in listeners}
-        own = [str(listener._replace(port=ports[listener.name])) for listener in listeners]
-        pairs = {
-            "node.id": str(number),
-            "process.roles": "broker" if controller is None else "broker,controller",
-            "listeners": ",".join(
-                own if controller is None else [*own, f"{CONTROLLER}://{controller}"]
-            ),
-            "log.dirs": join_list([data]),
-            **{name: value for name, value in like.items() if name not in OF_ONE_NODE},
-        }
-        if controller is not None and number not in voters_of(like):
-            pairs.pop("controller.quorum.voters", None)
-            pairs["controller.quorum.bootstrap.servers"] = ",".join(
-                address for other, address in controllers.items() if other != number
-            )
+        pairs = _settings_like(template, number, data, _with_ports(listeners, ports), controllers)
         if advertised:
-            pairs["advertised.listeners"] = ",".join(
-                str(each._replace(port=ports[each.name]))
-                for each in advertised
-                if each.name in ports
-            )
-        if "metrics.listener" in like:
-            pairs["metrics.listener"] = (
-                f"{like['metrics.listener'].rpartition(':')[0]}:{free.pop(0)}"
-            )
+            pairs["advertised.listeners"] = ",".join(_with_ports(advertised, ports))
+        if "metrics.listener" in template:
+            host, _, _ = template["metrics.listener"].rpartition(":")
+            pairs["metrics.listener"] = f"{host}:{free.pop(0)}"
+
         prepare_data_directory(data, cluster_id=cluster_id, node_id=number)
-        if protection is not None and like.get("ssl.keystore.location") == str(
-            first.parent / CERTIFICATE_FILE
-        ):
-            pairs["ssl.keystore.location"] = str(path.parent / CERTIFICATE_FILE)
-            protection.issue(
-                path.parent / CERTIFICATE_FILE,
-                [listener.host for listener in advertised or listeners],
-            )
-        write_properties(
-            path,
-            pairs,
-            heading=f"Node {number}, added by `raftlog up`. Stop the cluster before you edit this.",
+        if protection is not None and template.get("ssl.keystore.location") == template_certificate:
+            certificate = path.parent / CERTIFICATE_FILE
+            pairs["ssl.keystore.location"] = str(certificate)
+            protection.issue(certificate, [listener.host for listener in advertised or listeners])
+        # The settings come last, because a node counts as prepared as soon as they exist.
+        heading = f"Node {number}, added by `raftlog up`. Stop the cluster before you edit this."
+        write_properties(path, pairs, heading=heading)
+
+
+def _unused_ports(
+    base_port: int, existing: Sequence[Mapping[str, str]], controllers: Mapping[int, str]
+) -> list[int]:
+    """Return the ports from `base_port` on that no node of the cluster uses."""
+    used = {int(port) for settings in existing for port in ports_of(settings, WITH_PORTS)}
+    for address in controllers.values():
+        _, _, port = address.rpartition(":")
+        used.add(int(port))
+    return [port for port in range(base_port, PORT_MAX + 1) if port not in used]
+
+
+def _with_ports(listeners: Sequence[Listener], ports: Mapping[str, int]) -> list[str]:
+    """Format the listeners that are named in `ports`, each with its new port."""
+    return [str(each._replace(port=ports[each.name])) for each in listeners if each.name in ports]
+
+
+def _settings_like(
+    template: Mapping[str, str],
+    number: int,
+    data: Path,
+    listeners: Sequence[str],
+    controllers: Mapping[int, str],
+) -> dict[str, str]:
+    """Return the settings of a new node: its own, and those that it shares with the template."""
+    static_voters = voters_of(template)
+    controller = static_voters.get(number, controllers.get(number))
+    if controller is not None:
+        listeners = [*listeners, f"{CONTROLLER}://{controller}"]
+    pairs = {
+        "node.id": str(number),
+        "process.roles": "broker" if controller is None else "broker,controller",
+        "listeners": ",".join(listeners),
+        "log.dirs": join_list([data]),
+        **{name: value for name, value in template.items() if name not in OF_ONE_NODE},
+    }
+    # A controller that was added later is not a static voter. It finds the quorum through the
+    # other controllers.
+    if controller is not None and number not in static_voters:
+        pairs.pop("controller.quorum.voters", None)
+        pairs["controller.quorum.bootstrap.servers"] = ",".join(
+            address for other, address in controllers.items() if other != number
         )
+    return pairs
 
 
 def grow_replication(paths: Sequence[Path], *, before: int, after: int) -> None:
-    """Raise the number of replicas in the settings of the nodes, if all of them still have that of
-    the smaller cluster.
+    """Adjust the replication settings to a cluster that grows from `before` to `after` nodes.
+
+    Nothing changes unless all nodes still have the defaults of the smaller cluster.
     """
     usual = cluster_settings(before)
     if all(
@@ -159,13 +171,16 @@ def grow_replication(paths: Sequence[Path], *, before: int, after: int) -> None:
 
 
 def _repeats(path: Path, names: Iterable[str]) -> bool:
-    """True if a file has one of these settings twice. Then a person has added it."""
+    """True if a file has one of these settings twice, which means that the user has added it."""
     written = [re.split(r"[=:\s]", line.strip())[0] for line in read_text(path).splitlines()]
     return any(written.count(name) > 1 for name in names)
 
 
 class Spreading:
-    """Gives partitions to brokers that have none, in a thread. `events` are lines about it."""
+    """Rebalances the partitions in a background thread if a broker has no replicas.
+
+    `events` receives progress messages for the user.
+    """
 
     def __init__(self, servers: str, *, config: Path | None) -> None:
         self.events: queue.SimpleQueue[str] = queue.SimpleQueue()

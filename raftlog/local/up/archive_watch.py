@@ -14,7 +14,10 @@ PAUSE_S: Final = 10.0
 
 
 class ArchiveWatch:
-    """Only the first look makes a broker ask the store. Later ones read what the brokers know."""
+    """Polls the cluster for problems with its archive, at most once in PAUSE_S.
+
+    Only the first check makes a broker contact the store. Later checks read the brokers' reports.
+    """
 
     def __init__(self) -> None:
         self._warning: str | None = None
@@ -22,7 +25,7 @@ class ArchiveWatch:
         self._looked_s: float | None = None
 
     def warning(self, brokers: Brokers) -> str | None:
-        """Return what to tell the user, or None. It raises no error."""
+        """Return a warning for the user, or None. If a request fails, the last result stays."""
         is_first = self._looked_s is None
         is_due = self._looked_s is None or time.monotonic() - self._looked_s >= PAUSE_S
         if self._has_archive and is_due:

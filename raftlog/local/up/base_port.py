@@ -1,6 +1,6 @@
-"""The ports of a cluster of `raftlog up`.
+"""Moves a cluster of `raftlog up` to other ports.
 
-They follow its base port; those that a person chose stay where they are.
+The default ports follow the base port. Ports that the user has chosen stay where they are.
 """
 
 from __future__ import annotations
@@ -39,29 +39,31 @@ _PORT: Final = re.compile(r"(?<=:)\d+(?=\s*(?:,|$))")
 def ports_of(
     settings: Mapping[str, str], names: Sequence[str] = ("listeners", "metrics.listener")
 ) -> list[str]:
-    """The ports in some settings of a node. Default: all on which it listens."""
+    """Return the ports in these settings of a node. By default, return all that it listens on."""
     return [port for name in names for port in _PORT.findall(settings.get(name, ""))]
 
 
 def base_port_of(directory: Path, numbers: Sequence[int], *, expected: int | None = None) -> int:
-    """The base port of an existing cluster.
+    """Return the base port of an existing cluster.
 
-    If it was not noted, it is `expected` if one of the nodes fits that. Raises ClientError.
+    If `up.json` is missing, the result is `expected` if the port of a node fits it. Otherwise it
+    is derived from the port of the first node. Raises ClientError.
     """
     last = read_last_start(directory)
     if last is not None:
         return last.base_port
+
+    # By default, node N listens on the base port + N - 1. The controllers' ports follow.
     first = config_of(directory, numbers[0])
-    bases = [
+    candidates = [
         listeners_of(config_of(directory, number))[0].port - (number - 1) for number in numbers
     ]
-    voters = [int(port) for port in ports_of(read_properties(first), ["controller.quorum.voters"])]
-    return (
-        expected
-        if expected is not None
-        and expected in (*bases, *(port - len(voters) for port in voters[:1]))
-        else bases[0]
-    )
+    voter_ports = ports_of(read_properties(first), ["controller.quorum.voters"])
+    if voter_ports:
+        candidates.append(int(voter_ports[0]) - len(voter_ports))
+    if expected is not None and expected in candidates:
+        return expected
+    return candidates[0]
 
 
 def move_ports(directory: Path, numbers: Sequence[int], base_port: int) -> None:
@@ -72,33 +74,34 @@ def move_ports(directory: Path, numbers: Sequence[int], base_port: int) -> None:
     old = base_port_of(directory, numbers, expected=base_port)
     if old == base_port:
         return
+
+    # The ports in the default range move, except those of listeners that the user has added.
     paths = [config_of(directory, number) for number in numbers]
-    further = {
+    added_ports = {
         listener.port
         for path in paths
         for listener in listeners_of(path)[1:]
         if listener.name != CONTROLLER
     }
-    own = set(range(old, old + PORTS_PER_NODE * max(numbers) + len(further))) - further
+    movable = set(range(old, old + PORTS_PER_NODE * max(numbers) + len(added_ports))) - added_ports
     found = {path: read_properties(path) for path in paths}
     used = {int(port) for settings in found.values() for port in ports_of(settings)}
-    moved = {port: port - old + base_port for port in own}
-    wanted = {moved[port] for port in used & own}
+    moved = {port: port - old + base_port for port in movable}
+    wanted = {moved[port] for port in used & movable}
     if max(wanted, default=0) > PORT_MAX:
         raise InvalidArgument(f"--base-port {base_port} is too high for {len(wanted)} ports")
-    if clashes := wanted & (used - own):
+    if clashes := wanted & (used - movable):
         raise InvalidArgument(
             f"--base-port {base_port} needs port {min(clashes)}, "
             f"which another listener in {directory} has; choose another one"
         )
+
+    def new_port(match: re.Match[str]) -> str:
+        port = match.group()
+        return str(moved.get(int(port), port))
+
     for path, settings in found.items():
-        texts = {name: settings[name] for name in WITH_PORTS if name in settings}
-        edit_properties(
-            path,
-            {
-                name: _PORT.sub(lambda port: str(moved.get(int(port[0]), port[0])), text)
-                for name, text in texts.items()
-            },
-        )
+        names = [name for name in WITH_PORTS if name in settings]
+        edit_properties(path, {name: _PORT.sub(new_port, settings[name]) for name in names})
     if (last := read_last_start(directory)) is not None:
         write_last_start(directory, replace(last, base_port=base_port))

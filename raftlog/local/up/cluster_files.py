@@ -64,7 +64,7 @@ class ClusterFiles(NamedTuple):
     prometheus_config: Path
     protection: Protection | None
     is_new: bool
-    notes: tuple[str, ...] = ()  # About its archive.
+    notes: tuple[str, ...] = ()  # Messages for the user about the archive.
     console_port: int | None = None  # None: no console runs.
     registry_port: int | None = None  # None: no schema registry runs.
 
@@ -77,14 +77,14 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     directory = options.directory
     nodes = options.nodes
     base_port = options.base_port
-    for place in (
-        directory,
-        *(config_of(directory, number).parent for number in prepared_nodes(directory)),
-    ):
+    node_directories = [config_of(directory, number).parent for number in prepared_nodes(directory)]
+    for place in (directory, *node_directories):
         check_not_machine(place)
     first_start = FirstStart(directory)
     first_start.clean_up()
     correct_paths(directory, warn=warn)
+
+    # Check the options and the archive before the files of any node are created.
     found = prepared_nodes(directory)
     if found:
         check_existing(
@@ -92,40 +92,29 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
         )
     else:
         check_not_all_vanished(directory)
-    archive = choose_archive(
-        options.archive,
-        options.settings,
-        home=directory,
-        configs=[config_of(directory, number) for number in found],
-    )
+    configs = [config_of(directory, number) for number in found]
+    archive = choose_archive(options.archive, options.settings, home=directory, configs=configs)
+
     if not found:
         first_start.begin()
     protection = protect(directory, is_new=not found, secure=options.secure)
-    former = read_last_start(directory) or (
-        describe(directory, found, base_port_of(directory, found, expected=base_port))
-        if found
-        else None
-    )
-    numbers = list(range(1, (nodes or NODES_DEFAULT) + 1))
-    if found:
-        numbers = recover_nodes(
-            directory, found, count=nodes or 0, replaced=options.replaced, protection=protection
-        )
-    prepare(directory, numbers, base_port, options.place, protection)
-    if nodes is not None and nodes > len(numbers):
-        check_ports(directory, numbers)  # Before anything is added.
-        numbers = add_nodes(directory, numbers, nodes - len(numbers), protection)
+    # Read the old addresses before the ports move. They are replaced in the clients' files below.
+    former = read_last_start(directory)
+    if former is None and found:
+        former = describe(directory, found, base_port_of(directory, found, expected=base_port))
+    numbers = _prepare_nodes(options, found, protection)
     archive.write([config_of(directory, number) for number in numbers])
     if options.durable:
         make_durable(directory, numbers)
-    present = describe(
-        directory, numbers, base_port or (BASE_PORT_DEFAULT if former is None else former.base_port)
-    )
+
+    former_base_port = BASE_PORT_DEFAULT if former is None else former.base_port
+    present = describe(directory, numbers, base_port or former_base_port)
     present = with_service_ports(present, former or present, options)
     console_port = present.console_port or CONSOLE_PORT_DEFAULT
     registry_port = present.registry_port or REGISTRY_PORT_DEFAULT
-    watched = write_files_of_clients(directory, present, former or present, protection)
+    prometheus_config = write_files_of_clients(directory, present, former or present, protection)
     write_last_start(directory, present)
+
     check_ports(directory, numbers)
     if options.registry:
         check_registry(directory, numbers, registry_port)
@@ -134,7 +123,7 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     return ClusterFiles(
         addresses,
         present.metrics,
-        watched,
+        prometheus_config,
         protection,
         is_new=not found,
         notes=archive.notes,
@@ -143,10 +132,33 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     )
 
 
-def with_service_ports(present: LastStart, former: LastStart, options: UpOptions) -> LastStart:
-    """Add the ports of the console and the registry.
+def _prepare_nodes(
+    options: UpOptions, found: Sequence[int], protection: Protection | None
+) -> list[int]:
+    """Create, replace and add nodes as the options ask, and return the ids of all nodes.
 
-    Like the base port, each stays until changed.
+    `found` are the nodes that already have their settings. Raises ClientError.
+    """
+    directory = options.directory
+    nodes = options.nodes
+    if found:
+        numbers = recover_nodes(
+            directory, found, count=nodes or 0, replaced=options.replaced, protection=protection
+        )
+    else:
+        numbers = list(range(1, (nodes or NODES_DEFAULT) + 1))
+    prepare(directory, numbers, options.base_port, options.place, protection)
+    if nodes is not None and nodes > len(numbers):
+        # Do not add nodes to a cluster that could not start.
+        check_ports(directory, numbers)
+        numbers = add_nodes(directory, numbers, nodes - len(numbers), protection)
+    return numbers
+
+
+def with_service_ports(present: LastStart, former: LastStart, options: UpOptions) -> LastStart:
+    """Return `present` with the ports of the console and the schema registry.
+
+    Like the base port, each keeps its former value unless an option changes it.
     """
     return replace(
         present,
@@ -186,7 +198,7 @@ def check_existing(
 
 
 def describe(directory: Path, numbers: Sequence[int], base_port: int) -> LastStart:
-    """The addresses of the nodes, from their files. Raises ClientError."""
+    """Read the addresses of the nodes from their files. Raises ClientError."""
     addresses = {number: client_address(directory, number) for number in numbers}
     metrics = [
         metrics_address(read_properties(config_of(directory, number)), host)
@@ -201,9 +213,9 @@ def describe(directory: Path, numbers: Sequence[int], base_port: int) -> LastSta
 def write_files_of_clients(
     directory: Path, present: LastStart, former: LastStart, protection: Protection | None
 ) -> Path:
-    """Tell clients and Prometheus the addresses of the nodes.
+    """Write the addresses of the nodes into the files for clients and for Prometheus.
 
-    Returns the configuration of Prometheus. Raises ClientError.
+    Returns the path of the Prometheus configuration. Raises ClientError.
     """
     scraped = list(filter(None, present.metrics))
     before = list(filter(None, former.metrics))
@@ -214,9 +226,9 @@ def write_files_of_clients(
 
 
 def protect(directory: Path, *, is_new: bool, secure: bool) -> Protection | None:
-    """Return the certificates and users of a cluster, None if it needs none.
+    """Return the certificates and users of a cluster, or None if it needs none.
 
-    Raises InvalidArgument for a cluster that was created without.
+    Raises InvalidArgument if `secure` is set for a cluster that was created without it.
     """
     folder = directory / FOLDER
     if not folder.exists() and not secure:
@@ -244,18 +256,9 @@ def prepare(
         if base_port is not None:
             move_ports(directory, numbers, base_port)
         return
-    known = set(
-        filter(
-            None,
-            (found_cluster_id(directory / f"node-{number}" / DATA_DIRECTORY) for number in numbers),
-        )
-    )
-    if len(known) > 1:
-        raise ClientError(
-            f"wrong cluster id: the nodes in {directory} belong to different clusters: "
-            f"{', '.join(sorted(known))}"
-        )
-    cluster_id = known.pop() if known else new_kafka_id()
+
+    cluster_id = _choose_cluster_id(directory, numbers)
+    # The ports form three consecutive blocks: for clients, for controllers, and for metrics.
     first = base_port if base_port is not None else BASE_PORT_DEFAULT
     if first + PORTS_PER_NODE * len(numbers) - 1 > PORT_MAX:
         raise InvalidArgument(
@@ -265,6 +268,7 @@ def prepare(
         f"{number}@{HOST}:{port}" for port, number in enumerate(numbers, first + len(numbers))
     )
     name = "PLAINTEXT" if protection is None else LISTENER
+
     for port, number in enumerate(numbers, first):
         path = config_of(directory, number)
         data = path.with_name(DATA_DIRECTORY)
@@ -281,6 +285,7 @@ def prepare(
         pairs["metrics.listener"] = f"{place.host}:{port + 2 * len(numbers)}"
         if place.advertised != place.host:
             pairs["advertised.listeners"] = f"{name}://{place.advertised}:{port}"
+
         prepare_data_directory(data, cluster_id=cluster_id, node_id=number)
         if protection is not None:
             pairs |= protection.node_settings(certificate)
@@ -295,10 +300,22 @@ def prepare(
         write_properties(path, pairs, heading=heading)
 
 
-def make_durable(directory: Path, numbers: Sequence[int]) -> None:
-    """Let the nodes acknowledge records only when they are on disk.
+def _choose_cluster_id(directory: Path, numbers: Sequence[int]) -> str:
+    """Return the id that existing data directories have, or a new one. Raises ClientError."""
+    ids = (found_cluster_id(directory / f"node-{number}" / DATA_DIRECTORY) for number in numbers)
+    known = set(filter(None, ids))
+    if len(known) > 1:
+        raise ClientError(
+            f"wrong cluster id: the nodes in {directory} belong to different clusters: "
+            f"{', '.join(sorted(known))}"
+        )
+    return known.pop() if known else new_kafka_id()
 
-    Raises ClientError, also if a file asks for something else.
+
+def make_durable(directory: Path, numbers: Sequence[int]) -> None:
+    """Configure the nodes to acknowledge records only after they are flushed to disk.
+
+    Raises ClientError. If a file has another flush interval, no file is changed.
     """
     paths = [config_of(directory, number) for number in numbers]
     for path in paths:
@@ -312,16 +329,18 @@ def make_durable(directory: Path, numbers: Sequence[int]) -> None:
 
 
 def check_ports(directory: Path, numbers: list[int]) -> None:
-    """Raise ClientError if another process uses one of the ports, before the nodes fail with this
-    in their logs.
+    """Raise ClientError if another process uses a port of one of the nodes.
+
+    Without this check, the user would find the error only in the log of a node.
     """
     for number in numbers:
         path = config_of(directory, number)
         has_metrics = "metrics.listener" in read_properties(path)
-        for _, host, port in listeners_of(path) + (
-            listeners_of(path, "metrics.listener") if has_metrics else []
-        ):
-            check_port(host, port, "--base-port")
+        listeners = listeners_of(path)
+        if has_metrics:
+            listeners += listeners_of(path, "metrics.listener")
+        for listener in listeners:
+            check_port(listener.host, listener.port, "--base-port")
 
 
 def check_port(host: str, port: int, option: str) -> None:
@@ -337,7 +356,7 @@ def check_port(host: str, port: int, option: str) -> None:
 
 
 def check_registry(directory: Path, numbers: Sequence[int], port: int) -> None:
-    """Raise ClientError if the schema registry could not start, before the nodes do."""
+    """Raise ClientError if a node or another process uses the port of the schema registry."""
     if any(
         str(port) in ports_of(read_properties(config_of(directory, number))) for number in numbers
     ):

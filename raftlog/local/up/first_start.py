@@ -1,8 +1,12 @@
-"""Cleans up after a first start of `raftlog up` that failed or was interrupted, so that the next
-one can have other options.
+"""Cleans up after a first start of `raftlog up` that failed or was interrupted.
 
-A file in the cluster's directory says how far the first start has come. It is removed as soon as
-the cluster is ready.
+The next start can then use other options. The invariant is that the clean-up never deletes a
+cluster that has been ready or that has topics. A marker file tracks the first start:
+
+1. `begin` creates it before the files of the nodes, and only if there are no such files yet.
+2. `prepared` rewrites it after all files are written. Settings that are newer than this were
+   edited by the user, and are kept.
+3. `done` removes it when the cluster is ready. Without the marker, nothing is deleted.
 """
 
 from __future__ import annotations
@@ -35,10 +39,10 @@ class FirstStart:
         self._mark = directory / MARK
 
     def clean_up(self) -> None:
-        """Remove what an earlier first start has left, unless it has topics, or its settings were
-        edited since then.
+        """Remove the files of an unfinished first start.
 
-        Raises ClientError.
+        They stay if the cluster has topics, or if the user has edited its settings. Raises
+        ClientError.
         """
         try:
             if not self._mark.exists():
@@ -49,11 +53,13 @@ class FirstStart:
                 path.stat().st_mtime_ns > prepared_ns
                 for path in self._directory.glob(f"node-*/{CONFIG_FILE}")
             )
-            if not (is_prepared and is_edited) and not self._has_topics():
+            has_user_edits = is_prepared and is_edited
+            if not has_user_edits and not self._has_topics():
                 for path in filter(Path.exists, (*self._nodes(), self._directory / FOLDER)):
                     shutil.rmtree(path)
                 for name in (PROMETHEUS_FILE, ALERTS_FILE, LAST_START_FILE):
                     (self._directory / name).unlink(missing_ok=True)
+            # The marker goes last, so that an interrupted clean-up is repeated.
             self._mark.unlink()
         except OSError as error:
             raise file_error(error.filename or self._directory, error) from None

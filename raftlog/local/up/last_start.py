@@ -1,8 +1,7 @@
-"""`up.json` in the directory of a cluster: what `raftlog up` has started there the last time.
+"""The file `up.json`, in which `raftlog up` records the nodes and ports of its last start.
 
-With it, the next start notices a node that has vanished, and tells its own addresses from those
-that a person wrote. It also keeps the ports that were chosen for the console and the schema
-registry.
+The next start uses it to detect a lost node, and to distinguish the addresses that it wrote from
+those that the user wrote. It also keeps the ports of the console and the schema registry.
 """
 
 from __future__ import annotations
@@ -19,8 +18,9 @@ FILE: Final = "up.json"
 
 
 class LastStart(msgspec.Struct, frozen=True, kw_only=True):
-    """`clients` and `metrics` are the addresses that were written to the files for clients and for
-    Prometheus.
+    """The content of `up.json`.
+
+    `clients` and `metrics` are the addresses that were written for clients and for Prometheus.
     """
 
     version: int = 1
@@ -33,9 +33,9 @@ class LastStart(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_last_start(directory: Path) -> LastStart | None:
-    """Return None for a new cluster, and for one that only earlier versions have started.
+    """Read `up.json`. Raises ClientError.
 
-    Raises ClientError.
+    Returns None for a new cluster, and for one that only earlier versions have started.
     """
     path = directory / FILE
     try:
@@ -51,5 +51,5 @@ def read_last_start(directory: Path) -> LastStart | None:
 
 
 def write_last_start(directory: Path, start: LastStart) -> None:
-    """Raises ClientError."""
+    """Replace `up.json` atomically. Raises ClientError."""
     replace_file(directory / FILE, msgspec.json.encode(start).decode() + "\n")

@@ -15,9 +15,10 @@ from raftlog.local.files.node_files import config_of, log_directories, node_numb
 
 
 class LastUploads:
-    """Create it before the nodes are asked to stop, and call `warning` after their end.
+    """Compares the status files of the brokers before and after a stop.
 
-    Neither raises an error.
+    Create it before the nodes are asked to stop, and call `warning` after they have ended. Neither
+    raises an error.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -29,7 +30,7 @@ class LastUploads:
         self._earlier = {number: _stops(each) for number, each in self._settings.items()}
 
     def warning(self) -> str | None:
-        """Return what to tell the user, or None if the archive has everything, or if there is none."""
+        """Return a warning for the user, or None if there is no archive or it is complete."""
         lacking = {number: self._lacks(number) for number in self._settings}
         if REFUSED in lacking.values():  # Then `raftlog cluster archive` can't work.
             return (
@@ -46,7 +47,9 @@ class LastUploads:
         return None
 
     def _lacks(self, number: int) -> str:
+        """Describe what the archive may lack of this node. The string is empty for nothing."""
         settings = self._settings[number]
+        # Ignore the status files that an earlier stop has left.
         for stop in _stops(settings) - self._earlier[number]:
             return stop.lacks
         if _writes_archive(settings):

@@ -1,14 +1,13 @@
-"""The console of a cluster that runs on this machine, for `raftlog up`.
+"""Starts the web console of `raftlog up` on demand.
 
-Until somebody opens it, it is only a socket that listens.
+Until a browser connects, the console is only a listening socket. Its process ends when it has been
+idle for a while, and starts again at the next connection.
 
-    console = open_lazily(servers, port=8080, config=None)     # None if the packages of the console are not installed.
+    console = open_lazily(servers, port=8080, config=None)  # None if a package is missing.
     print(console.address)
     while …:
-        console.tick()                                         # Starts the console when a browser connects. Costs a microsecond.
+        console.tick()  # Starts the process when a browser connects.
     console.close()
-
-The console ends when nobody has used it for a while, and starts again when it is needed.
 """
 
 from __future__ import annotations
@@ -33,7 +32,8 @@ PACKAGES: Final = ("starlette", "uvicorn", "jinja2", "confluent_kafka")
 PORT_DEFAULT: Final = 8080
 HOST: Final = "127.0.0.1"
 KEY_PARAMETER: Final = "access"  # The query parameter that signs the owner in.
-KEY_VARIABLE: Final = "RAFTLOG_CONSOLE_KEY"  # Not an option: other users of the machine see those.
+# The key is passed in a variable, because other users of the machine can see a command line.
+KEY_VARIABLE: Final = "RAFTLOG_CONSOLE_KEY"
 IDLE_S_MAX: Final = 600
 FAILED_PAUSE_S: Final = 5.0
 WAITING_MAX: Final = 16
@@ -68,40 +68,43 @@ def open_lazily(
 
 
 class LazyConsole:
-    """`address` is what to open in the browser."""
+    """The socket and the process of the console. `address` is the URL for the browser."""
 
     def __init__(
         self, listener: socket.socket, servers: str, config: Path | None, *, registry: str | None
     ) -> None:
         self._listener = listener
         self._servers = servers
-        self._options = (["--config", str(config)] if config is not None else []) + (
-            ["--registry", registry] if registry is not None else []
-        )
+        self._options: list[str] = []
+        if config is not None:
+            self._options += ["--config", str(config)]
+        if registry is not None:
+            self._options += ["--registry", registry]
         self._key = "" if config is None else secrets.token_urlsafe(16)
         self._process: Process | None = None
         self._started_s = float("-inf")
-        self.address = f"http://localhost:{listener.getsockname()[1]}/" + (
-            f"?{KEY_PARAMETER}={self._key}" if self._key else ""
-        )
+        _, port = listener.getsockname()
+        query = f"?{KEY_PARAMETER}={self._key}" if self._key else ""
+        self.address = f"http://localhost:{port}/{query}"
 
     @property
     def process_id(self) -> int | None:
-        """The process of the console, None if it does not run."""
-        return (
-            self._process.pid
-            if self._process is not None and self._process.poll() is None
-            else None
-        )
+        """The process id of the console, or None if it is not running."""
+        if self._process is None or self._process.poll() is not None:
+            return None
+        return self._process.pid
 
     def tick(self) -> None:
         """Start the console if a browser waits for it.
 
         To be called a few times a second. Never blocks.
         """
-        if self.process_id is not None or not select.select([self._listener], [], [], 0)[0]:
+        if self.process_id is not None:
             return
-        # It has just ended, and would again.
+        readable, _, _ = select.select([self._listener], [], [], 0)
+        if not readable:
+            return
+        # A console that has ended so soon after its start would probably fail again.
         if time.monotonic() - self._started_s < FAILED_PAUSE_S:
             return
         self._started_s = time.monotonic()

@@ -1,15 +1,18 @@
-"""Nodes of `raftlog up` whose directory or data is gone.
+"""Detects and replaces nodes of `raftlog up` that have lost their settings or their data.
 
-They are prepared again only on request: a disk may just not be mounted.
+A lost node is prepared again only on request, because its disk may just not be mounted. A voter
+without data is prepared again only if a majority of the voters still has its data. Otherwise the
+empty voters could elect a leader that lacks committed metadata. All checks come before the first
+node is prepared.
 
-A node that has lost only some of its log directories notices that by itself.
+A node that has lost only some of its log directories detects that by itself.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -56,96 +59,104 @@ def recover_nodes(
     replaced: Collection[int],
     protection: Protection | None,
 ) -> list[int]:
-    """Prepare the vanished nodes among `replaced` again, and return all nodes.
+    """Prepare the lost nodes among `replaced` again, and return the ids of all nodes.
 
-    Raises ClientError if another one has vanished.
-
-    `found` are the nodes that have their settings, and `count` is the number of nodes that the
-    cluster is to have.
+    `found` are the nodes that have their settings. `count` is the number of nodes that the user
+    asks for. Raises ClientError if a lost node is not in `replaced`, or can't be replaced safely.
     """
-    places = {
+    log_dirs = {
         number: log_directories(read_properties(config_of(directory, number))) for number in found
     }
-    for number, each in places.items():
-        for place in each:
-            with contextlib.suppress(StorageError):  # The node reports it.
-                heal_identity(OsFiles(), str(place), node_id=number)
-    empty = [number for number in found if places[number] and not any(_cluster_ids(places[number]))]
-    gone = _gone(
-        directory, found, [place for each in places.values() for place in each], count=count
-    )
-    missing = {number: places[number][0] / META_PROPERTIES for number in empty} | {
-        number: config_of(directory, number) for number in gone
-    }
+    _repair_identities(log_dirs)
+
+    # An empty node has its settings, but no data. A node that is gone has no settings.
+    empty = [node for node in found if log_dirs[node] and not any(_cluster_ids(log_dirs[node]))]
+    all_log_dirs = [place for places in log_dirs.values() for place in places]
+    gone = _gone(directory, found, all_log_dirs, count=count)
+    missing_files = {number: log_dirs[number][0] / META_PROPERTIES for number in empty}
+    missing_files |= {number: config_of(directory, number) for number in gone}
     if unknown := set(replaced) - {*found, *gone}:
         raise InvalidArgument(
             f"--replace {min(unknown)}: the cluster in {directory} lacks no such node"
         )
-    cluster_ids = {
-        cluster_id for each in places.values() for cluster_id in _cluster_ids(each) if cluster_id
-    }
-    if len(cluster_ids) > 1:
-        raise ClientError(
-            f"wrong cluster id: the nodes in {directory} belong to different clusters: "
-            f"{', '.join(sorted(cluster_ids))}"
-        )
-    replaced = {
-        *replaced,
-        *(
-            number
-            for number in empty
-            if all((place / ACCEPTED_FILE).exists() for place in places[number])
-        ),
-    }
-    if not missing:
+    cluster_id = _common_cluster_id(directory, log_dirs)
+    # `raftlog disk accept` has the same effect as --replace.
+    accepted = [number for number in empty if _are_accepted(log_dirs[number])]
+    if not missing_files:
         return list(found)
-    first = min(missing.keys() - set(replaced) or missing)
-    problem = (
-        f"{missing[first]} is missing, so node {first} has lost its "
-        f"{'data' if first in empty else 'files'}"
-    )
-    if not cluster_ids:
+
+    unconfirmed = missing_files.keys() - {*replaced, *accepted}
+    first = min(unconfirmed or missing_files)
+    loss = "data" if first in empty else "files"
+    problem = f"{missing_files[first]} is missing, so node {first} has lost its {loss}"
+    if cluster_id is None:
         if url := _archive_url(directory, found):
             raise _only_archive_left(directory, f"{problem}, and no other node has data", url)
         raise _nothing_left(directory, f"{problem}, and no other node has data")
     voters, controllers = _quorum(directory, found)
-    lost = [
+    # A voter that has lost only its settings, and still has its data, does not count as lost.
+    lost_voters = [
         number
-        for number in voters & missing.keys()
+        for number in voters & missing_files.keys()
         if number in empty
         or not found_cluster_id(config_of(directory, number).parent / DATA_DIRECTORY)
     ]
-    if lost and 2 * (len(voters) - len(lost)) <= len(voters):
-        recover, manual = (
-            shell_command("raftlog", "quorum", "recover", directory),
-            shell_command("raftlog", "docs", "recovery"),
-        )
-        raise ClientError(
-            f"{problem}, and no majority of the controllers has data. Put it back. If it is lost, "
-            f"run `{recover}`: see 'A lost quorum' in `{manual}`"
-        )
-    if missing.keys() - set(replaced):
-        command = shell_command(
-            "raftlog",
-            "up",
-            "--dir",
-            directory,
-            *(word for number in sorted(missing) for word in ("--replace", number)),
-        )
-        raise ClientError(
-            f"{problem}. Put it back, or mount its disk. If it is lost, "
-            f"`{command}` copies what the other nodes have"
-        )
-    cluster_id = cluster_ids.pop()
+    has_majority = 2 * (len(voters) - len(lost_voters)) > len(voters)
+    if lost_voters and not has_majority:
+        raise _quorum_lost(directory, problem)
+    if unconfirmed:
+        raise _replace_needed(directory, problem, sorted(missing_files))
+
     for number in empty:
-        for place in places[number]:
+        for place in log_dirs[number]:
             prepare_data_directory(place, cluster_id=cluster_id, node_id=number)
     write_nodes(directory, found, gone, protection, controllers=controllers)
     return sorted({*found, *gone})
 
 
+def _repair_identities(log_dirs: Mapping[int, Sequence[Path]]) -> None:
+    """Repair `meta.properties` where possible, so that its node does not seem to be empty."""
+    for number, places in log_dirs.items():
+        for place in places:
+            with contextlib.suppress(StorageError):  # The node reports the error when it starts.
+                heal_identity(OsFiles(), str(place), node_id=number)
+
+
+def _common_cluster_id(directory: Path, log_dirs: Mapping[int, Sequence[Path]]) -> str | None:
+    """Return the cluster id in the log directories, or None. Raises ClientError if they differ."""
+    ids = {found for places in log_dirs.values() for found in _cluster_ids(places) if found}
+    if len(ids) > 1:
+        raise ClientError(
+            f"wrong cluster id: the nodes in {directory} belong to different clusters: "
+            f"{', '.join(sorted(ids))}"
+        )
+    return ids.pop() if ids else None
+
+
+def _are_accepted(log_dirs: Sequence[Path]) -> bool:
+    return all((place / ACCEPTED_FILE).exists() for place in log_dirs)
+
+
+def _quorum_lost(directory: Path, problem: str) -> ClientError:
+    recover = shell_command("raftlog", "quorum", "recover", directory)
+    manual = shell_command("raftlog", "docs", "lost-quorum")
+    return ClientError(
+        f"{problem}, and no majority of the controllers has data. Put it back. If it is lost, "
+        f"run `{recover}`: see `{manual}`"
+    )
+
+
+def _replace_needed(directory: Path, problem: str, lost: Sequence[int]) -> ClientError:
+    options = [word for number in lost for word in ("--replace", str(number))]
+    command = shell_command("raftlog", "up", "--dir", directory, *options)
+    return ClientError(
+        f"{problem}. Put it back, or mount its disk. If it is lost, "
+        f"`{command}` copies what the other nodes have"
+    )
+
+
 def _quorum(directory: Path, found: Sequence[int]) -> tuple[set[int], dict[int, str]]:
-    """The voters, and the addresses of all controllers that have or await a vote.
+    """Return the voters, and the addresses of the controllers that are or will become voters.
 
     The metadata log overrides the settings.
     """
@@ -176,7 +187,7 @@ def _nothing_left(directory: Path, problem: str) -> ClientError:
 
 
 def _only_archive_left(directory: Path, problem: str, url: str) -> ClientError:
-    """The archive has no keys, so the directory may have their only copy."""
+    """Advise a restore, and to keep the directory: the archive does not have its secret keys."""
     security = directory / FOLDER
     options = ["--security", str(security)] if security.is_dir() else []
     restore = shell_command("raftlog", "restore", url, "--dir", "NEW", *options)
@@ -192,9 +203,9 @@ def _archive_url(directory: Path, found: Sequence[int]) -> str | None:
 
 
 def _cluster_ids(places: Sequence[Path]) -> list[str | None]:
-    """The cluster id in each log directory.
+    """Return the cluster id in each log directory of a node.
 
-    One of several that can't be read is left out: its node starts without it.
+    If the node has several, an unreadable one is skipped, because the node starts without it.
     """
     found = []
     for place in places:
@@ -209,21 +220,20 @@ def _cluster_ids(places: Sequence[Path]) -> list[str | None]:
 def _gone(
     directory: Path, found: Sequence[int], places: Sequence[Path], *, count: int
 ) -> list[int]:
-    """The nodes without settings that the cluster still needs.
+    """Return the nodes that have no settings, but that the cluster still needs.
 
-    A broker without replicas may be deleted.
+    The cluster needs its controllers, and the brokers that host replicas. Others may be deleted.
     """
     last = read_last_start(directory)
-    expected = (
-        {*voters_of(read_properties(config_of(directory, found[0]))), *range(1, max(found))}
-        if last is None
-        else set(last.nodes)
-    )
-    suspects = {
-        *expected,
-        *node_numbers(directory),
-        *range(max(found) + 1, max(found) + 1 + count - len(found)),
-    } - set(found)
+    if last is None:
+        static_voters = voters_of(read_properties(config_of(directory, found[0])))
+        expected = {*static_voters, *range(1, max(found))}
+    else:
+        expected = set(last.nodes)
+    # A node that --nodes would add must not silently take the id of a lost one.
+    next_id = max(found) + 1
+    to_add = range(next_id, next_id + count - len(found))
+    suspects = {*expected, *node_numbers(directory), *to_add} - set(found)
     if not suspects:
         return []
     from raftlog.datadir.stored import read_metadata
@@ -235,10 +245,10 @@ def _gone(
     image = max(images, key=lambda image: image.offset, default=None)
     if image is None or not image.brokers:
         return sorted(suspects & expected)
-    hosts = {
-        node
-        for topic in image.topics.values()
-        for partition in topic.partitions.values()
-        for node in partition.replicas
-    }
-    return sorted(suspects & (hosts | (_quorum(directory, found)[1].keys() & image.brokers.keys())))
+    needed: set[int] = set()
+    for topic in image.topics.values():
+        for partition in topic.partitions.values():
+            needed.update(partition.replicas)
+    _, controllers = _quorum(directory, found)
+    needed |= controllers.keys() & image.brokers.keys()
+    return sorted(suspects & needed)

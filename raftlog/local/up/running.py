@@ -1,5 +1,7 @@
-"""The process of `raftlog up`: its lock on the cluster's directory, and how other processes find
-and stop it.
+"""Locks the directory of a cluster, and lets other processes find and stop `raftlog up`.
+
+At most one `raftlog up` uses a directory. It takes the lock, writes its process id into the lock
+file, and waits for the nodes of a killed predecessor. Only then does it start its own nodes.
 """
 
 from __future__ import annotations
@@ -19,10 +21,10 @@ from raftlog.local.processes import STOP_TIMEOUT_S
 from raftlog.system.locks import try_lock
 from raftlog.system.signals import ask_to_stop
 
-LOCK_FILE: Final = ".up.lock"  # It has the id of the process.
-# It stays if that process is killed, until its nodes are known to have ended.
+LOCK_FILE: Final = ".up.lock"  # It contains the process id of `raftlog up`.
+# This file exists while `raftlog up` runs. After a kill, it stays until the nodes have ended.
 RUNNING_FILE: Final = ".up.running"
-# It is there while `raftlog restore` has not written everything.
+# This folder exists until `raftlog restore` has written everything.
 RESTORE_FOLDER: Final = ".restore"
 LOCKS_OF_NODES: Final = "node-*/*/.lock"
 # The addresses of the console and the registry while they run.
@@ -42,7 +44,8 @@ def locked(directory: Path) -> Iterator[None]:
     """
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        file = open(directory / LOCK_FILE, "a+", encoding="ascii")  # noqa: SIM115 - open until the end of `up`
+        # Append mode keeps the process id of the lock's owner. The `with` below closes the file.
+        file = open(directory / LOCK_FILE, "a+", encoding="ascii")  # noqa: SIM115
     except OSError as error:
         raise file_error(directory, error) from None
     with file:
@@ -64,7 +67,7 @@ def locked(directory: Path) -> Iterator[None]:
 
 
 def process_of(directory: Path) -> int | None:
-    """The id of the process that runs the cluster in a directory. None if it is not running."""
+    """Return the id of the process that runs the cluster in a directory, or None."""
     return _last_process(directory) if _is_locked(directory / LOCK_FILE) else None
 
 
@@ -124,16 +127,16 @@ def _wait_for_nodes(directory: Path, status: Status) -> bool:
 
 
 def write_services(directory: Path, services: Mapping[str, str]) -> None:
-    """Keep the addresses for `raftlog status`.
+    """Store the addresses of the side services for `raftlog status`.
 
-    The console's address may have a key, so only the owner can read them.
+    The console's address may contain an access key, so only the owner can read the file.
     """
     with contextlib.suppress(ClientError):  # They were printed, too.
         replace_file(directory / SERVICES_FILE, json.dumps(services))
 
 
 def services_of(directory: Path) -> dict[str, str]:
-    """The addresses of the console and the registry of a cluster that runs, by their names."""
+    """Return the addresses of the side services of a running cluster, by name."""
     try:
         found = json.loads((directory / SERVICES_FILE).read_text(encoding="utf-8"))
     except (OSError, ValueError):

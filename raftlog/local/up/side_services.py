@@ -1,5 +1,6 @@
-"""What runs beside the nodes of `raftlog up` once the cluster is ready: the console, the schema
-registry, and the moves to new nodes.
+"""The services that `raftlog up` starts when the cluster is ready.
+
+They are the console, the schema registry, and the reassignment of partitions to new nodes.
 """
 
 from __future__ import annotations
@@ -44,10 +45,9 @@ class SideServices:
         self._spreading: Spreading | None = None
 
     def start(self, servers: str, config: Path | None) -> dict[str, str]:
-        """Start all.
+        """Start the services. Return the address of each, or the reason why it does not run.
 
-        Returns the address of each service, or why it does not run. `config` has client properties
-        for a login.
+        `config` has the client properties for a cluster that needs a login.
         """
         found = {}
         registry = None
@@ -80,7 +80,7 @@ class SideServices:
         return found
 
     def tick(self) -> Iterator[str]:
-        """Call this often. Yields lines about what has happened."""
+        """Start the console on demand, and yield progress messages. Call this often."""
         if self._console is not None:
             self._console.tick()
         while self._spreading is not None and not self._spreading.events.empty():

@@ -59,13 +59,12 @@ def cluster_status(directory: Path) -> ClusterStatus:
     servers = ",".join(addresses.values())
     view = None if process is None or not addresses else _view_of(directory, addresses)
     nodes = tuple(_node_status(number, address, view) for number, address in addresses.items())
-    state = (
-        STOPPED
-        if process is None
-        else READY
-        if nodes and all(node.state == READY for node in nodes)
-        else STARTING
-    )
+    if process is None:
+        state = STOPPED
+    elif nodes and all(node.state == READY for node in nodes):
+        state = READY
+    else:
+        state = STARTING
     services = {} if process is None else services_of(directory)
     return ClusterStatus(
         state=state,
@@ -78,24 +77,21 @@ def cluster_status(directory: Path) -> ClusterStatus:
 
 
 def _view_of(directory: Path, addresses: Mapping[int, str]) -> ClusterView | None:
-    """Ask the nodes. None if none of them answers."""
+    """Ask the nodes for the state of the cluster. Return None if none of them answers."""
     login = directory / FOLDER / f"{ADMIN}.properties"
     config = login if login.exists() else None
+    servers = ",".join(addresses.values())
     try:
-        with Brokers(
-            Session(",".join(addresses.values()), timeout_s=REQUEST_TIMEOUT_S, config=config)
-        ) as brokers:
-            view = replace(look(brokers)[0], archive_warning=ArchiveWatch().warning(brokers))
+        with Brokers(Session(servers, timeout_s=REQUEST_TIMEOUT_S, config=config)) as brokers:
+            view, _ = look(brokers)
+            view = replace(view, archive_warning=ArchiveWatch().warning(brokers))
     except ClientError:
         return None
-    return replace(
-        view,
-        brokers=frozenset(
-            node
-            for node in view.brokers
-            if node not in addresses or answers(addresses[node], config)
-        ),
-    )
+    # The metadata may still list a broker whose process has ended, so ask each local one.
+    live = [
+        node for node in view.brokers if node not in addresses or answers(addresses[node], config)
+    ]
+    return replace(view, brokers=frozenset(live))
 
 
 def _node_status(number: int, address: str, view: ClusterView | None) -> NodeStatus:
@@ -103,16 +99,11 @@ def _node_status(number: int, address: str, view: ClusterView | None) -> NodeSta
         return NodeStatus(
             node=number, address=address, state=STOPPED, quorum="-", leads=0, in_sync=0
         )
-    state, leads, in_sync = (
-        READY if number in view.brokers else STARTING,
-        view.leads.get(number, 0),
-        view.in_sync.get(number, 0),
-    )
     return NodeStatus(
         node=number,
         address=address,
-        state=state,
+        state=READY if number in view.brokers else STARTING,
         quorum=view.role_of(number),
-        leads=leads,
-        in_sync=in_sync,
+        leads=view.leads.get(number, 0),
+        in_sync=view.in_sync.get(number, 0),
     )

@@ -60,11 +60,9 @@ class NodeProcess:
 
     @property
     def pid(self) -> int | None:
-        return (
-            self.process.pid
-            if self.process is not None and self.state is NodeState.RUNNING
-            else None
-        )
+        if self.process is None or self.state is not NodeState.RUNNING:
+            return None
+        return self.process.pid
 
     def start(self, *, now_s: float) -> None:
         """Start the process, its output appended to its log file."""
@@ -76,7 +74,7 @@ class NodeProcess:
         self.started_s = now_s
 
     def last_log_line(self) -> str:
-        """The last line that is not empty."""
+        """Return the last line of the log that is not empty, or an empty string."""
         try:
             with self.log_path.open("rb") as log:
                 log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
@@ -104,12 +102,9 @@ class Supervisor:
         happened: list[Event] = []
         now_s = self.clock()
         for node in self.nodes:
-            if (
-                node.state is NodeState.RUNNING
-                and node.process is not None
-                and (code := node.process.poll()) is not None
-            ):
-                happened.append(self._died(node, code, now_s=now_s))
+            if node.state is NodeState.RUNNING and node.process is not None:
+                if (code := node.process.poll()) is not None:
+                    happened.append(self._died(node, code, now_s=now_s))
             elif node.state is NodeState.WAITING and now_s >= node.restart_s:
                 node.start(now_s=now_s)
                 node.restarts += 1
@@ -117,6 +112,8 @@ class Supervisor:
         return happened
 
     def _died(self, node: NodeProcess, code: int, *, now_s: float) -> Event:
+        """Schedule the restart of a node with exponential backoff, or give the node up."""
+        # A stop by a signal does not count as a crash.
         if code in STOPPED:
             node.state = NodeState.WAITING
             node.restart_s = now_s + RESTART_PAUSE_S_FIRST
@@ -126,16 +123,16 @@ class Supervisor:
                 f"node {node.node_id} was stopped by a signal",
                 is_from_outside=True,
             )
-        node.crashes_in_a_row = (
-            1 if now_s - node.started_s >= HEALTHY_AFTER_S else node.crashes_in_a_row + 1
-        )
-        cause = (
-            f"killed by {signal.Signals(-code).name}"
-            if code < 0
-            else "killed"
-            if code == KILLED_STATUS
-            else f"exit status {code}"
-        )
+
+        if now_s - node.started_s >= HEALTHY_AFTER_S:
+            node.crashes_in_a_row = 0
+        node.crashes_in_a_row += 1
+        if code < 0:
+            cause = f"killed by {signal.Signals(-code).name}"
+        elif code == KILLED_STATUS:
+            cause = "killed"
+        else:
+            cause = f"exit status {code}"
         text = (
             f"node {node.node_id} ended ({cause}); last log line: "
             f"{node.last_log_line() or '(none)'}"
@@ -163,28 +160,13 @@ class Supervisor:
         happened: list[Event] = []
         for node, process in running:
             if process in killed:
-                happened.append(
-                    Event(
-                        "killed",
-                        node.node_id,
-                        f"node {node.node_id} did not stop in time and was killed",
-                    )
-                )
+                text = f"node {node.node_id} did not stop in time and was killed"
+                happened.append(Event("killed", node.node_id, text))
             elif process.returncode == FORCED_STATUS:
-                happened.append(
-                    Event(
-                        "killed",
-                        node.node_id,
-                        f"node {node.node_id} could not be asked to stop and was killed",
-                    )
-                )
+                text = f"node {node.node_id} could not be asked to stop and was killed"
+                happened.append(Event("killed", node.node_id, text))
             elif process.returncode not in STOPPED:
-                happened.append(
-                    Event(
-                        "stopped",
-                        node.node_id,
-                        f"node {node.node_id} stopped with exit status {process.returncode}",
-                    )
-                )
+                text = f"node {node.node_id} stopped with exit status {process.returncode}"
+                happened.append(Event("stopped", node.node_id, text))
             node.state = NodeState.STOPPED
         return happened

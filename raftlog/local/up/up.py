@@ -1,7 +1,10 @@
 """Runs a cluster on this machine, one process for each node, as `raftlog up` does.
 
-with open_cluster(UpOptions(directory=Path("data"))) as cluster:    # Locks the directory, and writes the files.
-    run_cluster(cluster, observer, stop)                            # Returns after `stop.request()`.
+`open_cluster` locks the directory and writes the files. `run_cluster` runs the nodes, and returns
+after `stop.request()`:
+
+    with open_cluster(UpOptions(directory=Path("data"))) as cluster:
+        run_cluster(cluster, observer, stop)
 """
 
 from __future__ import annotations
@@ -78,9 +81,11 @@ class Stop:
         self.requests_s.append(time.monotonic())
 
     def is_impatient(self) -> bool:
-        """True if the request was repeated, so that the nodes are killed.
+        """True if the stop was requested again, which means that the nodes should be killed.
 
-        `timeout` sends one signal twice: to the process and to its group.
+        A repetition within STOP_AGAIN_S does not count, because the command `timeout` sends its
+        signal
+        twice: to the process and to its group.
         """
         return len(self.requests_s) > 1 and self.requests_s[-1] - self.requests_s[0] > STOP_AGAIN_S
 
@@ -107,7 +112,8 @@ def open_cluster(
 def _node_process(options: UpOptions, number: int, address: tuple[str, int]) -> NodeProcess:
     config = config_of(options.directory, number)
     log = config.with_name(LOG_FILE)
-    # Other users could read secrets among the arguments.
+    # The store's settings may be secrets, and other users can see a command line. With --archive,
+    # the node reads them from its file.
     stored = {} if options.archive is None else of_store(options.settings)
     overrides = [
         part
@@ -115,12 +121,9 @@ def _node_process(options: UpOptions, number: int, address: tuple[str, int]) -> 
         if name not in stored
         for part in ("--set", f"{name}={value}")
     ]
-    return NodeProcess(
-        number,
-        f"{address[0]}:{address[1]}",
-        ["start", "-c", str(config), "--log-file", str(log), *overrides],
-        log,
-    )
+    host, port = address
+    arguments = ["start", "-c", str(config), "--log-file", str(log), *overrides]
+    return NodeProcess(number, f"{host}:{port}", arguments, log)
 
 
 def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
@@ -154,6 +157,7 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
     finally:
         watch.close()
         side_services.close()
+        # Read the status files before the stop, to recognize those that this stop writes.
         last_uploads = LastUploads(options.directory)
         events = supervisor.stop(impatient=stop.is_impatient)
     for event in events:
@@ -167,7 +171,9 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
 def _supervise(
     cluster: OpenCluster, watch: Watch, side_services: SideServices, observer: Observer, stop: Stop
 ) -> bool:
-    is_ready = is_kept = False
+    """Poll the nodes until a stop is requested (True), or all nodes are given up (False)."""
+    is_ready = False
+    is_kept = False  # True once the next start can't clean this cluster up as a failed first start.
     archive_warning = None
     while not stop.requests_s:
         for event in cluster.supervisor.tick():
@@ -177,28 +183,25 @@ def _supervise(
         seconds = time.monotonic() - cluster.opened_s
         view = watch.view
         is_complete = view is not None and view.brokers >= set(watch.addresses)
-        # Before anybody learns that the cluster can be used.
+        # Protect the files from the clean-up before the user learns that the cluster is ready.
         if not is_kept and (is_complete or seconds > READY_S_MAX):
             is_kept = True
             FirstStart(cluster.options.directory).done()
         if view is not None and view.archive_warning not in (None, archive_warning):
-            # Before `ready`, after which a detached command is gone.
+            # Warn before `ready`. After it, the output of --detach does not reach the terminal.
             archive_warning = view.archive_warning
             observer.event("archive", f"warning: {archive_warning}")
         if is_complete and not is_ready:
             is_ready = True
             servers = ",".join(node.address for node in cluster.supervisor.nodes)
-            services, needs_login = (
-                side_services.start(servers, watch.config),
-                watch.config is not None,
-            )
+            services = side_services.start(servers, watch.config)
             observer.ready(
                 Ready(
                     bootstrap_servers=servers,
                     metrics=cluster.files.metrics,
                     services=services,
                     seconds=seconds,
-                    needs_login=needs_login,
+                    needs_login=watch.config is not None,
                 )
             )
         for text in side_services.tick():

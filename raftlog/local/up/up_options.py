@@ -20,7 +20,7 @@ ALLOWED_FOR_ALL: Final = ("process.roles", "cordoned.log.dirs", "broker.id")
 
 
 class Place(NamedTuple):
-    """Where the nodes listen, and the name or address that they tell clients."""
+    """The host on which the nodes listen, and the host that they advertise to clients."""
 
     host: str
     advertised: str
@@ -28,9 +28,9 @@ class Place(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class UpOptions:
-    """What the options of `raftlog up` say.
+    """The options of `raftlog up`.
 
-    None keeps what an existing cluster has. Raises InvalidArgument, ConfigError.
+    None keeps the value of an existing cluster. Raises InvalidArgument, ConfigError.
     """
 
     directory: Path
@@ -55,10 +55,8 @@ class UpOptions:
         object.__setattr__(self, "directory", self.directory.absolute())
         if self.nodes is not None and self.nodes < 1:
             raise InvalidArgument(f"a cluster needs at least one node, not {self.nodes}")
-        if wrong := next(
-            (name for name in self.settings if name in OF_ONE_NODE and name not in ALLOWED_FOR_ALL),
-            None,
-        ):
+        per_node = OF_ONE_NODE.difference(ALLOWED_FOR_ALL)
+        if wrong := next((name for name in self.settings if name in per_node), None):
             instead = f"see --host, --advertise and --base-port, or the files in {self.directory}"
             raise InvalidArgument(f"--set {wrong} would be the same for all nodes; {instead}")
         if self.durable and self.settings.get(FLUSH, "1") != "1":
@@ -75,7 +73,10 @@ class UpOptions:
 
 
 def place_of(host: str | None, advertise: str | None, *, is_protected: bool) -> Place:
-    """Raises InvalidArgument if others could reach the cluster and have access."""
+    """Choose the hosts to listen on and to advertise.
+
+    Raises InvalidArgument if other machines could reach a cluster without --secure or --insecure.
+    """
     host = host or HOST
     if host not in ("localhost", HOST, "::1") and not is_protected:
         raise InvalidArgument(
@@ -86,9 +87,9 @@ def place_of(host: str | None, advertise: str | None, *, is_protected: bool) -> 
 
 
 def _check_name(host: str) -> None:
-    """Raise InvalidArgument if this machine can't resolve the name.
+    """Raise InvalidArgument if this machine can't resolve the advertised host.
 
-    The nodes use it, too, so they would wait for each other.
+    The nodes also use it to reach each other, so the cluster would never become ready.
     """
     try:
         socket.getaddrinfo(host, None)
@@ -103,6 +104,7 @@ def _own_address() -> str:
     """The address by which other machines reach this one. Nothing is sent."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
+            # Connecting a UDP socket only chooses a route. The address is reserved (RFC 5737).
             probe.connect(("192.0.2.1", 9))
         except OSError:
             return socket.gethostname()

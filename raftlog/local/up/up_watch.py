@@ -1,4 +1,4 @@
-"""The state of the cluster of `raftlog up`, requested by a thread of its own."""
+"""Polls the state of the cluster of `raftlog up` in a background thread."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class ClusterView:
     archive_warning: str | None = None
 
     def role_of(self, node_id: int) -> str:
-        """What a node does in the quorum of the controllers."""
+        """Return the role of a node in the metadata quorum."""
         if self.controller == node_id:
             return "active"
         return "voter" if not self.voters or node_id in self.voters else "-"
@@ -61,6 +61,7 @@ class Watch:
         self.config = config
         self._archive = ArchiveWatch()
         self._answered: set[int] = set()
+        # The time of the last poll, and the sum of all end offsets at that time.
         self._ends: tuple[float, int] | None = None
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name="watch", daemon=True)
@@ -120,9 +121,12 @@ class Watch:
         total = sum(ends.values())
         before = self._ends
         self._ends = (now_s, total)
-        if before is None or total < before[1]:
+        if before is None:
             return view
-        return replace(view, messages_per_s=(total - before[1]) / (now_s - before[0]))
+        before_s, total_before = before
+        if total < total_before:  # For example, a topic was deleted.
+            return view
+        return replace(view, messages_per_s=(total - total_before) / (now_s - before_s))
 
 
 def look(brokers: Brokers) -> tuple[ClusterView, Any]:
@@ -138,14 +142,12 @@ def look(brokers: Brokers) -> tuple[ClusterView, Any]:
     voters = frozenset[int]()
     with contextlib.suppress(ClientError):
         quorum = describe_quorum(brokers.client())
-        controller, voters = (
-            quorum.leader_id,
-            frozenset(voter.replica_id for voter in quorum.current_voters),
-        )
+        if quorum.leader_id != -1:
+            controller = quorum.leader_id
+        voters = frozenset(voter.replica_id for voter in quorum.current_voters)
     added = count_added(brokers, metadata.topics)
-    return summarise(
-        metadata, controller=controller if controller != -1 else None, added=added, voters=voters
-    ), metadata
+    view = summarise(metadata, controller=controller, added=added, voters=voters)
+    return view, metadata
 
 
 def summarise(
@@ -157,7 +159,7 @@ def summarise(
 ) -> ClusterView:
     """Count the partitions in a Metadata response.
 
-    `added` are the replicas that moves in progress add to each.
+    `added` is the number of replicas that a reassignment in progress adds to each partition.
     """
     from raftlog.admin.queries.partitions import health_of, is_internal
 

@@ -183,7 +183,7 @@ def test_a_vanished_node_is_prepared_only_on_request(
 
 @pytest.mark.parametrize(
     ("lost", "advice"),
-    [("node-*", "delete"), ("node-*/data", "delete"), ("node-[12]/data", "A lost quorum")],
+    [("node-*", "delete"), ("node-*/data", "delete"), ("node-[12]/data", "docs lost-quorum")],
 )
 def test_a_cluster_without_a_majority_is_not_begun_again(
     tmp_path: Path, up: Up, capsys: pytest.CaptureFixture[str], lost: str, advice: str
