@@ -48,10 +48,11 @@ PROGRESS_EVERY_S: Final = 1.0
 
 @dataclass(frozen=True, kw_only=True)
 class Produced:
-    """What `produce` has written: the number of records, and by partition the offset after the last
-    one.
+    """The result of `produce`.
 
-    `rejected` counts the lines that went to the `rejects` of a RecordFile.
+    `count` is the number of records that were written. `end_offsets` has, for each partition, the
+    offset after the last one. `rejected` counts the lines that went to the `rejects` of a
+    RecordFile.
     """
 
     count: int
@@ -85,25 +86,39 @@ class RecordAdmin(Connected):
     ) -> Produced:
         """Write records to a topic, and return when all in-sync replicas have them.
 
-        Bytes, a string or a dict are the value of a record without a key. A dict is sent as JSON.
+        The producer is idempotent, so it writes no record twice and keeps their order in each
+        partition.
 
-        `records` may be a generator of any length, or a RecordFile. The producer is idempotent, so
-        it writes no record twice and keeps their order in each partition. Keys choose partitions as
-        in other programs that use librdkafka. With `partitioner="java"`, they do so as in Java's
-        clients, kafka-python and aiokafka. The default is `partitioner` of the client properties,
-        if they have it. `rate` limits the records per second. `acks=1` waits only for the leader,
-        and `acks=0` for nothing. Both may lose records, or write them twice.
+        At the first failure, it takes no more records, waits for those that are in flight, and
+        raises. Records that were written by then stay. An exception from `records` ends the call in
+        the same way, and is raised unchanged.
 
-        `registry` is the URL of a schema registry, `local` for the schemas in the cluster itself,
-        or `config` for schema.registry.url of the client properties. With it, values are JSON, and
-        are encoded with the newest schema of the topic. So are keys if they have a schema. `schema`
-        is a .avsc, .json or .proto file, which is registered for the values first.
+        Args:
+            topic: The name of an existing topic.
+            records: A list, a generator of any length, or a RecordFile. Bytes, a string or a dict
+                are the value of a record without a key. A dict is sent as JSON.
+            compression: `none`, `gzip`, `snappy`, `lz4` or `zstd`.
+            acks: 1 waits only for the leader, and 0 for nothing. Both may lose records, or write
+                them twice.
+            partitioner: How keys choose partitions. With `java`, they do so as in Java's clients,
+                kafka-python and aiokafka. The default is `partitioner` of the client properties.
+                Without that, keys choose as in other programs that use librdkafka.
+            rate: The most records to send in a second.
+            transactional_id: Send all records in one transaction, which a failure aborts.
+            transaction_size: Commit a transaction each time that it has this many records.
+            registry: The URL of a schema registry, `local` for the schemas in the cluster itself,
+                or `config` for schema.registry.url of the client properties. With it, values are
+                JSON, and are encoded with the newest schema of the topic. So are keys if they have
+                a schema.
+            schema: A .avsc, .json or .proto file, which is registered for the values first.
+            delivery_timeout_s: How long to wait for the acknowledgement of a record.
+            progress: Receives the counts while records are sent, and warnings.
 
-        Raises NotFound if the topic does not exist. At the first failure, it takes no more records,
-        waits for those that are on the way, and raises: the error of the cluster, Unreachable after
-        `delivery_timeout_s`, or whatever `records` has raised. Records that were written by then
-        stay. With a `transactional_id`, all records are one transaction instead, which a failure
-        aborts. With `transaction_size`, a transaction is committed after each so many records.
+        Raises:
+            InvalidArgument: An argument or a record is not valid.
+            NotFound: The topic does not exist.
+            Unreachable: A record was not acknowledged within `delivery_timeout_s`.
+            ClientError: The cluster has refused a record, or a record does not fit its schema.
         """
         _check_produce_types(records, schema, rate, delivery_timeout_s)
         options = ProduceOptions(
@@ -120,7 +135,8 @@ class RecordAdmin(Connected):
             has_rejects=isinstance(records, RecordFile) and records.rejects is not None,
         )
         options.check(self._session)
-        partitions_of(self._brokers, [topic], None)  # It raises NotFound.
+        # The call raises NotFound if the topic does not exist.
+        partitions_of(self._brokers, [topic], None)
         session = self._brokers.live_session()
         report: OnProgress = progress or (lambda _: None)
 
@@ -133,6 +149,7 @@ class RecordAdmin(Connected):
                 original, given = with_original_topic(given)
             source = _Source(given)
             outgoing: Iterable[lines.Record] = source
+
             with as_client_errors():
                 if registry is not None:
                     schemas = self._open_registry(registry)
@@ -140,12 +157,13 @@ class RecordAdmin(Connected):
                         source, schemas, original=original, rejects=rejects, note=warn, warn=warn
                     )
                 producer = options.open_producer(session, warn=Events().warn)
-            # It makes the producer ready half a second sooner.
+            # The result is not needed, but the request makes the producer ready 0.5 s sooner.
             has_topic(producer, topic, timeout_s=session.timeout_s)
             if isinstance(records, Placement):  # The rows of a table arrive in this form.
                 outgoing = records.placed(outgoing, session, producer, topic)
             sender = options.open_sender(session, producer, rejects=rejects, warn=warn)
             source.send_with(sender, outgoing, report, rate=rate, has_rejects=rejects is not None)
+
         end_offsets = {} if acks == 0 else dict(sorted(sender.end_offsets.items()))
         return Produced(
             count=sender.acknowledged,
@@ -175,39 +193,51 @@ class RecordAdmin(Connected):
     ) -> Generator[ConsumedRecord, None, None]:
         """Return an iterator over the records of topics, in the order of each partition.
 
-        A pattern such as `"log*"` stands for its topics.
+        By default it starts at the first record, and ends where the partitions ended when this
+        method was called. The memory that it needs does not grow with the topic. To free its
+        connections and leave its group before the end, call its `close`.
 
-        It starts at the first record, at the time `since`, or at `offset` in each partition; -5
-        means the last five records. An offset outside a partition means its start or its end. It
-        ends where the partitions ended when this method was called, before the time `until`, or
-        after `count` records. With `follow` it waits for new records instead, also while the
-        cluster can't be reached. `tail` selects the newest records of all partitions together,
-        sorted by time. A timedelta as `since` or `until` means that long ago.
+        In a consumer group, it starts at the group's offsets or else at the first record, and ends
+        when it has caught up. A record is committed only after the caller has asked for the next
+        one, so the record at which a loop fails or breaks is delivered again. Records that the
+        filters leave out are committed, too.
 
-        `key`, the regular expression `grep` for the value, and conditions for fields of JSON values
-        such as `where="amount>400"` select records. `count` and `tail` count only the selected
-        ones.
+        In a share group, records are acknowledged in the same way. The iterator ends when no record
+        has come for `timeout_s`, or for 15 s at first. After a crash, more records may come again.
 
-        With `group`, it joins this consumer group, starts at its offsets or else at the first
-        record, and ends when it has caught up. A record is committed only after the caller has
-        asked for the next one, so the record at which a loop fails or breaks is delivered again.
-        Records that the filters leave out are committed, too. With `share_group`, records get the
-        answer `acknowledge` in the same way, and the iterator ends when none has come for
-        `timeout_s`, or for 15 s at first. After a crash, more records may come again. A release
-        uses up one of a record's deliveries. Without `follow`, it then ends after one fetch, which
-        may not have all records. It raises ClientError if the loop is so slow that the locks of a
-        fetch run out. A RuntimeWarning reports an acknowledgement that fails otherwise, and a group
-        whose offset is no longer in its partition.
+        A RuntimeWarning reports a group whose offset is no longer in its partition, and a failed
+        acknowledgement that raises no error.
 
-        The memory that it needs does not grow with the topic. To free its connections and leave its
-        group before the end, call its `close`. `read_committed` leaves out the records of open and
-        aborted transactions. With a `registry` (see `produce`), keys and values that have a schema
-        are converted to JSON.
+        Args:
+            topic: One or more names. A pattern such as `"log*"` stands for its topics.
+            partitions: Read only the partitions with these numbers.
+            offset: Start at this offset in each partition; -5 means the last five records. An
+                offset outside a partition means its start or its end.
+            since: Start at this time. A timedelta means that long ago.
+            until: End before this time. A timedelta means that long ago.
+            tail: Yield this many of the newest selected records of all partitions together, sorted
+                by time.
+            count: End after this many selected records.
+            follow: Wait for new records at the end, also while the cluster can't be reached.
+            key: Select the records with this key.
+            grep: Select the records whose value matches this regular expression.
+            where: Select by conditions for the fields of JSON values, such as `"amount>400"`.
+            group: Join this consumer group.
+            share_group: Join this share group.
+            acknowledge: How to acknowledge the records of a share group. A release uses up one of a
+                record's deliveries. Without `follow`, an iterator that releases ends after one
+                fetch, which may not have all records.
+            read_committed: Leave out the records of open and aborted transactions.
+            registry: Convert keys and values that have a schema to JSON. See `produce`.
 
-        Raises NotFound at once. The iterator raises ClientError if records can't be decoded, and
-        Unreachable if none arrives for 30 s before the end. Without a group, it also raises
-        ClientError if records are deleted before it has read them, or their topic is created again.
-        A compressed batch may have 100 MB when it is unpacked; a larger one raises ClientError.
+        Raises:
+            InvalidArgument: An argument is not valid, or contradicts another one.
+            NotFound: A topic or a partition does not exist. The call itself raises this.
+            Unreachable: From the iterator, if no record arrives for 30 s before the end.
+            ClientError: From the iterator, if a record can't be decoded, or a compressed batch has
+                more than 100 MB when it is unpacked. Without a group, also if records are deleted
+                before they are read, or their topic is created again. In a share group, also if the
+                loop is so slow that the locks of a fetch expire.
         """
         options = ConsumeOptions(
             behavior=LIBRARY,
@@ -260,7 +290,7 @@ class RecordAdmin(Connected):
 def _check_produce_types(
     records: object, schema: object, rate: object, delivery_timeout_s: object
 ) -> None:
-    """Check what the command leaves to its parser. Raises InvalidArgument."""
+    """Check the arguments that the command's parser checks for it. Raises InvalidArgument."""
     is_one_value = isinstance(records, (str, bytes, bytearray, memoryview, Mapping))
     if is_one_value or not isinstance(records, Iterable | RecordFile):
         raise InvalidArgument(
@@ -270,9 +300,8 @@ def _check_produce_types(
     if not isinstance(schema, str | os.PathLike | None):
         raise InvalidArgument(f"schema must be the path of a file, not {type(schema).__name__}")
     seconds_of(delivery_timeout_s, "delivery_timeout_s", minimum=1, maximum=1_000_000)
-    if rate is not None and (
-        isinstance(rate, bool) or not isinstance(rate, int | float) or not 0.001 <= rate <= 1e12
-    ):
+    is_in_range = isinstance(rate, int | float) and 0.001 <= rate <= 1e12
+    if rate is not None and (isinstance(rate, bool) or not is_in_range):
         raise InvalidArgument(
             f"rate must be a number of records per second from 0.001 to 1e12, not {rate!r}"
         )
@@ -314,9 +343,9 @@ class _Source:
         rate: float | None,
         has_rejects: bool,
     ) -> None:
-        """Send `records`, which are made from this source, until the first failure.
+        """Send `records`, which are made from this source. Stop at the first failure and raise it.
 
-        Then raise it. A rejected record is no failure.
+        A record that goes to the rejects file is not a failure.
         """
         reported_s = time.monotonic()
 
@@ -328,7 +357,9 @@ class _Source:
 
         def failure() -> KafkaError | None:
             error = sender.first_error
-            return None if has_rejects and error is not None and not ends_sending(error) else error
+            if has_rejects and error is not None and not ends_sending(error):
+                return None
+            return error
 
         def until_refused() -> Iterator[lines.Record]:
             for record in records:
@@ -342,6 +373,7 @@ class _Source:
             problem = sender.send_all(
                 until_refused(), rate=rate, poll_every=POLL_EVERY, refresh=refresh
             )
+
         if isinstance(problem, Interrupted):
             raise KeyboardInterrupt
         outcome = sender.counts if sender.committed is None else sender.outcome
@@ -422,16 +454,17 @@ def _checked(found: lines.Consumed) -> lines.Consumed:
 
 
 def _strict(decode: Callable[[lines.Consumed], lines.Consumed]) -> Decode:
-    """Check records before a filter.
+    """Return a decoder that raises ClientError for a record that it can't decode.
 
-    It would otherwise leave out those that can't be decoded, and a group would commit them.
+    A filter would otherwise leave out such a record, and a group would commit it.
     """
     return lambda record: _checked(decode(record))
 
 
 def _without_schema(record: lines.Consumed) -> lines.Consumed:
-    """Raise ClientError for a value that begins with the id of a schema: no condition would ever
-    match it.
+    """Return the record, or raise ClientError if its value begins with the id of a schema.
+
+    Without a registry, no `where` condition could match such a value.
     """
     if record.value is not None and len(record.value) > 5 and record.value[0] == 0:
         raise ClientError(
@@ -443,7 +476,10 @@ def _without_schema(record: lines.Consumed) -> lines.Consumed:
 
 @contextmanager
 def as_client_errors() -> Iterator[None]:
-    """A missing package and a registry that can't start raise the errors of nodes."""
+    """Convert RaftlogError to ClientError.
+
+    A missing package and an embedded registry that can't start raise the former.
+    """
     from raftlog.errors import RaftlogError
 
     try:

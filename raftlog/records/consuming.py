@@ -40,6 +40,7 @@ from .text.lines import Consumed
 Decode: TypeAlias = Callable[[Consumed], Consumed] | None
 
 OFFSET_MIN: Final = -(2**63)
+# The arguments that say where to read. A group decides that itself.
 PLACES: Final = ("partitions", "offset", "since", "until", "tail")
 # Each argument, and those that can't be given together with it.
 EXCLUSIONS: Final = {
@@ -70,8 +71,8 @@ class Behavior:
     may_signal: bool
 
 
-# A program keeps its own signal handlers. Its loop may be slow: with larger batches, it would be
-# removed from its group before the end of a batch, and would never commit.
+# A program keeps its own signal handlers. Its loop may be slow, so it polls after each record. With
+# larger batches, it would be removed from its group before a batch ends, and would never commit.
 LIBRARY: Final = Behavior(
     spell=as_keyword,
     follows_from_end=False,
@@ -172,7 +173,10 @@ class ConsumeOptions:
 
 
 class Consumption:
-    """The reading of some topics. It does not need `brokers` once it is created."""
+    """One call of `consume`: its topics, offsets and filters.
+
+    It uses `brokers` only while it is created.
+    """
 
     def __init__(
         self,
@@ -215,7 +219,7 @@ class Consumption:
             partitions = []
         else:
             partitions = partitions_of(brokers, self.topics, options.partitions)
-        is_alone = start is not None
+        is_without_group = start is not None
         return find_range(
             brokers,
             partitions,
@@ -224,7 +228,7 @@ class Consumption:
             # The number of records to read from the end, of all topics or of each partition.
             last=options.tail or max(0, -(options.offset or 0)),
             is_committed=options.read_committed,
-            ends_now=is_alone and options.behavior.fixes_ends and not options.follow,
+            ends_now=is_without_group and options.behavior.fixes_ends and not options.follow,
         )
 
     def open_reader(self, events: Events, decode: Decode) -> Reader | ShareReader:

@@ -1,6 +1,7 @@
-"""Says why records are not delivered.
+"""Explains why records are not delivered.
 
-librdkafka only knows that the time is up, or that a broker refused a record.
+librdkafka reports only a timeout or a broker's error code. The functions here ask the cluster for
+the cause, such as a partition without a leader or a setting of the topic.
 """
 
 from __future__ import annotations
@@ -38,10 +39,8 @@ def why_refused(session: Session, topic: str, error: KafkaError) -> str:
     cause = None
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
         if error.code() == KafkaError._UNKNOWN_PARTITION:
-            return (
-                f"no such partition in {topic!r}: "
-                f"it has 0 to {len(brokers.metadata([topic]).topics[0].partitions) - 1}"
-            )
+            partition_count = len(brokers.metadata([topic]).topics[0].partitions)
+            return f"no such partition in {topic!r}: it has 0 to {partition_count - 1}"
         elif error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
             return (
                 f"the record is larger than {SIZE_MAX}={_config(brokers, topic, SIZE_MAX)} "
@@ -55,7 +54,7 @@ def why_refused(session: Session, topic: str, error: KafkaError) -> str:
 def why_key_needed(session: Session, topic: str) -> str | None:
     """Return why the topic refuses records without a key.
 
-    None if it takes them, or if that can't be found out.
+    Return None if it accepts them, or if its settings can't be read.
     """
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
         if "compact" in _config(brokers, topic, COMPACTED):
@@ -66,7 +65,7 @@ def why_key_needed(session: Session, topic: str) -> str | None:
 def may_be_compacted(session: Session, topic: str) -> bool:
     """Return False only if the cluster says that the topic is not compacted.
 
-    The user may lack the right to ask.
+    The result is True if the user may not read the topic's settings.
     """
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
         return _config(brokers, topic, COMPACTED) != "delete"
@@ -74,16 +73,14 @@ def may_be_compacted(session: Session, topic: str) -> bool:
 
 
 def error_of_kind(error: KafkaError, text: str) -> ClientError:
-    """Return the error of this library for one of librdkafka, with another text.
-
-    librdkafka's own codes are negative.
-    """
+    """Convert an error of librdkafka to the matching ClientError, with `text` as its message."""
     from confluent_kafka import KafkaError
 
     if is_timeout(error):
         return Unreachable(text)
     if error.code() in (KafkaError._UNKNOWN_PARTITION, KafkaError._UNKNOWN_TOPIC):
         return Refused(KafkaError.UNKNOWN_TOPIC_OR_PART, text)
+    # librdkafka's own codes are below UNKNOWN (-1). The others come from a broker.
     return Refused(error.code(), text) if error.code() >= KafkaError.UNKNOWN else ClientError(text)
 
 
@@ -138,20 +135,14 @@ def why_unread(brokers: Brokers, topic: str) -> str | None:
 
     Raises ClientError.
     """
-    is_tiered = _config(brokers, topic, "remote.storage.enable") == "true"
-    return (
-        f"{topic} is tiered, and the archive may not be answering (see `raftlog doctor`)"
-        if is_tiered
-        else None
-    )
+    if _config(brokers, topic, "remote.storage.enable") != "true":
+        return None
+    return f"{topic} is tiered, and the archive may not be answering (see `raftlog doctor`)"
 
 
 def _config(brokers: Brokers, topic: str, name: str) -> str:
-    return next(
-        (
-            str(config.value)
-            for config in describe_configs(brokers, Resource(TOPIC, topic), [name])
-            if config.name == name
-        ),
-        "",
-    )
+    """Return the value of a topic's setting, or an empty string if the cluster reports none."""
+    for config in describe_configs(brokers, Resource(TOPIC, topic), [name]):
+        if config.name == name:
+            return str(config.value)
+    return ""

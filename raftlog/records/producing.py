@@ -52,7 +52,7 @@ class ProduceOptions:
     def check(self, session: Session) -> None:
         """Raise InvalidArgument if a field has a wrong value, or contradicts another one."""
         spell = self.spell
-        # By `repr`, because True and 1.0 are equal to 1.
+        # Compare the `repr`, because True and 1.0 are equal to 1.
         if repr(self.acks) not in ("'all'", "1", "0"):
             raise InvalidArgument(f'{spell("acks")} must be "all", 1 or 0, not {self.acks!r}')
         if self.compression not in COMPRESSIONS:

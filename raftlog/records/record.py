@@ -48,17 +48,26 @@ class Record:
         partition: int | None = None,
         offset: int | None = None,
     ) -> None:
-        """Strings are encoded as UTF-8. A dict as the value is encoded as JSON.
+        """Create a record. Strings are encoded as UTF-8.
 
-        `timestamp_ms` may also be a datetime with a time zone. Raises InvalidArgument.
+        Args:
+            value: Bytes, a string, None, or a dict, which is encoded as JSON.
+            key: Bytes, a string or None.
+            headers: A mapping of names to values, or pairs of a name and a value.
+            timestamp_ms: Milliseconds since 1970, or a datetime with a time zone. Without it, the
+                record gets the time at which it is sent.
+            topic: The topic that the record was read from.
+            partition: The partition to send the record to. Without it, the key chooses one.
+            offset: The offset that the record was read from.
 
-        Without a timestamp, a record gets the time at which it is sent. Without a partition, its
-        key chooses one.
+        Raises:
+            InvalidArgument: An argument has a wrong type, or is out of range.
         """
         if isinstance(timestamp_ms, datetime):
             timestamp_ms = timestamp_of(timestamp_ms, "the timestamp")
         if isinstance(value, Mapping):
             value = _json_of(value)
+        # The dataclass is frozen, so its fields can't be assigned.
         vars(self).update(
             value=_bytes_of(value, "value"),
             key=_bytes_of(key, "key"),
@@ -94,9 +103,9 @@ class ConsumedRecord(Record):
 
 
 def record_of(found: Consumed) -> ConsumedRecord:
-    """Return a record that was read.
+    """Return the public form of a record that was read.
 
-    It skips the checks of arguments: whatever a topic has must be readable.
+    This skips the checks of `Record.__init__`, because every record in a topic must be readable.
     """
     record = ConsumedRecord.__new__(ConsumedRecord)
     vars(record).update(
@@ -139,13 +148,13 @@ def _bytes_of(content: object, what: str) -> bytes | None:
 def _headers_of(given: object) -> tuple[tuple[str, bytes | None], ...]:
     if given == ():
         return ()
-    pairs: list[Any] = (
-        list(given.items())
-        if isinstance(given, Mapping)
-        else list(given)
-        if isinstance(given, Iterable)
-        else [given]
-    )
+    pairs: list[Any]
+    if isinstance(given, Mapping):
+        pairs = list(given.items())
+    elif isinstance(given, Iterable):
+        pairs = list(given)
+    else:
+        pairs = [given]
     if not all(
         isinstance(pair, (tuple, list)) and len(pair) == 2 and isinstance(pair[0], str)
         for pair in pairs

@@ -55,9 +55,9 @@ class RecordFile:
 def reading(
     file: RecordFile, note: Callable[[str], None]
 ) -> Iterator[tuple[Iterable[text.Record], Rejects | None]]:
-    """Open the file, and return its records and its rejects.
+    """Open the file, and yield its records and its rejects file.
 
-    `note` gets warnings. Raises ClientError, and so do the records.
+    `note` gets warnings. Both this call and the iterator of the records raise ClientError.
     """
     layout = _layout_of(file)
     with ExitStack() as stack:
@@ -69,8 +69,8 @@ def reading(
         yield layout.records(lines, note=note, rejects=rejects), rejects
 
 
-def _layout_of(file: RecordFile) -> Layout:
-    """Raises InvalidArgument."""
+def _check_types(file: RecordFile) -> None:
+    """Raise InvalidArgument if a field has a wrong type."""
     if not (
         isinstance(file.path, str | os.PathLike)
         and isinstance(file.rejects, str | os.PathLike | None)
@@ -85,22 +85,26 @@ def _layout_of(file: RecordFile) -> Layout:
             one_name(getattr(file, name), name)
     if isinstance(file.columns, str) or not isinstance(file.columns, Sequence | None):
         raise InvalidArgument(f"columns must be a list of names, not {file.columns!r}")
-    names = (
-        None
-        if file.columns is None
-        else [one_name(name, "name of a column") for name in file.columns]
-    )
-    line = (
-        None
-        if file.header_line is None
-        else whole_number(file.header_line, "header_line", minimum=1)
-    )
+
+
+def _layout_of(file: RecordFile) -> Layout:
+    """Check the fields, and return how the lines become records. Raises InvalidArgument."""
+    _check_types(file)
+    names = None
+    if file.columns is not None:
+        names = [one_name(name, "name of a column") for name in file.columns]
+    line = None
+    if file.header_line is not None:
+        line = whole_number(file.header_line, "header_line", minimum=1)
+
     by_key = isinstance(file.partition, int) and file.partition == text.ANY_PARTITION
+    # `Record` checks and encodes the fields that all lines share.
     common = Record(
         None, key=file.key, headers=file.headers, partition=None if by_key else file.partition
     )
     if any("\0" in name for name, _ in common.headers):
         raise InvalidArgument("librdkafka can't send a header with a zero byte in its name")
+
     return Layout(
         is_csv=file.format == CSV,
         is_json_lines=file.format == JSON_LINES,

@@ -1,1 +1,12 @@
-"""Part of `records`."""
+"""Fetches batches from the leaders of partitions, and unpacks them. Start in fetcher.py.
+
+fetcher.py         fetches partitions continuously, and detects truncated or deleted logs
+single_fetch.py    reads a few records between known offsets, for the console
+fetch_session.py   the position in each partition, and the incremental fetch session (KIP-227)
+leaders.py         tracks the leaders, and refreshes the metadata
+broker_threads.py  a connection and a thread for each broker
+batch_order.py     finds damage in the header fields that the CRC does not cover
+stalls.py          finds partitions that get no records although they have some
+unpacking.py       turns one batch at a time into records
+old_formats.py     reads messages from before Kafka 0.11
+"""

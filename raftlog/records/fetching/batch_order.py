@@ -1,5 +1,4 @@
-"""Checks the fields of fetched batches that their CRC does not cover: base offset, length and
-leader epoch.
+"""Checks the fields of fetched batches that no CRC covers: base offset, length and leader epoch.
 
 Compaction leaves gaps between batches, but batches never overlap. A damaged base offset either
 overlaps the batch before it, or leaves a gap and overlaps the batch after it. So a batch after a
@@ -42,11 +41,12 @@ class Order(NamedTuple):
 
 
 class Checked(NamedTuple):
-    """If the last batch follows a gap, it is `after_gap`, and `trusted` ends before it.
+    """The result of `check_order`.
 
-    Otherwise `trusted` is `complete`.
+    `complete` covers all complete batches. If the last of them follows a gap, `after_gap` is its
+    header, and `trusted` ends before it. Otherwise `trusted` is the same as `complete`.
 
-    `first_gap` has the first offsets that no complete batch covers.
+    `first_gap` is the first range of offsets that no complete batch covers.
     """
 
     complete: Order
@@ -68,12 +68,13 @@ def check_order(data: bytes, offset: int, *, epoch_before: int | None = None) ->
     try:
         while size_bytes := _complete_size(data, position):
             if data[position + MAGIC_POSITION] < MAGIC:
-                # An old message tells only its last offset, and may begin anywhere.
+                # The header of an old message has only its last offset, so no gap can be seen.
                 next_offset = int.from_bytes(data[position : position + 8]) + 1
                 position += size_bytes
                 epoch = NO_LEADER_EPOCH
                 before_gap = None
                 continue
+
             base_offset, batch_epoch, last_delta = _FIELDS.unpack_from(data, position)
             # After an unclean election, a batch of a later epoch may reach across the offset.
             has_neighbour = position > 0 or (
@@ -83,6 +84,7 @@ def check_order(data: bytes, offset: int, *, epoch_before: int | None = None) ->
                 raise CorruptMessage(
                     f"a damaged header makes offset {base_offset} follow offset {next_offset - 1}"
                 )
+
             is_after_gap = base_offset > next_offset and base_offset > offset
             before_gap = Order(position, next_offset, epoch) if is_after_gap else None
             if is_after_gap and first_gap is None:
@@ -92,9 +94,11 @@ def check_order(data: bytes, offset: int, *, epoch_before: int | None = None) ->
             epoch = batch_epoch if batch_epoch >= last_epoch else NO_LEADER_EPOCH
             last_epoch = batch_epoch
     except RaftlogError as error:
+        # A batch after a gap may be the damaged one, so it is not trusted either.
         intact = before_gap or Order(position, next_offset, epoch)
         damaged = intact._replace(problem=str(error))
         return Checked(damaged, damaged)
+
     complete = Order(position, next_offset, epoch)
     if before_gap is None:
         return Checked(complete, complete, None, first_gap)
@@ -116,8 +120,9 @@ def _complete_size(data: bytes, position: int) -> int:
 
 
 def offset_to_confirm(header: BatchHeader) -> int:
-    """Return an offset for which a broker must send this batch first: the last one that surely has
-    a record.
+    """Return an offset for which a broker must send this batch first.
+
+    It is the last offset of the batch that is sure to have a record.
     """
     has_all_records = header.record_count > header.last_offset_delta
     return header.last_offset if has_all_records else header.base_offset

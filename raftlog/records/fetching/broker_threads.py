@@ -1,5 +1,6 @@
-"""Sends requests to several brokers at once, with a thread for each, so that a broker that waits or
-hangs does not delay the others.
+"""Sends requests to several brokers at once, with a thread for each broker.
+
+A broker that waits or hangs therefore does not delay the others.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ ANSWER_S_MAX: Final = 30.0  # A large answer takes long on a slow network, and a
 
 
 class Request(NamedTuple):
-    """`subject` is the caller's note of what it has asked for."""
+    """A request to one broker. `subject` is not sent: the caller gets it back with the answer."""
 
     address: Address
     api_key: int
@@ -50,7 +51,7 @@ class BrokerThreads:
         self._answers: SimpleQueue[tuple[Request, Any]] = SimpleQueue()
 
     def send(self, request: Request) -> None:
-        """A broker gets its requests one after the other. The caller limits their number."""
+        """Queue a request. A broker gets one at a time, and the caller must limit their number."""
         if request.address not in self._requests:
             requests = self._requests[request.address] = SimpleQueue()
             threading.Thread(
@@ -64,16 +65,17 @@ class BrokerThreads:
     def receive(self, wait_s: float) -> tuple[Request, Any] | None:
         """Return a request with its answer, or with the exception that it has raised.
 
-        None if there is none in time.
+        Return None if no answer arrives within `wait_s`.
         """
         with suppress(Empty):
             return self._answers.get(timeout=wait_s)
         return None
 
     def close(self) -> None:
-        """Each thread closes its connection and ends when its requests have ended."""
+        """Tell each thread to close its connection and end, after its queued requests."""
         while self._requests:
-            self._requests.popitem()[1].put(None)
+            _, requests = self._requests.popitem()
+            requests.put(None)
 
 
 def _serve(
@@ -89,14 +91,10 @@ def _serve(
                 client = None
             client = client or connect(request.address)
             client.renew_login()
-            answers.put(
-                (
-                    request,
-                    client.request(
-                        request.api_key, request.fields, version_max=request.version_max
-                    ),
-                )
+            answer = client.request(
+                request.api_key, request.fields, version_max=request.version_max
             )
+            answers.put((request, answer))
         except Exception as error:
             if client is not None:
                 client.close()

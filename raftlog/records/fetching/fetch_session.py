@@ -1,5 +1,6 @@
-"""A reader's fetch session with one broker: requests and answers name only the partitions that have
-changed (KIP-227).
+"""A reader's incremental fetch session with one broker (KIP-227).
+
+Within a session, requests and responses name only the partitions that have changed.
 """
 
 from __future__ import annotations
@@ -28,8 +29,9 @@ class Position(NamedTuple):
     is_new: bool = True  # The leader has not answered for this position yet.
     # True if the epoch is from a group's commit. Some clients commit wrong ones.
     is_committed: bool = False
-    is_listed: bool = False  # True if the epoch is from ListOffsets. It may have no records.
-    # Where the log may have been cut off, until that is reported. EARLIEST if the place is unknown.
+    # True if the epoch is the leader's, as from ListOffsets. The log may have no records of it.
+    is_listed: bool = False
+    # A suspected truncation that is not reported yet: its offset, or EARLIEST if that is unknown.
     cut_offset: int | None = None
     is_batch_end: bool = False  # True if a batch that was fetched ends at the offset.
     # The next batch, after a gap. It is fetched again, see batch_order.py.
@@ -46,7 +48,7 @@ Wanted: TypeAlias = Mapping[TopicPartition, tuple[Leader, Position]]
 
 
 class FetchSession:
-    """If the broker grants no session, each request names all partitions."""
+    """The session with one broker. If the broker grants none, each request names all partitions."""
 
     def __init__(self) -> None:
         self._id = NO_SESSION
@@ -57,18 +59,15 @@ class FetchSession:
     def fields(self, wanted: Wanted) -> dict[str, Any]:
         """Return the session's fields of the next Fetch.
 
-        Pass the same object again if nothing has changed: that takes no time.
+        If nothing has changed, pass the same object as before. That skips the comparison.
         """
         sent = self._sent
         self._sent = wanted
         changed = (
             [] if wanted is sent else [key for key, now in wanted.items() if sent.get(key) != now]
         )
-        # After a jump, or with a new leader epoch, the broker would not tell the end of the
-        # partition again.
         if self._must_restart or any(
-            key in sent and (wanted[key][1].is_new or wanted[key][0] != sent[key][0])
-            for key in changed
+            _needs_new_session(sent[key], wanted[key]) for key in changed if key in sent
         ):
             self._epoch = 0
             self._must_restart = False
@@ -90,21 +89,37 @@ class FetchSession:
         }
 
     def answered(self, session_id: int) -> None:
-        self._id, self._epoch = (
-            session_id,
-            0 if session_id == NO_SESSION else self._epoch % EPOCH_MAX + 1,
-        )
+        self._id = session_id
+        self._epoch = 0 if session_id == NO_SESSION else self._epoch % EPOCH_MAX + 1
 
     def restart(self) -> None:
         """Let the next request name all partitions. The broker then replaces the session."""
         self._must_restart = True
 
 
+def _needs_new_session(sent: tuple[Leader, Position], wanted: tuple[Leader, Position]) -> bool:
+    """True after a seek, or if the leader has changed.
+
+    In the old session, the broker would not report the end of the partition again.
+    """
+    sent_leader, _ = sent
+    leader, position = wanted
+    return position.is_new or leader != sent_leader
+
+
 def _by_topic(
     keys: Iterable[TopicPartition], wanted: Wanted
 ) -> list[tuple[dict[str, Any], list[TopicPartition]]]:
-    """Keep the order: without a session, it decides which partitions get records first."""
-    runs = groupby(keys, lambda key: (key.topic, wanted[key][0].topic_id))
+    """Group consecutive partitions by topic.
+
+    The order is kept, because without a session it decides which partitions get records first.
+    """
+
+    def topic_of(key: TopicPartition) -> tuple[str, TopicId]:
+        leader, _ = wanted[key]
+        return key.topic, leader.topic_id
+
+    runs = groupby(keys, topic_of)
     return [({"topic": name, "topic_id": topic_id}, list(some)) for (name, topic_id), some in runs]
 
 
@@ -113,7 +128,8 @@ def _partition(key: TopicPartition, leader: Leader, position: Position) -> dict[
         "partition": key.partition,
         "current_leader_epoch": leader.epoch,
         "fetch_offset": position.fetch_offset,
-        # It may end in the gap.
+        # Send no epoch while a batch is confirmed: the epoch may end in the gap before that batch,
+        # and the broker would report a truncation.
         "last_fetched_epoch": position.epoch if position.unconfirmed is None else NO_LEADER_EPOCH,
         "partition_max_bytes": PARTITION_BYTES_MAX,
     }

@@ -1,6 +1,10 @@
 """Fetches the batches of partitions from their leaders, and follows the leaders when they change.
 
-librdkafka is not used for this, because it unpacks a whole answer at once, without a limit.
+Each partition has a `Position`, which only a response for that position and from the current leader
+can advance. A Fetch carries the leader epoch of the last batch, so that the leader can report a
+truncation (KIP-320). The caller gets batches and events, such as `End` or `Lost`, from one queue.
+
+librdkafka is not used for this, because it unpacks a whole response at once, without a limit.
 """
 
 from __future__ import annotations
@@ -28,7 +32,7 @@ from .unpacking import Batches, scrub_advice, unreadable
 
 ANSWERS_BYTES_MAX: Final = 64 * 1024 * 1024  # The limit for the responses of all brokers together.
 UNREADABLE_S: Final = 3.0  # After a failed disk, another broker takes over within this time.
-# Kafka answers with either.
+# Kafka reports a damaged log with either code.
 DAMAGE_CODES: Final = frozenset({Code.CORRUPT_MESSAGE, Code.UNKNOWN_SERVER_ERROR})
 SESSION_CODES: Final = frozenset(
     {
@@ -47,17 +51,17 @@ class End(NamedTuple):
 
 
 class Lost(NamedTuple):
-    """The next record of a partition is gone, and it is no longer fetched.
+    """The next record of a partition is gone. The partition is not fetched until `seek`.
 
-    `end` is where the log was cut off, if that is known.
+    `end` is the offset at which the log was truncated, if that is known.
 
-    `doubted_end` is the same according to a committed leader epoch, which may be wrong. It is
-    EARLIEST if the leader lacks the position's epoch.
+    `suspected_end` is that offset according to a committed leader epoch, which may be wrong. It is
+    EARLIEST if the leader does not have the position's epoch.
     """
 
     key: TopicPartition
     end: int | None = None
-    doubted_end: int | None = None
+    suspected_end: int | None = None
 
 
 class Recreated(NamedTuple):
@@ -110,10 +114,9 @@ Fetched: TypeAlias = Batches | SuspectedTruncation | End | Gap | Lost | Recreate
 
 
 class Fetcher:
-    """Has at most one Fetch on the way to each broker, also while the caller handles the last
-    answer.
+    """Fetches the assigned partitions. Call `close` at the end.
 
-    Call `close` at the end.
+    At most one Fetch is in flight to each broker, also while the caller handles the last response.
     """
 
     def __init__(
@@ -136,7 +139,7 @@ class Fetcher:
         self._plan: dict[Address, Wanted] | None = None
         # True if the plan lacks a partition, because its leader is not known.
         self._is_searching = False
-        # The brokers of the plan that have a new position. They must answer at once.
+        # The brokers of the plan that have a new position. Their requests do not wait for records.
         self._hurried: set[Address] = set()
         self._sessions: dict[Address, FetchSession] = defaultdict(FetchSession)
         self._fetching: dict[Address, float] = {}  # When each open Fetch or ListOffsets was sent.
@@ -160,13 +163,14 @@ class Fetcher:
 
         `topic_id` is that of the topic which the offsets belong to, if it is known.
         """
-        wanted = {
-            key: start for key, start in starts.items() if key not in ends or start[0] < ends[key]
-        }
         self._positions = {
-            key: Position(*start, topic_id, is_committed=True) for key, start in wanted.items()
+            key: Position(offset, epoch, topic_id, is_committed=True)
+            for key, (offset, epoch) in starts.items()
+            if key not in ends or offset < ends[key]
         }
-        self._ends, self._assigned_s, self._plan = ends, time.monotonic(), None
+        self._ends = ends
+        self._assigned_s = time.monotonic()
+        self._plan = None
         self._ready.clear()
         self._failing_s.clear()
         self._stalls = Stalls()
@@ -183,20 +187,19 @@ class Fetcher:
         while not self._ready:
             self._send()
             left_s = deadline_s - time.monotonic()
-            if (
-                not self._ready
-                and (received := self._broker_threads.receive(max(0, min(left_s, RETRY_PAUSE_S))))
-                is not None
-            ):
-                self._receive(*received)
-                self._send()
+            if not self._ready:
+                received = self._broker_threads.receive(max(0, min(left_s, RETRY_PAUSE_S)))
+                if received is not None:
+                    self._receive(*received)
+                    # Send the next Fetch first, so that it runs while the caller handles this one.
+                    self._send()
             if left_s <= 0:
                 break
         return self._ready.popleft() if self._ready else None
 
     @property
     def missing_topics(self) -> Collection[str]:
-        """The topics that are still to be fetched, but do not exist according to the last metadata."""
+        """The topics that are still to be fetched, but are missing in the last metadata."""
         missing = self._leaders.missing
         return missing and {
             key.topic
@@ -205,6 +208,7 @@ class Fetcher:
         }
 
     def _move(self, key: TopicPartition, position: Position | None) -> None:
+        """Set the position in a partition. None stops fetching it."""
         self._positions.pop(key, None)
         self._failing_s.pop(key, None)
         self._stalls.end(key)
@@ -213,15 +217,14 @@ class Fetcher:
         self._plan = None
 
     def _make_plan(self) -> dict[Address, Wanted]:
+        """Group the partitions by leader, and report those whose topic was created again."""
         plan: dict[Address, dict[TopicPartition, tuple[Leader, Position]]] = defaultdict(dict)
-        self._is_searching, self._hurried = False, set()
+        self._is_searching = False
+        self._hurried = set()
         for key, position in list(self._positions.items()):
             if (leader := self._leaders.current.get(key)) is None:
                 self._is_searching = True
-            elif position.topic_id != leader.topic_id and NO_UUID not in (
-                position.topic_id,
-                leader.topic_id,
-            ):
+            elif _is_other_topic(position.topic_id, leader.topic_id):
                 self._move(key, None)
                 self._ready.append(Recreated(key, position.offset))
             else:
@@ -250,26 +253,10 @@ class Fetcher:
         """Return a Fetch for the partitions, or first a ListOffsets for those that need one."""
         fields: dict[str, Any] = {"replica_id": NO_NODE, "isolation_level": int(self._is_committed)}
         is_hurried = address in self._hurried
-        if is_hurried and (
-            unknown := [key for key, (_, position) in wanted.items() if position.offset < 0]
-        ):
-            asked = {
-                key: {
-                    "current_leader_epoch": wanted[key][0].epoch,
-                    "timestamp": wanted[key][1].offset,
-                }
-                for key in unknown
-            }
-            fields["topics"] = [
-                {
-                    "name": topic,
-                    "partitions": [
-                        {"partition_index": key.partition, **asked[key]} for key in keys
-                    ],
-                }
-                for topic, keys in groupby(sorted(unknown), lambda key: key.topic)
-            ]
-            return Request(address, ApiKey.LIST_OFFSETS, fields | {"timeout": 0}, wanted)
+        if is_hurried and (topics := _offset_queries(wanted)):
+            fields |= {"topics": topics, "timeout": 0}
+            return Request(address, ApiKey.LIST_OFFSETS, fields, wanted)
+
         fields |= {
             "max_wait": 0 if is_hurried else FETCH_WAIT_MS,
             "min_bytes": 1,
@@ -289,11 +276,10 @@ class Fetcher:
             self._plan = None
             return
         del self._fetching[request.address]
-        wanted, session, is_fetch = (
-            request.subject,
-            self._sessions[request.address],
-            request.api_key == ApiKey.FETCH,
-        )
+
+        wanted = request.subject
+        session = self._sessions[request.address]
+        is_fetch = request.api_key == ApiKey.FETCH
         code = 0 if not is_fetch or isinstance(answer, Exception) else answer.error_code
         if code in SESSION_CODES:
             session.restart()
@@ -302,23 +288,19 @@ class Fetcher:
             self._plan = None
         elif not is_fetch:
             for topic in answer.topics:
-                self._read(topic.name, topic.partitions, wanted, self._found)
+                self._read(topic.name, topic.partitions, wanted, self._take_listed_offset)
         else:
             session.answered(answer.session_id)
             for topic in answer.responses:
-                self._read(
-                    topic.topic or self._leaders.names.get(topic.topic_id, ""),
-                    topic.partitions,
-                    wanted,
-                    self._advance,
-                )
+                name = topic.topic or self._leaders.names.get(topic.topic_id, "")
+                self._read(name, topic.partitions, wanted, self._advance)
             if len(wanted) == 1 and not answer.throttle_time:
                 self._check_stall(wanted, answer)
 
     def _check_stall(self, wanted: Wanted, answer: Any) -> None:
-        """Look at the answer for a single partition.
+        """Report damage if a stalled partition got no whole batch when it was fetched alone.
 
-        It must have a whole batch, if there is one (KIP-74). Raises ClientError.
+        Such a response must have a whole batch if the log has one (KIP-74). Raises ClientError.
         """
         ((key, (leader, position)),) = wanted.items()
         if (
@@ -346,6 +328,7 @@ class Fetcher:
         wanted: Wanted,
         take: Callable[[TopicPartition, Position, Any], None],
     ) -> None:
+        """Pass each partition of a response to `take`, unless it is outdated or has an error."""
         for item in items:
             key = TopicPartition(topic, item.partition_index)
             if key not in wanted:
@@ -358,33 +341,32 @@ class Fetcher:
                 self._refused(key, leader, position, item.error_code)
             else:
                 if position.topic_id != leader.topic_id:
-                    self._move(key, position := position._replace(topic_id=leader.topic_id))
+                    position = position._replace(topic_id=leader.topic_id)
+                    self._move(key, position)
                 take(key, position, item)
 
     def _refused(self, key: TopicPartition, leader: Leader, position: Position, code: int) -> None:
+        """Handle the error of one partition. Raises ClientError if a retry can't help."""
         if code == Code.OFFSET_OUT_OF_RANGE and position.unconfirmed is not None:
             self._refute(key, leader, position)
             return
         if code in DAMAGE_CODES:
             raise Refused(
                 code,
-                (
-                    f"{key}: {leader} can't read offset {position.offset} (see `raftlog doctor`): "
-                    f"{error_of(code)}"
-                ),
+                f"{key}: {leader} can't read offset {position.offset} (see `raftlog doctor`): "
+                f"{error_of(code)}",
             )
         if code not in PASSING_CODES and code != Code.OFFSET_OUT_OF_RANGE:
             raise Refused(code, f"{key.topic}: {error_of(code)}")
         if code == Code.KAFKA_STORAGE_ERROR:
             self._note_failure(
                 key,
-                (
-                    f"{key}: {leader} can't read offset {position.offset} from its disk or the "
-                    "archive (see `raftlog doctor`)"
-                ),
+                f"{key}: {leader} can't read offset {position.offset} from its disk or the "
+                "archive (see `raftlog doctor`)",
             )
-        # A group has read from a later leader than this one. If no broker knows a later one, its
-        # offsets are from another cluster.
+
+        # If the group has read from a later leader epoch, this leader is probably stale. If no
+        # later leader appears within DOUBT_S, the group's offsets are from another cluster.
         seems_deposed = (
             NO_LEADER_EPOCH < leader.epoch < position.epoch
             and time.monotonic() - self._assigned_s < DOUBT_S
@@ -392,13 +374,14 @@ class Fetcher:
         if code in PASSING_CODES or seems_deposed:
             self._leaders.forget(key)
             self._plan = None
-        elif position.epoch != NO_LEADER_EPOCH:  # The leader may only have forgotten the epoch.
+        elif position.epoch != NO_LEADER_EPOCH:
+            # The offset may be valid although the leader has forgotten the epoch. Try without it.
             self._move(key, position._replace(epoch=NO_LEADER_EPOCH))
         else:
             self._move(key, None)
-            self._ready.append(Lost(key, doubted_end=position.cut_offset))
+            self._ready.append(Lost(key, suspected_end=position.cut_offset))
 
-    def _found(self, key: TopicPartition, position: Position, item: Any) -> None:
+    def _take_listed_offset(self, key: TopicPartition, position: Position, item: Any) -> None:
         self._move(
             key,
             position._replace(
@@ -407,31 +390,36 @@ class Fetcher:
         )
 
     def _advance(self, key: TopicPartition, position: Position, item: Any) -> None:
+        """Handle one partition of a Fetch response that has no error."""
         diverging = item.diverging_epoch
         if diverging is not None and diverging.end_offset >= 0:
-            end = diverging.end_offset if diverging.end_offset < position.offset else None
-            # If the leader lacks the epoch, only the old leader knew where its records began. They
-            # may also have been compacted away.
-            doubted_end = (
-                EARLIEST if diverging.epoch < position.epoch and not position.is_listed else end
-            )
-            if end is None or position.is_committed:
-                self._move(
-                    key,
-                    position._replace(epoch=NO_LEADER_EPOCH, is_new=True, cut_offset=doubted_end),
-                )
-            else:
-                self._move(key, None)
-                self._ready.append(Lost(key, end, doubted_end))
+            self._diverged(key, position, diverging)
             return
-        # This waits for an answer without error, because an offset that is out of range is Lost
-        # instead.
+        # Report a suspected truncation only after a response without an error. If the offset is out
+        # of range, the partition is reported as Lost instead.
         if position.cut_offset is not None:
             self._ready.append(SuspectedTruncation(key, position.offset, position.cut_offset))
-            self._move(key, position := position._replace(cut_offset=None))
+            position = position._replace(cut_offset=None)
+            self._move(key, position)
         self._take_batches(key, position, item)
 
+    def _diverged(self, key: TopicPartition, position: Position, diverging: Any) -> None:
+        """Handle the leader's report that its log differs from the position's epoch (KIP-320)."""
+        end = diverging.end_offset if diverging.end_offset < position.offset else None
+        # If the leader lacks the epoch, only the old leader knew where its records began. They may
+        # also have been compacted away.
+        lacks_epoch = diverging.epoch < position.epoch and not position.is_listed
+        suspected_end = EARLIEST if lacks_epoch else end
+        if end is None or position.is_committed:
+            # The offset may still be valid: some clients commit wrong epochs. Try without one.
+            retry = position._replace(epoch=NO_LEADER_EPOCH, is_new=True, cut_offset=suspected_end)
+            self._move(key, retry)
+        else:
+            self._move(key, None)
+            self._ready.append(Lost(key, end, suspected_end))
+
     def _take_batches(self, key: TopicPartition, position: Position, item: Any) -> None:
+        """Queue the trusted batches of a response, and move the position past them."""
         leader = self._leaders.current[key]
         data = bytes(item.records or b"")
         end_offset = item.last_stable_offset if self._is_committed else item.high_watermark
@@ -441,6 +429,8 @@ class Fetcher:
         order = checked.trusted
         after_gap = checked.after_gap
         has_batch = checked.complete.size_bytes > 0 or order.problem is not None
+
+        # If this Fetch was to confirm a batch after a gap, the response must begin with that batch.
         if position.unconfirmed is not None and (has_batch or position.fetch_offset >= end_offset):
             if not begins_with(data, position.unconfirmed):
                 self._refute(key, leader, position)
@@ -448,14 +438,12 @@ class Fetcher:
             if after_gap == position.unconfirmed:
                 order = checked.complete
                 after_gap = None
+
         if checked.first_gap is not None and checked.first_gap.stop < order.end_offset:
             self._ready.append(Gap(key, checked.first_gap, str(leader)))
         if order.size_bytes or order.problem is not None:
-            aborted = (
-                [(each.first_offset, each.producer_id) for each in item.aborted_transactions or ()]
-                if self._is_committed
-                else []
-            )
+            transactions = item.aborted_transactions if self._is_committed else None
+            aborted = [(each.first_offset, each.producer_id) for each in transactions or ()]
             self._ready.append(
                 Batches(
                     key, data, position.offset, aborted=aborted, broker=str(leader), order=order
@@ -463,8 +451,10 @@ class Fetcher:
             )
             position = _after(position, order)
         if after_gap is not None:
-            # As a new position it gets an answer at once, also if the partition has no such offset.
+            # Fetch that batch again to confirm it. A new position gets its response at once, even
+            # if the partition has no such offset.
             position = position._replace(unconfirmed=after_gap, is_new=True)
+
         if has_batch:
             is_done = key in self._ends and position.offset >= self._ends[key]
             self._move(key, None if is_done else position)
@@ -478,9 +468,10 @@ class Fetcher:
             self._stalls.begin(key, time.monotonic())
 
     def _refute(self, key: TopicPartition, leader: Leader, position: Position) -> None:
-        """The leader does not have the batch after a gap at the offset that it claims.
+        """Handle a batch after a gap that the leader does not have at the offset in its header.
 
-        Try once more, then raise ClientError.
+        Compaction may have changed the batch meanwhile, so fetch it once more. If the same batch
+        fails again, raise ClientError.
         """
         assert position.unconfirmed is not None
         if position.unconfirmed == position.refuted:
@@ -494,11 +485,33 @@ class Fetcher:
         )
 
 
-def _answered(position: Position, leader: Leader) -> Position:
-    """Return a new position after an answer without records.
+def _is_other_topic(known: TopicId, current: TopicId) -> bool:
+    """True if both ids are known and differ, so the topic was deleted and created again."""
+    return known != current and NO_UUID not in (known, current)
 
-    One that was assigned without a leader epoch takes the leader's, so that a reader notices a
-    truncation before its first record.
+
+def _offset_queries(wanted: Wanted) -> list[dict[str, Any]]:
+    """Return the topics of a ListOffsets for the positions that are still EARLIEST or LATEST."""
+    queries = {
+        key: {
+            "partition_index": key.partition,
+            "current_leader_epoch": leader.epoch,
+            "timestamp": position.offset,
+        }
+        for key, (leader, position) in wanted.items()
+        if position.offset < 0
+    }
+    return [
+        {"name": topic, "partitions": [queries[key] for key in keys]}
+        for topic, keys in groupby(sorted(queries), lambda key: key.topic)
+    ]
+
+
+def _answered(position: Position, leader: Leader) -> Position:
+    """Return the position after the first response for it, which had no records.
+
+    A position that was assigned without a leader epoch takes the leader's epoch, so that the reader
+    also notices a truncation before its first record.
     """
     if position.epoch == NO_LEADER_EPOCH and position.is_committed:
         position = position._replace(epoch=leader.epoch, is_committed=False, is_listed=True)

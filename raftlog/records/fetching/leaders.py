@@ -1,6 +1,7 @@
 """Keeps track of the leaders of some topics, for a reader.
 
-Metadata that is older than what it knows is ignored (KIP-320, KIP-516).
+A broker may have stale metadata. So a lower leader epoch than the highest one seen is ignored, and
+so is the id of a deleted topic (KIP-320, KIP-516).
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ from .broker_threads import Address, BrokerThreads, Request
 SLOW_S: Final = 2.0
 SEARCH_PAUSE_S_MAX: Final = 1.0  # Between requests for metadata while a leader is missing.
 METADATA_AGE_S_MAX: Final = 30.0
-# A broker that starts or stops may refuse a login, or not know a topic. Such an error counts when
-# it has lasted this long.
+# A broker that starts or stops may refuse a login, or not know a topic. Such an error is raised
+# only after it has lasted this long.
 DOUBT_S: Final = 3.0
 FORMER_IDS_MAX: Final = 1000
 MISSING_CODES: Final = frozenset(
     {Code.UNKNOWN_TOPIC_OR_PARTITION, Code.UNKNOWN_TOPIC_ID, Code.INCONSISTENT_TOPIC_ID}
 )
-# The leader may be another one.
+# The errors that may pass after a refresh of the metadata.
 PASSING_CODES: Final = (
     RETRIABLE_CODES | MISSING_CODES | {Code.REPLICA_NOT_AVAILABLE, Code.REQUEST_TIMED_OUT}
 )
@@ -40,9 +41,10 @@ Subject: TypeAlias = tuple[Address, int] | str  # A broker and an API, or a topi
 
 
 class Leader(NamedTuple):
-    """Clusters before Kafka 2.8 have no topic ids.
+    """The leader of a partition.
 
-    Their epochs are not used, because they begin again when a topic is created again.
+    Clusters before Kafka 2.8 have no topic ids. Their leader epochs are not used, because the
+    epochs start again when a topic is created again.
     """
 
     address: Address
@@ -56,9 +58,9 @@ class Leader(NamedTuple):
 
 
 class Leaders:
-    """Asks the brokers for metadata in turn, over the reader's links.
+    """The known leaders. It asks the brokers for metadata in turn, over the reader's connections.
 
-    The reader passes all that it receives to `accept`.
+    The reader must pass each response and each failure to `accept`.
     """
 
     def __init__(
@@ -80,27 +82,32 @@ class Leaders:
         self._on_outage = on_outage
         self._ids: dict[str, TopicId] = {}
         self._former_ids: deque[TopicId] = deque(maxlen=FORMER_IDS_MAX)
-        # The highest that was seen, by topic and partition.
+        # The highest leader epoch that was seen, by topic and partition.
         self._epochs: dict[str, dict[int, int]] = {}
         self._describing: set[Address] = set()  # The brokers with an open Metadata request.
         self._described_s = -METADATA_AGE_S_MAX
         self._pause_s = RETRY_PAUSE_S
-        self._failed: set[Address] = set()
-        # When each had its error first and last.
-        self._doubts: dict[Subject, tuple[float, float]] = {}
+        self._failed: set[Address] = set()  # The brokers whose last request has failed.
+        # The times of the first and the latest error, for each subject that keeps failing.
+        self._error_times: dict[Subject, tuple[float, float]] = {}
 
     def refresh(self, *, is_searching: bool, is_slow: bool) -> None:
         """Ask for metadata if it is due.
 
-        That is sooner if the reader misses a leader, or if a leader does not answer.
+        It is due sooner if a leader is unknown (`is_searching`) or does not answer (`is_slow`).
         """
         now_s = time.monotonic()
         if now_s - self._described_s > SLOW_S:  # The last search has ended.
             self._pause_s = RETRY_PAUSE_S
-        if now_s - self._described_s < (
-            self._pause_s if is_searching else SLOW_S / 2 if is_slow else METADATA_AGE_S_MAX
-        ):
+        if is_searching:
+            interval_s = self._pause_s
+        elif is_slow:
+            interval_s = SLOW_S / 2
+        else:
+            interval_s = METADATA_AGE_S_MAX
+        if now_s - self._described_s < interval_s:
             return
+
         address = next(
             (address for address in self._known if address not in self._describing), None
         )
@@ -108,7 +115,8 @@ class Leaders:
             self._known.remove(address)
             self._known.append(address)
             self._describing.add(address)
-            self._described_s, self._pause_s = now_s, min(self._pause_s * 1.2, SEARCH_PAUSE_S_MAX)
+            self._described_s = now_s
+            self._pause_s = min(self._pause_s * 1.2, SEARCH_PAUSE_S_MAX)
             self._broker_threads.send(
                 Request(address, ApiKey.METADATA, metadata_request(self._topics))
             )
@@ -118,9 +126,10 @@ class Leaders:
         self.current.pop(key, None)
 
     def accept(self, request: Request, answer: Any) -> bool:
-        """Return False if this was metadata or a failure, so that leaders may have changed.
+        """Learn from a response or a failure, and return True if the caller should process it.
 
-        Raises ClientError if an error lasts.
+        False means metadata or a failure, after which leaders may have changed. Raises ClientError
+        if an error has lasted for DOUBT_S.
         """
         address = request.address
         if request.api_key == ApiKey.METADATA:
@@ -129,7 +138,7 @@ class Leaders:
             self._fail(request, answer)
             return False
         self._failed.discard(address)
-        self._doubts.pop((address, request.api_key), None)
+        self._error_times.pop((address, request.api_key), None)
         if request.api_key == ApiKey.METADATA:
             self._learn(answer)
         return request.api_key != ApiKey.METADATA
@@ -141,10 +150,11 @@ class Leaders:
         if isinstance(error, Unreachable) or (
             isinstance(error, Refused) and error.code in PASSING_CODES
         ):
-            self._doubts.pop((address, request.api_key), None)
+            self._error_times.pop((address, request.api_key), None)
         elif request.api_key != ApiKey.METADATA or self._failed.issuperset(self._known):
-            # Any other broker can give the metadata.
-            self._doubt((address, request.api_key), error)
+            # Any broker can give the metadata, so its errors count only if all brokers have failed.
+            self._raise_if_lasting((address, request.api_key), error)
+
         self.current = {
             key: leader for key, leader in self.current.items() if leader.address != address
         }
@@ -153,14 +163,14 @@ class Leaders:
             if self._failed.issuperset(self._known):
                 self._on_outage()
 
-    def _doubt(self, subject: Subject, error: ClientError) -> None:
+    def _raise_if_lasting(self, subject: Subject, error: ClientError) -> None:
+        """Note an error, and raise it if the subject has been failing for DOUBT_S."""
         now_s = time.monotonic()
-        first_s, last_s = self._doubts.get(subject, (now_s, now_s))
-        self._doubts[subject] = (
-            first_s if now_s - last_s < 2 * METADATA_AGE_S_MAX else now_s,
-            now_s,
-        )
-        if now_s - self._doubts[subject][0] >= DOUBT_S:
+        first_s, last_s = self._error_times.get(subject, (now_s, now_s))
+        if now_s - last_s >= 2 * METADATA_AGE_S_MAX:  # The last error is too old to count.
+            first_s = now_s
+        self._error_times[subject] = first_s, now_s
+        if now_s - first_s >= DOUBT_S:
             raise error
 
     def _learn(self, metadata: Any) -> None:
@@ -174,26 +184,28 @@ class Leaders:
         }
         for topic in metadata.topics:
             if topic.error_code and topic.error_code not in PASSING_CODES:
-                self._doubt(
-                    topic.name,
-                    Refused(topic.error_code, f"{topic.name}: {error_of(topic.error_code)}"),
-                )
+                error = Refused(topic.error_code, f"{topic.name}: {error_of(topic.error_code)}")
+                self._raise_if_lasting(topic.name, error)
                 continue
-            self._doubts.pop(topic.name, None)
+            self._error_times.pop(topic.name, None)
             if not topic.error_code and topic.topic_id not in self._former_ids:
                 self._learn_topic(topic, addresses)
 
     def _learn_topic(self, topic: Any, addresses: dict[int, Address]) -> None:
         name = topic.name
         topic_id = topic.topic_id
-        if topic_id != NO_UUID and (former := self._ids.get(name)) != topic_id:
+        former = self._ids.get(name)
+        if topic_id != NO_UUID and former != topic_id:
             if former is not None:  # The topic was deleted and created again.
                 self._former_ids.append(former)
                 del self.names[former]
                 self.current = {
                     key: leader for key, leader in self.current.items() if key.topic != name
                 }
-            self._ids[name], self.names[topic_id], self._epochs[name] = topic_id, name, {}
+            self._ids[name] = topic_id
+            self.names[topic_id] = name
+            self._epochs[name] = {}
+
         epochs = {} if topic_id == NO_UUID else self._epochs[name]
         for partition in topic.partitions:
             key = TopicPartition(name, partition.partition_index)

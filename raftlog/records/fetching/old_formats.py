@@ -67,12 +67,8 @@ def old_records(
     for inner in map(_parse, _split(content)):
         if inner.attributes & COMPRESSION_MASK:
             raise CorruptMessage("a compressed message wraps another compressed one")
-        yield _record(
-            inner,
-            partition,
-            base_offset + inner.offset,
-            (outer if outer.attributes & LOG_APPEND_TIME else inner).timestamp_ms,
-        )
+        timed = outer if outer.attributes & LOG_APPEND_TIME else inner
+        yield _record(inner, partition, base_offset + inner.offset, timed.timestamp_ms)
 
 
 def _with_lz4_checksum(frame: bytes | memoryview) -> bytes:
@@ -100,7 +96,9 @@ def _with_lz4_checksum(frame: bytes | memoryview) -> bytes:
 def _split(content: memoryview) -> Iterator[memoryview]:
     position = 0
     while position < len(content):
-        yield content[position : (position := position + message_size_at(content, position))]
+        start = position
+        position += message_size_at(content, start)
+        yield content[start:position]
 
 
 def _parse(data: memoryview) -> Message:
@@ -108,16 +106,17 @@ def _parse(data: memoryview) -> Message:
         offset, _, crc, magic, attributes = _HEADER.unpack_from(data)
         if zlib.crc32(data[MAGIC_POSITION:]) != crc:
             raise CorruptMessage("the CRC of a message does not match its content")
-        timestamp_ms, at = (
-            (_TIME.unpack_from(data, _HEADER.size)[0], _HEADER.size + _TIME.size)
-            if magic
-            else (None, _HEADER.size)
-        )
+        at = _HEADER.size
+        timestamp_ms = None
+        if magic:  # Format 0 has no timestamp.
+            (timestamp_ms,) = _TIME.unpack_from(data, at)
+            at += _TIME.size
         parts = []
         for _ in ("key", "value"):
-            size = _SIZE.unpack_from(data, at)[0]
-            at = at + _SIZE.size
-            parts.append(None if size < 0 else data[at : (at := at + size)])
+            (size,) = _SIZE.unpack_from(data, at)
+            at += _SIZE.size
+            parts.append(None if size < 0 else data[at : at + size])
+            at += max(0, size)
         if at == len(data):
             return Message(offset, magic, attributes, timestamp_ms, *parts)
     except struct.error:

@@ -58,7 +58,7 @@ def fetch(
 def _batches_of(
     key: TopicPartition, offset: int, fetched: FetchedPartition | ClientError
 ) -> Batches | ClientError:
-    """The end of a partition counts as an offset that is out of range."""
+    """Wrap a fetched partition. An offset at its end is reported as out of range."""
     if isinstance(fetched, ClientError):
         return fetched
     problem = error_of(Code.OFFSET_OUT_OF_RANGE) if fetched.is_at_end else None
@@ -76,25 +76,27 @@ def read_windows(
 ) -> Iterator[Consumed]:
     """Yield the records between these offsets, in the order of each partition.
 
-    Raises ClientError. Damage raises DamagedBatch, unless `on_skipped` is there to learn of it.
+    Raises ClientError. Damage raises DamagedBatch, or is skipped and passed to `on_skipped`.
     """
     offsets = {key: start for key, (start, _) in windows.items()}
     leaders = brokers.leaders({key.topic for key in windows})
     answered_s = time.monotonic()
     while offsets:
         before = dict(offsets)
-        for key, data in fetch(
+        fetched = fetch(
             brokers,
             before,
             size_bytes=PARTITION_BYTES_MAX,
             retry_s=SILENCE_S_MAX,
             leaders=leaders,
             is_committed=is_committed,
-        ).items():
-            end = windows[key][1]
+        )
+        for key, data in fetched.items():
+            _, end = windows[key]
             try:
                 if isinstance(data, ClientError):
                     _raise_unless_out_of_range(key, offsets[key], data)
+                    # Continue after deleted records, or finish if the partition has no more.
                     start, _ = bounds_of(brokers, [key], is_committed=False)[key]
                     offsets[key] = start if start > offsets[key] else end
                 else:
@@ -140,8 +142,9 @@ def _next_readable(brokers: Brokers, key: TopicPartition, offsets: range, leader
 
 
 def _raise_unless_out_of_range(key: TopicPartition, offset: int, problem: ClientError) -> None:
-    """An offset is out of range if the partition has no more records, or if its oldest ones were
-    just deleted.
+    """Raise the error of a partition, unless it only says that the offset is out of range.
+
+    That happens if the partition has no more records, or if its oldest ones were just deleted.
     """
     if isinstance(problem, Refused) and problem.code == Code.CORRUPT_MESSAGE:
         raise DamagedBatch(f"{key}: the leader can't read offset {offset} (see `raftlog doctor`)")

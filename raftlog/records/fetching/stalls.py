@@ -1,8 +1,8 @@
-"""Finds partitions whose leader sends no records although it has some, as it does at a damaged
-length.
+"""Finds partitions whose leader sends no records although it has some.
 
-A response may also lack them because other partitions have filled it. So a partition that has
-waited for a while is fetched alone.
+That happens when the length of a batch is damaged. But a response may also lack a partition's
+records because other partitions have filled it. To tell the two apart, a partition that has waited
+for a while is fetched alone.
 """
 
 from __future__ import annotations
@@ -14,12 +14,13 @@ from raftlog.ids import TopicPartition
 
 from .broker_threads import Address
 
-# A partition waits this long before it is fetched alone, and a broker between two such fetches.
+# A partition waits this long before it is fetched alone. A broker gets at most one such Fetch in
+# this time.
 STALL_S: Final = 5.0
 
 
 class Stalls:
-    """All times are monotonic seconds."""
+    """The partitions that wait for records. All times are monotonic seconds."""
 
     def __init__(self) -> None:
         # The partition that has waited longest comes first.
@@ -39,9 +40,7 @@ class Stalls:
     def to_fetch_alone(
         self, address: Address, keys: Collection[TopicPartition], now_s: float
     ) -> TopicPartition | None:
-        """Return the only partition for the next request to a broker, or None if that is for all
-        its `keys`.
-        """
+        """Return the partition to fetch alone from a broker, or None to fetch all its `keys`."""
         if address in self._alone_s and now_s - self._alone_s[address] < STALL_S:
             return None
         longest = next((key for key in self._since_s if key in keys), None)

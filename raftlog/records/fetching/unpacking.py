@@ -45,13 +45,16 @@ class DamagedBatch(ClientError):
 
 
 def scrub_advice(key: TopicPartition) -> str:
-    """Return the next step at damage. The broker sends batches unchecked, so it may not know."""
+    """Return advice for a damaged batch.
+
+    A broker sends batches without checking them, so it may not know of the damage.
+    """
     command = shell_command("raftlog", "cluster", "scrub", names=[key.topic])
     return f"Run `{command}`: it checks the files, and repairs them from an intact copy"
 
 
 def unreadable(key: TopicPartition, offset: int, reason: object, broker: str) -> DamagedBatch:
-    """`broker` names the broker that has sent the batch, or is empty."""
+    """Return the error for a damaged batch. `broker` names its sender, or is empty."""
     source = f"; it came from {broker}" if broker else ""
     problem = f"{key}: the batch at offset {offset} can't be read: {reason}{source}"
     return DamagedBatch(f"{problem}. {scrub_advice(key)}")
@@ -71,7 +74,7 @@ class Packed(NamedTuple):
     broker: str = ""
 
     def records(self) -> list[Consumed]:
-        """Raises ClientError."""
+        """Return the wanted records. Raises ClientError."""
         try:
             return list(_records(self))
         except RaftlogError as error:
@@ -81,9 +84,9 @@ class Packed(NamedTuple):
 class Batches:
     """The records in some batches of a partition, from an offset on.
 
-    `aborted` has the first offset and the producer id of each transaction to leave out. `broker` is
-    for errors. `order` limits what is read of `data`, by default to the complete batches before any
-    damaged header.
+    `aborted` has the first offset and the producer id of each transaction to leave out. `broker`
+    names the sender in errors. `order` limits how much of `data` is read. By default, that is the
+    complete batches before the first damaged header.
     """
 
     def __init__(
@@ -106,12 +109,12 @@ class Batches:
         self._aborted = aborted
 
     def checked(self, end: int | None = None) -> Iterator[Consumed]:
-        """As `until`, with the limit of `consume`. Raises ClientError."""
+        """Like `until`, with the size limit of `consume`. Raises ClientError."""
         with self._as_client_errors():
             yield from self.until(end, size_bytes_max=BATCH_BYTES_MAX)
 
     def packed(self, end: int) -> Iterator[Packed | Consumed]:
-        """As `checked`, but yield whole batches.
+        """Like `checked`, but yield whole batches.
 
         Only messages from before Kafka 0.11 come one by one.
         """
@@ -145,82 +148,71 @@ class Batches:
             yield from _records(each) if isinstance(each, Packed) else (each,)
 
     def _opened(self, end: int | None, size_bytes_max: int) -> Iterator[Packed | Consumed]:
+        """Yield the decompressed batches, except control batches and aborted transactions."""
         data = self._data
         position = 0
         size_bytes = self._order.size_bytes
-        waiting = sorted(self._aborted, reverse=True)
-        aborting = set()
+        # The aborted transactions that begin later, with the next one at the end.
+        later_aborts = sorted(self._aborted, reverse=True)
+        aborting: set[int] = set()  # The producers that are within an aborted transaction.
         while position < size_bytes:
-            if data[position + MAGIC_POSITION] < MAGIC:
-                message = memoryview(data)[
-                    position : (position := position + message_size_at(data, position))
-                ]
-                self.end_offset, self.leader_epoch = (
-                    int.from_bytes(message[:8]) + 1,
-                    NO_LEADER_EPOCH,
-                )
-                if self.end_offset > self.offset and (end is None or self.offset < end):
-                    wanted = range(self.offset, self.end_offset if end is None else end)
-                    yield from (
-                        each
-                        for each in old_records(message, self.key, size_bytes_max=size_bytes_max)
-                        if each.offset in wanted
-                    )
-                self.offset = max(self.offset, self.end_offset)
+            start = position
+            if data[start + MAGIC_POSITION] < MAGIC:
+                position += message_size_at(data, start)
+                yield from self._old_records(memoryview(data)[start:position], end, size_bytes_max)
                 continue
             if end is not None and int.from_bytes(data[position : position + 8]) >= end:
                 self.offset = end
                 return
-            header = verify(data, position)
-            (
-                base_offset,
-                _,
-                self.leader_epoch,
-                _,
-                _,
-                attributes,
-                last_delta,
-                _,
-                _,
-                producer_id,
-                _,
-                _,
-                _,
-            ) = header
-            self.end_offset = base_offset + last_delta + 1
-            first = position + HEADER_BYTES
-            position = position + header.size_bytes
-            while waiting and waiting[-1][0] < self.end_offset:
-                aborting.add(waiting.pop()[1])
-            if attributes & CONTROL:
-                aborting.discard(producer_id)
-            elif self.end_offset > self.offset and not (
-                attributes & TRANSACTIONAL and producer_id in aborting
-            ):
-                content = data[first:position]
-                if attributes & COMPRESSION_MASK:
+
+            header = verify(data, start)
+            position += header.size_bytes
+            self.leader_epoch = header.leader_epoch
+            self.end_offset = header.base_offset + header.last_offset_delta + 1
+            while later_aborts:
+                first_offset, producer_id = later_aborts[-1]
+                if first_offset >= self.end_offset:
+                    break
+                later_aborts.pop()
+                aborting.add(producer_id)
+
+            attributes = header.attributes
+            is_aborted = attributes & TRANSACTIONAL and header.producer_id in aborting
+            if attributes & CONTROL:  # The marker ends the producer's transaction.
+                aborting.discard(header.producer_id)
+            elif self.end_offset > self.offset and not is_aborted:
+                content = data[start + HEADER_BYTES : position]
+                if compression := attributes & COMPRESSION_MASK:
                     content = bytes(
-                        decompress_bounded(
-                            content, attributes & COMPRESSION_MASK, size_bytes_max=size_bytes_max
-                        )
+                        decompress_bounded(content, compression, size_bytes_max=size_bytes_max)
                     )
-                yield Packed(
-                    content,
-                    header,
-                    self.key,
-                    self.offset,
-                    self.end_offset if end is None else min(end, self.end_offset),
-                    self.broker,
-                )
+                wanted_end = self.end_offset if end is None else min(end, self.end_offset)
+                yield Packed(content, header, self.key, self.offset, wanted_end, self.broker)
             self.offset = max(self.offset, self.end_offset)
+
+        # Report a damaged header only after the intact batches, and only if the reader needs it.
         if self._order.problem is not None and (end is None or self.offset < end):
             raise CorruptMessage(self._order.problem)
 
+    def _old_records(
+        self, message: memoryview, end: int | None, size_bytes_max: int
+    ) -> Iterator[Consumed]:
+        """Yield the wanted records of a message from before Kafka 0.11."""
+        self.end_offset = int.from_bytes(message[:8]) + 1
+        self.leader_epoch = NO_LEADER_EPOCH
+        if self.end_offset > self.offset and (end is None or self.offset < end):
+            wanted = range(self.offset, self.end_offset if end is None else end)
+            for record in old_records(message, self.key, size_bytes_max=size_bytes_max):
+                if record.offset in wanted:
+                    yield record
+        self.offset = max(self.offset, self.end_offset)
+
 
 def _records(packed: Packed) -> Iterator[Consumed]:
-    """Yield the records between two offsets.
+    """Yield the wanted records of a batch. Raises CorruptMessage.
 
-    Short varints are read in place: `iterate_records` takes twice as long.
+    This is one long function, because it runs for each record. It decodes varints of one or two
+    bytes inline: `iterate_records` takes twice as long.
     """
     content, header, (topic, number), start, end, _ = packed
     base_offset = header.base_offset
@@ -231,6 +223,7 @@ def _records(packed: Packed) -> Iterator[Consumed]:
     at = 0
     try:
         for _ in range(header.record_count):
+            # The length of the record.
             if (byte := content[at]) < 0x80:
                 size = small[byte]
                 at = at + 1
@@ -240,11 +233,15 @@ def _records(packed: Packed) -> Iterator[Consumed]:
             else:
                 size, at = read_varint(content, at)
             record_end = at + size
-            if (byte := content[at + 1]) < 0x80:  # After the attributes, which are unused.
+
+            # The timestamp delta. It follows one byte of attributes, which are unused.
+            if (byte := content[at + 1]) < 0x80:
                 delta_ms = small[byte]
                 at = at + 2
             else:
                 delta_ms, at = read_varint(content, at + 1)
+
+            # The offset delta.
             if (byte := content[at]) < 0x80:
                 offset = base_offset + small[byte]
                 at = at + 1
@@ -254,12 +251,16 @@ def _records(packed: Packed) -> Iterator[Consumed]:
             else:
                 offset, at = read_varint(content, at)
                 offset += base_offset
+
+            # The key.
             if (byte := content[at]) < 0x80:
                 size = small[byte]
                 at = at + 1
             else:
                 size, at = read_varint(content, at)
             key = None if size < 0 else content[at : (at := at + size)]
+
+            # The value.
             if (byte := content[at]) < 0x80:
                 size = small[byte]
                 at = at + 1
@@ -269,9 +270,11 @@ def _records(packed: Packed) -> Iterator[Consumed]:
             else:
                 size, at = read_varint(content, at)
             value = None if size < 0 else content[at : (at := at + size)]
+
             headers, at = headers_at(content, at) if content[at] else ([], at + 1)
             if at != record_end:
                 raise IndexError
+
             if start <= offset < end:
                 time_ms = base_ms + delta_ms if fixed_ms is None else fixed_ms
                 yield new(

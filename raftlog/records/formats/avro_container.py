@@ -1,6 +1,4 @@
-"""Avro's object container file: a header with the schema, and blocks of values that may be
-compressed.
-"""
+"""Reads Avro's object container file: a header with the schema, and then blocks of values."""
 
 from __future__ import annotations
 
@@ -22,7 +20,7 @@ MAGIC_BYTES: Final = 4
 SYNC_BYTES: Final = 16
 CHECKSUM_BYTES: Final = 4
 NUMBER_BYTES_MAX: Final = 10
-# Also when it is unpacked. Writers begin a new block after 64 kB by default.
+# The limit for a block, packed or unpacked. Writers begin a new block after 64 kB by default.
 BLOCK_BYTES_MAX: Final = 256 * 2**20
 BLOCK_VALUES_MAX: Final = 2**28  # Some values take no bytes.
 STREAMS: Final[dict[str, Any]] = {

@@ -1,8 +1,7 @@
-"""Avro as earlier releases have printed it, so that the filters that people wrote for it still
-match.
+"""Decodes Avro as earlier releases printed it, so that existing filters still match.
 
-A value in a union never had the name of its branch, a uuid was in lower case, and a small decimal
-had an exponent.
+In that form, a value in a union never has the name of its branch, a uuid is in lower case, and a
+small decimal has an exponent.
 """
 
 from __future__ import annotations
@@ -53,8 +52,9 @@ def may_differ(root: AvroType, types: Types) -> bool:
 
 
 def starts_with_length(data: bytes) -> bool:
-    """True if bytes begin with the length of the rest, as those that earlier releases wrote for the
-    schema "bytes".
+    """True if the bytes begin with the length of the rest.
+
+    Earlier releases wrote values of the schema "bytes" like this.
     """
     try:
         number, start = varint_at(data, 0)
@@ -80,7 +80,8 @@ def _may_name_branch(avro: AvroType, types: Types) -> bool:
     union = types.unions[avro]
     if not union.is_simple:
         return True
-    # Beside null, only an object that looks like the name of a branch gets one.
+    # In a union of one type and null, a value gets the name of its branch only if it could be
+    # mistaken for an object with such a name.
     for branch in avro.branches:
         one_field = {field.name: None for field in branch.fields}
         if branch.kind == "map" or union.named(one_field) is not None:

@@ -2,8 +2,8 @@
 
 Years outside 1 to 9999 have a sign, as in ISO 8601.
 
-The others stay as they are stored: a uuid, the timestamps in nanoseconds, and a logical type that
-is not valid for its type.
+These stay as they are stored: a uuid, a timestamp in nanoseconds, and a logical type that is not
+valid for its underlying type.
 """
 
 from __future__ import annotations
@@ -24,14 +24,15 @@ from .values import NUMBER, Cell, exact_of, integer_of
 
 RANGES: Final = {"int": range(-(2**31), 2**31), "long": range(-(2**63), 2**63)}
 DECIMAL_DIGITS_MAX: Final = 2400
-# They have fewer digits. The time to convert a number grows with the square of its size.
+# So many bytes hold about DECIMAL_DIGITS_MAX digits. The time to convert a number grows with the
+# square of its size.
 DECIMAL_BYTES_MAX: Final = 1000
 SCALE_MAX: Final = 10**8
 PLAIN_SCALE_MAX: Final = 100  # With more digits after the point, small numbers have an exponent.
 EPOCH: Final = datetime(1970, 1, 1)
 MICROSECOND: Final = timedelta(microseconds=1)
 DAY_US: Final = 86_400_000_000
-CYCLE_YEARS: Final = 400  # Then the calendar repeats itself.
+CYCLE_YEARS: Final = 400  # The Gregorian calendar repeats after this many years.
 CYCLE_US: Final = 146_097 * DAY_US
 USUAL_US: Final = range(
     (datetime.min - EPOCH) // MICROSECOND, (datetime.max - EPOCH) // MICROSECOND + 1
@@ -46,6 +47,8 @@ DURATION: Final = re.compile(
 
 
 class Logical(Protocol):
+    """Converts a logical type between its stored value and its value in JSON."""
+
     def shown(self, stored: Any) -> str | int:
         """Return the value for JSON."""
 
@@ -84,7 +87,7 @@ def logical_of(avro: AvroType) -> Logical | None:
 
 
 def _iso(since_us: int) -> str:
-    """The date and time without a time zone."""
+    """Return the date and time in ISO 8601, without a time zone."""
     if since_us in USUAL_US:
         return (EPOCH + since_us * MICROSECOND).isoformat()
     cycles, rest_us = divmod(since_us, CYCLE_US)
@@ -93,15 +96,16 @@ def _iso(since_us: int) -> str:
 
 
 def _in_usual_year(text: str) -> tuple[str, int]:
-    """Move a date with a signed year to one that Python has.
+    """Move a date with a signed year by whole calendar cycles into the range of `datetime`.
 
-    Return it, and the microseconds to add.
+    Return the moved date, and the microseconds to add to get the original.
     """
     found = SIGNED_YEAR.fullmatch(text)
     if found is None:
         return text, 0
-    cycles, year = divmod(int(found[1]) - 2000, CYCLE_YEARS)
-    return f"{2000 + year}{found[2]}", cycles * CYCLE_US
+    signed_year, rest = found.groups()
+    cycles, year = divmod(int(signed_year) - 2000, CYCLE_YEARS)
+    return f"{2000 + year}{rest}", cycles * CYCLE_US
 
 
 def _text_or_number(value: Any, kind: str, name: str) -> str | int:
@@ -113,7 +117,7 @@ def _text_or_number(value: Any, kind: str, name: str) -> str | int:
 
 
 def _check_digits(text: str, name: str) -> None:
-    """Nothing is rounded."""
+    """Raise Mismatch if the seconds have more digits than the type can keep."""
     count = 3 if name.endswith("millis") else 6
     if len(fraction_of(text)) > count:
         raise Mismatch(
@@ -127,14 +131,17 @@ def _has_zone(value: Any, name: str) -> Mismatch:
 
 
 class Timestamp:
-    """A time without a time zone is in local time, unless the type itself has no time zone."""
+    """Avro's timestamps.
+
+    An input without a time zone is in local time, unless the type itself has no time zone.
+    """
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._is_local = name.startswith("local")
-        self._unit, self._unit_us = (
-            ("milliseconds", 1000) if name.endswith("millis") else ("microseconds", 1)
-        )
+        is_millis = name.endswith("millis")
+        self._unit = "milliseconds" if is_millis else "microseconds"
+        self._unit_us = 1000 if is_millis else 1
 
     def shown(self, stored: int) -> str:
         return _iso(stored * self._unit_us) + ("" if self._is_local else "Z")
@@ -146,41 +153,45 @@ class Timestamp:
             if not DAY_DIGITS.fullmatch(str(given)):
                 check_timestamp(value, given, self._name)
         elif is_exact or isinstance(value, Cell):
-            # Python writes microseconds into JSON, whatever the schema keeps.
+            # Other JSON may be rounded, because Python writes microseconds whatever the schema has.
             _check_digits(given, self._name)
+
         try:
-            found = (
-                moment_or_number(given if text is None else text, self._unit)
-                if text is None or text[:1] != "-"
-                else int(text)
-            )
+            found: datetime | int
+            if text is not None and text.startswith("-"):
+                found = int(text)
+            else:
+                found = moment_or_number(given if text is None else text, self._unit)
             if isinstance(found, datetime):
-                if self._is_local and found.utcoffset():
-                    raise _has_zone(value, self._name)
-                if is_exact and not (self._is_local or found.tzinfo):
-                    raise lacks_zone(value, self._name)
-                moment = (
-                    found.replace(tzinfo=UTC)
-                    if self._is_local
-                    else found
-                    if found.tzinfo
-                    else with_local_zone(found)
-                )
-                found = (
-                    (moment - EPOCH.replace(tzinfo=UTC)) // MICROSECOND + shift_us
-                ) // self._unit_us
+                moment = self._with_zone(found, value, is_exact=is_exact)
+                since_us = (moment - EPOCH.replace(tzinfo=UTC)) // MICROSECOND + shift_us
+                found = since_us // self._unit_us
         except Mismatch:
             raise
         except (ValueError, OverflowError, OSError) as error:
-            # Times before now are for options only.
+            # The usual examples include relative times, which only options accept.
             reason = str(error).replace(EXAMPLES, "2026-01-31T12:00:00Z")
             raise Mismatch(f"{reason} (the type is {self._name})") from None
         if found not in RANGES["long"]:
             raise Mismatch(f"{quoted(value)} is outside the range of {self._name}")
         return found
 
+    def _with_zone(self, moment: datetime, value: Any, *, is_exact: bool) -> datetime:
+        """Return the moment with the time zone that it is stored in. Raises Mismatch."""
+        if self._is_local:
+            if moment.utcoffset():
+                raise _has_zone(value, self._name)
+            return moment.replace(tzinfo=UTC)
+        if moment.tzinfo:
+            return moment
+        if is_exact:
+            raise lacks_zone(value, self._name)
+        return with_local_zone(moment)
+
 
 class Date:
+    """Avro's date, which is stored as days since 1970."""
+
     def shown(self, stored: int) -> str:
         return _iso(stored * DAY_US).partition("T")[0]
 
@@ -203,7 +214,10 @@ class Date:
 
 
 class TimeOfDay:
-    """A value outside the day stays a number: PostgreSQL has 24:00, and MySQL has negative times."""
+    """Avro's time of day.
+
+    A value outside the day stays a number: PostgreSQL has 24:00, and MySQL has negative times.
+    """
 
     def __init__(self, name: str, kind: str) -> None:
         self._name = name
@@ -212,11 +226,9 @@ class TimeOfDay:
 
     def shown(self, stored: int) -> str | int:
         since_us = stored * self._unit_us
-        return (
-            (EPOCH + since_us * MICROSECOND).time().isoformat()
-            if 0 <= since_us < DAY_US
-            else stored
-        )
+        if not 0 <= since_us < DAY_US:
+            return stored
+        return (EPOCH + since_us * MICROSECOND).time().isoformat()
 
     def stored(self, value: Any, *, is_exact: bool = False) -> int:
         text = _text_or_number(value, self._kind, self._name)
@@ -252,7 +264,7 @@ class Duration:
                 return struct.pack(
                     "<III", int(months), int(days), int(seconds + fraction.ljust(3, "0"))
                 )
-            # Its bytes.
+            # The twelve stored bytes are accepted, too.
             if isinstance(value, str) and len(value) == 12 and not value.isprintable():
                 return value.encode("latin-1")
         except (struct.error, UnicodeEncodeError):
@@ -278,6 +290,7 @@ class ExactNumber:
     def stored(self, value: Any) -> bytes:
         sign, digits, exponent = exact_of(value, self._name).as_tuple()
         significant = "".join(map(str, digits)).rstrip("0")
+        # The number of zeros that follow the significant digits in the unscaled integer.
         zeros = len(digits) - len(significant) + int(exponent) + self._scale if significant else 0
         if zeros < 0:
             raise Mismatch(

@@ -1,4 +1,4 @@
-"""Avro's bytes to values of JSON. Bytes are text in ISO 8859-1, as in Avro's own JSON."""
+"""Decodes Avro to JSON values. Bytes become text in ISO 8859-1, as in Avro's own JSON."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from .values import string_of, varint_at
 
 FLOAT: Final = struct.Struct("<f")
 DOUBLE: Final = struct.Struct("<d")
-LOGICAL_COST: Final = 4  # Their text takes as long as several simple values.
+LOGICAL_COST: Final = 4  # Formatting a logical type takes as long as several simple values.
 
 
 class Reader:
@@ -37,6 +37,7 @@ class Reader:
         self._budget = Budget(len(data))
 
     def whole(self, avro: AvroType) -> Any:
+        """Return the value of the type `avro`, which must use all the bytes."""
         try:
             value = self._value(avro, 1)
         except IndexError:
@@ -88,7 +89,7 @@ class Reader:
             self._budget.spend(len(symbol) // CHARS_PER_VALUE)
             return symbol
         if kind == "float":
-            self._budget.spend(2)  # Its shortest digits take time.
+            self._budget.spend(2)  # Finding its shortest digits takes time.
             return shortest_single(FLOAT.unpack(self._take(4))[0])
         if kind == "null":
             return None

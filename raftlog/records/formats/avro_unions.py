@@ -1,10 +1,9 @@
-"""Which branch of a union a value of JSON means, and what else reader and writer need to know of
-each type.
+"""Decides which branch of a union a JSON value means, and caches facts about each Avro type.
 
-A value stands for itself if that is clear. Otherwise it is in an object with the name of its
-branch, as in Avro's own JSON: `{"shop.Closed": {"account": 7}}`. The reader asks `Union.meant` just
-as the writer does, so a value always returns to its branch. The question looks one level deep only,
-so that its cost does not multiply with the depth.
+A value is shown as it is if its branch is clear. Otherwise it is wrapped in an object with the name
+of its branch, as in Avro's own JSON: `{"shop.Closed": {"account": 7}}`. `Union.shown` and
+`Union.meant` use the same test, so a decoded value is always encoded with its original branch. The
+test looks only one level deep, so that its cost does not multiply with the depth.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from raftlog.registry.formats.avro_types import AvroType
 from .avro_logical import RANGES, ExactNumber, TimeOfDay, logical_of
 from .problems import CHARS_PER_VALUE, OBJECT_COST, Budget, Mismatch
 
-# What the reader makes of each kind of type. A fraction from JSON is Raw.
+# The Python types that the reader returns for each kind. A fraction that was parsed is Raw.
 FORMS: Final[dict[str, tuple[type, ...]]] = {
     "null": (type(None),),
     "boolean": (bool,),
@@ -29,7 +28,7 @@ FORMS: Final[dict[str, tuple[type, ...]]] = {
     **dict.fromkeys(("record", "map"), (dict,)),
     "array": (list,),
 }
-# Tried later than others, and logical types like float.
+# The order in which branches are tried. Other kinds have the rank 0, and logical types have 2.
 RANKS: Final = {"double": 1, "map": 1, "float": 2, "boolean": 2, "bytes": 3, "fixed": 3}
 
 T = TypeVar("T")
@@ -67,16 +66,12 @@ class Types:
         if avro.kind == "union":
             return frozenset().union(*(self.forms[branch] for branch in avro.branches))
         logical = self.logical[avro]
-        return frozenset(
-            FORMS[avro.kind]
-            if logical is None
-            else (str, int)
-            if isinstance(logical, TimeOfDay)
-            else (str,)
-        )
+        if logical is None:
+            return frozenset(FORMS[avro.kind])
+        return frozenset((str, int) if isinstance(logical, TimeOfDay) else (str,))
 
     def resembles(self, avro: AvroType, value: Any) -> bool:
-        """True if the reader may have made this value of this type."""
+        """True if the reader could have returned this value for this type."""
         if type(value) not in self.forms[avro]:
             return False
         if (logical := self.logical[avro]) is not None:
@@ -102,18 +97,18 @@ class Types:
         return True
 
     def name_of(self, avro: AvroType) -> str:
-        """The type as errors name it."""
+        """Return the name of a type for error messages."""
         if avro.kind == "union":
             names = [self.name_of(branch) for branch in avro.branches[:8]]
             return " or ".join(names) + (" or …" if len(avro.branches) > len(names) else "")
-        return (
-            str(avro.properties["logicalType"])
-            if self.logical[avro] is not None
-            else avro.name or avro.kind
-        )
+        if self.logical[avro] is not None:
+            return str(avro.properties["logicalType"])
+        return avro.name or avro.kind
 
 
 class Union:
+    """The branches of one union, indexed by name, by Python type and by field names."""
+
     def __init__(self, avro: AvroType, types: Types) -> None:
         self._types = types
         self.branches = avro.branches
@@ -134,12 +129,11 @@ class Union:
             else:
                 for form in types.forms[branch]:
                     self._by_form.setdefault(form, []).append(index)
-        self._short_names = {
-            name.rpartition(".")[2]: index for name, index in self._by_name.items()
-        }
+        self._short_names = {name.split(".")[-1]: index for name, index in self._by_name.items()}
+        # Names without a namespace are accepted only if they are all different.
         if len(self._short_names) < len(self._by_name):
             self._short_names = {}
-        # Like most: one type, or null.
+        # True for the usual union: one type, and perhaps null.
         self.is_simple = len(self.branches) - (self.null is not None) <= 1
 
     def _rank(self, branch: AvroType) -> int:
@@ -153,15 +147,13 @@ class Union:
             return value
         if self._exactly_named(value) is None:
             found = self._resembled(value, budget)
-            is_twin = (
-                len(found) > 1
-                and self.branches[found[0]].kind == self.branches[found[1]].kind == "record"
-            )
-            if found[:1] == [index] and not is_twin:
+            found_kinds = [self.branches[each].kind for each in found]
+            is_ambiguous = found_kinds == ["record", "record"]
+            if found[:1] == [index] and not is_ambiguous:
                 return value
         if isinstance(logical := self._types.logical[self.branches[index]], ExactNumber):
-            # Refuses a decimal with more digits than its type has, which would return to another
-            # branch.
+            # This refuses a decimal with more digits than its type has. It would be encoded with
+            # another branch.
             logical.stored(value)
         budget.spend(OBJECT_COST + len(self.names[index]) // CHARS_PER_VALUE)
         return {self.names[index]: value}
@@ -183,17 +175,17 @@ class Union:
         return None if index is None else (index, inner)
 
     def _exactly_named(self, value: Any) -> tuple[int, Any] | None:
+        """Like `named`, but only for the branch's full name and a value that resembles its type."""
         found = self.named(value)
-        return (
-            found
-            if found
-            and self.names[found[0]] in value
-            and self._types.resembles(self.branches[found[0]], found[1])
-            else None
-        )
+        if found is None:
+            return None
+        index, inner = found
+        if self.names[index] in value and self._types.resembles(self.branches[index], inner):
+            return found
+        return None
 
     def _resembled(self, value: Any, budget: Budget) -> list[int]:
-        """Return the first such branch, and for an object the second one, too.
+        """Return the first branch that the value resembles, and for an object also the second.
 
         Records come before a map.
         """

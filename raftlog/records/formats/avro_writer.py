@@ -1,4 +1,4 @@
-"""Values of JSON, or the cells of a CSV, to Avro's bytes."""
+"""Encodes JSON values, or the cells of a CSV, as Avro."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .values import (
     zigzag,
 )
 
-# They are read and written as numbers.
+# These logical types are read and written as numbers.
 IN_NANOSECONDS: Final = ("timestamp-nanos", "local-timestamp-nanos")
 TIMES: Final = (Timestamp, Date, TimeOfDay)
 ATTEMPT_COST: Final = 8  # The cost of trying a branch that does not fit.
@@ -39,9 +39,11 @@ class Writer:
         self._types = types
         self._budget = Budget(size_bytes)
         self._out = bytearray()
-        # Defaults have what is stored: bytes for a decimal, and any number for a time.
+        # True while a default is written. Defaults are in the stored form: bytes for a decimal, and
+        # any number for a time.
         self._is_default = False
-        # By union and value. It keeps the value alive.
+        # The chosen branch or the error, by the ids of a union and a value. Each entry also holds
+        # the value, so that its id is not reused.
         self._tried: dict[tuple[int, int], tuple[object, tuple[int, Any] | Mismatch]] = {}
 
     def whole(self, avro: AvroType, value: Any) -> bytes:
@@ -65,11 +67,10 @@ class Writer:
                 if isinstance(logical, TIMES)
                 else integer_of(value, RANGES[kind], kind)
             )
-            if (
-                type(value) is Cell
-                and (name := avro.properties.get("logicalType")) in IN_NANOSECONDS
-            ):
-                check_timestamp(value, number, str(name))
+            if type(value) is Cell:
+                logical_name = avro.properties.get("logicalType")
+                if logical_name in IN_NANOSECONDS:
+                    check_timestamp(value, number, str(logical_name))
             self._number(number)
         elif kind == "double" or kind == "float":
             self._out += (DOUBLE if kind == "double" else FLOAT).pack(
@@ -126,7 +127,8 @@ class Writer:
                 if field.name in given:
                     self._value(field.type, given[field.name], depth + 1)
                 elif field.has_default:
-                    self._is_default, start = True, len(self._out)
+                    self._is_default = True
+                    start = len(self._out)
                     self._value(field.type, field.default, depth + 1)
                     self._is_default = was_default
                     self._budget.spend((len(self._out) - start) // 32)
@@ -154,21 +156,23 @@ class Writer:
         self._out.append(0)
 
     def _union(self, union: Union, avro: AvroType, value: Any, depth: int) -> None:
+        """Write the value with the first branch that it fits."""
         if union.null is not None and (
             value is None or (type(value) is Cell and _is_null(value, union))
         ):
             self._number(union.null)
             return
-        # The outcome is kept for objects and lists. Otherwise each level of a tree would try all
+
+        # The outcome is cached for objects and lists. Otherwise each level of a tree would try all
         # levels below it again.
-        key = (
-            (id(union), id(value))
-            if isinstance(value, (dict, list)) and not union.is_simple
-            else None
-        )
-        known = self._tried[key][1] if key in self._tried else None
+        is_cached = isinstance(value, (dict, list)) and not union.is_simple
+        key = (id(union), id(value)) if is_cached else None
+        known = None
+        if key in self._tried:
+            _, known = self._tried[key]
         if isinstance(known, Mismatch):
             raise known
+
         start = len(self._out)
         problems = []
         for index, inner in self._choices(union, value) if known is None else [known]:
@@ -183,9 +187,11 @@ class Writer:
                 if key is not None and problems:
                     self._tried[key] = value, (index, inner)
                 return
+
         if union.null is not None and type(value) is Cell and value.may_be_null:
             self._number(union.null)
             return
+        # Report the error of the branch that matched deepest.
         best = max(problems, key=lambda problem: len(problem.path), default=None)
         if best is None or not (best.path or union.is_simple):
             best = is_not(value, self._types.name_of(avro))
@@ -194,37 +200,44 @@ class Writer:
         raise best
 
     def _choices(self, union: Union, value: Any) -> Iterator[tuple[int, Any]]:
-        """Yield the branches to try, each with its value: first the one that is meant, then those
-        that may take what people write.
+        """Yield the branches to try, each with its value.
+
+        The branch that the reader's form means comes first. The others follow, because they may
+        accept input that people have written.
         """
-        meant = None
+        meant_index = None
+        meant_value = None
         if (
             self._is_exact
             and union.is_simple
             and "map" in union.names
             and union.named(value) is not None
         ):
-            # A table has the map itself, even if its only key is "null".
+            # In the row of a table, such an object is the map itself, even with the key "null".
             yield union.names.index("map"), value
         if not self._is_default:
             given = value
-            if type(value) is Cell:  # It is a string if the union has one.
+            if type(value) is Cell:  # A cell is a string if the union has that type.
                 given = str(value)
                 if value.startswith(("{", "[")) and "string" not in union.names:
                     with suppress(Mismatch):
                         given = value = parsed(given)
             meant = union.meant(given, self._budget)
             if meant is not None:
-                meant = (meant[0], value) if meant[1] is given else meant  # A cell stays one.
-                yield meant
+                meant_index, meant_value = meant
+                if meant_value is given:
+                    meant_value = value  # Keep the Cell, which has its own rules.
+                yield meant_index, meant_value
             named = union.named(value)
-            if named is not None and (meant is None or named[1] is not meant[1]):
-                yield named
+            if named is not None:
+                _, named_value = named
+                if meant is None or named_value is not meant_value:
+                    yield named
+
         order = range(len(union.branches)) if self._is_default else union.order
         for index in order:
-            if index != union.null and not (
-                meant is not None and meant[0] == index and meant[1] is value
-            ):
+            was_yielded = index == meant_index and meant_value is value
+            if index != union.null and not was_yielded:
                 yield index, value
 
     def _number(self, number: int) -> None:
@@ -239,7 +252,11 @@ class Writer:
 
 
 def _is_null(cell: Cell, union: Union) -> bool:
-    """Bytes would take any word, but databases write them in hex."""
+    """True if a cell means null in this union.
+
+    A word such as NULL would fit the type bytes. It counts as null, because databases write bytes
+    in hex.
+    """
     return cell.is_null or (
         "bytes" in union.names and "string" not in union.names and cell.may_be_null
     )

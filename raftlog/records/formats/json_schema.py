@@ -1,7 +1,7 @@
-"""JSON with a schema.
+"""JSON with a JSON Schema.
 
-It is checked when it is written, and keeps its digits. A schema for plain strings converts the text
-itself.
+A value is validated when it is written, and its numbers keep their digits. With a schema for plain
+strings, the text itself is converted, without quotes.
 """
 
 from __future__ import annotations
@@ -18,13 +18,15 @@ from raftlog.text import exact_json
 from .problems import Mismatch, is_not
 from .values import TRUTH, Cell, decimal_of, json_of, parsed, string_of, utf_8_of
 
-LEFT_OUT: Final = object()
+LEFT_OUT: Final = object()  # The meaning of a cell whose field is omitted.
 WHOLE_DIGITS_MAX: Final = 40
 
 
 class JsonSchema:
+    """One JSON Schema, as a `Format` of the codec."""
+
     def __init__(self, schema: str, references: Mapping[str, str]) -> None:
-        """Raises ValueError."""
+        """Raises ValueError if the schema is not valid."""
         self._schema = Schema(schema, references, is_new=False)
         self.root = root = self._schema.root.schema
         self.is_text = isinstance(root, dict) and root.get("type") == "string"
@@ -38,7 +40,7 @@ class JsonSchema:
     def from_json(self, text: bytes, *, is_exact: bool = False) -> bytes:
         if self.is_text:
             text = json_of(string_of(text))
-        parsed(text)
+        parsed(text)  # This raises NotJson, which the codec tells apart from other mismatches.
         try:
             written = exact_json.dumps(exact_json.loads_strictly(text))
         except ValueError as error:
@@ -56,7 +58,7 @@ class JsonSchema:
         return self._schema.places_of_problems(_to_check(text))
 
     def from_cells(self, cells: Mapping[str, Cell]) -> bytes:
-        """Each cell gets the first of its meanings that the schema has no objection to."""
+        """Return a row as JSON. Each cell gets the first of its meanings that the schema allows."""
         meanings = {name: _meanings(cell) for name, cell in cells.items()}
         row = {name: next(each) for name, each in meanings.items()}
         reasons: dict[str, Mismatch] = {}
@@ -75,6 +77,8 @@ class JsonSchema:
                     if row[name] is LEFT_OUT and repr(name) in problems.get(None, "")
                 )
                 raise next(left_out, Mismatch(next(iter(problems.values()))))
+
+            # Try the next meaning of each cell that the schema refuses.
             for name in columns:
                 if (
                     name not in reasons
@@ -89,7 +93,7 @@ class JsonSchema:
 
 
 def _meanings(cell: Cell) -> Iterator[Any]:
-    """What a cell may be in JSON, the most likely first."""
+    """Yield the JSON values that a cell may mean, the most likely first."""
     if cell.is_null:
         yield None
     yield str(cell)
@@ -115,7 +119,7 @@ def _to_check(text: bytes) -> Any:
 
 
 def _number_to_check(digits: str) -> Any:
-    """What is not an integer must not be rounded to one."""
+    """Parse a number for validation, without rounding a fraction to an integer."""
     found = float(digits)
     with suppress(ArithmeticError):
         return Decimal(digits) if found.is_integer() and found != Decimal(digits) else found

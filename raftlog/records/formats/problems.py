@@ -7,11 +7,12 @@ from typing import Any, Final
 
 from msgspec import Raw
 
-# Records, messages, lists and maps in each other. Each level takes three of Python's 1,000 frames.
+# The limit for nested records, messages, lists and maps. Each level takes three of Python's 1,000
+# stack frames.
 DEPTH_MAX: Final = 200
 VALUES_MAX: Final = 1_000_000  # In one key or value.
-# Some values take no bytes. A record may have so many, and VALUES_PER_BYTE more for each of its
-# bytes.
+# Some values take no bytes. A record may have this many values, and VALUES_PER_BYTE more for each
+# of its bytes.
 VALUES_FREE: Final = 20_000
 VALUES_PER_BYTE: Final = 32
 OBJECT_COST: Final = 3  # An object takes the memory of several simple values.
@@ -32,7 +33,7 @@ class Mismatch(ValueError):
         self.path = path
 
     def inside(self, part: str | int) -> Mismatch:
-        """Return the same problem, as the record or list around the value sees it."""
+        """Return the same problem, with the enclosing field or index at the start of its path."""
         return Mismatch(self.reason, part, *self.path)
 
     def __str__(self) -> str:
@@ -65,7 +66,7 @@ def ends_early() -> Mismatch:
 
 
 class Budget:
-    """Counts the values of one record."""
+    """Limits the work for one record, which is counted in simple values."""
 
     __slots__ = ("_size_bytes", "_total", "left")
 
@@ -74,7 +75,7 @@ class Budget:
         self.left = self._total = min(VALUES_MAX, VALUES_FREE + VALUES_PER_BYTE * size_bytes)
 
     def spend(self, count: int) -> None:
-        """Raises BeyondLimit."""
+        """Use up a part of the budget. Raises BeyondLimit if none is left."""
         self.left -= count
         if self.left < 0:
             raise BeyondLimit(
@@ -84,7 +85,7 @@ class Budget:
 
 
 def quoted(value: Any) -> str:
-    """A value of JSON, short enough for an error."""
+    """Return a JSON value as text that is short enough for an error message."""
     if isinstance(value, (dict, list)):
         return "an object" if isinstance(value, dict) else "a list"
     if isinstance(value, str):
@@ -95,5 +96,5 @@ def quoted(value: Any) -> str:
 
 
 def is_not(value: Any, kind: str) -> Mismatch:
-    """The usual problem: `'tea' is not of type double`."""
+    """Return the usual error, such as `'tea' is not of type double`."""
     return Mismatch(f"{quoted(value)} is not of type {kind}")

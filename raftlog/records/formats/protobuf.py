@@ -1,8 +1,10 @@
-"""Protobuf from and to JSON, in Protobuf's own mapping, with the names of the schema and with the
-fields that have their defaults.
+"""Converts Protobuf from and to JSON.
 
-A schema has several messages, and a record begins with the place of its own. JSON means the first
-message that has its fields, unless `@type` names another one.
+The JSON follows Protobuf's own mapping. It uses the field names of the schema, and includes fields
+that have their default value.
+
+A schema has several messages. A record begins with the place of its message, which Confluent calls
+the message indexes. JSON means the first message that has its fields, unless `@type` names another.
 
 A compiled schema has a message for the entries of each map, and confluent-kafka counts these. Java
 counts only the messages that the text has. So a message after a map has two places, and one place
@@ -35,45 +37,43 @@ HAS_UNKNOWN: Final = f'"{UNKNOWN}": '.encode()
 
 
 class Protobuf:
+    """One Protobuf schema, as a `Format` of the codec."""
+
     def __init__(self, schema: str, references: Mapping[str, str]) -> None:
-        """Raises ValueError."""
+        """Raises ValueError if the schema is not valid."""
         found = ProtobufSchema(schema, references, is_new=False)
         file = _with_messages(found.files)
         self.types = Types(found.pool())
+        # The message at each place, as confluent-kafka counts them.
         self._compiled = dict(_messages(file.message_type, (), file.package, None))
         text = schema if file is found.files[-1] else references.get(file.name, "")
-        declared = set(DECLARED.findall(text)) or None  # None if it is compiled.
-        self._names = dict(
-            sorted(
-                _messages(file.message_type, (), file.package, declared),
-                key=lambda each: len(each[0]),
-            )
-        )
+        declared = set(DECLARED.findall(text)) or None  # None if the schema came compiled.
+        # The same as Java counts them, with outer messages before nested ones.
+        names = dict(_messages(file.message_type, (), file.package, declared))
+        self._names = {place: names[place] for place in sorted(names, key=len)}
         self._places = {name: place for place, name in self._names.items()}
         self._compiled_places = {name: place for place, name in self._compiled.items()}
 
     def to_json(self, data: bytes) -> bytes:
         place, start = _place_at_start(data)
-        return self._read(place, memoryview(data)[start:])[1]
+        _, text = self._read(place, memoryview(data)[start:])
+        return text
 
     def has_message(self, name: str) -> bool:
         return name in self._places
 
     def message_of(self, fields: Mapping[str, Any]) -> str | None:
-        """Return the name of the message that JSON with these fields means, or None if no message
-        has them.
-        """
-        message = self._meant(fields) if self._places else None
-        return (
-            message.name
-            if message is not None
-            and all(name in message.by_name or name == UNKNOWN for name in fields)
-            else None
-        )
+        """Return the name of the message that JSON with these fields means, or None."""
+        if not self._places:
+            return None
+        message = self._meant(fields)
+        has_all = all(name in message.by_name or name == UNKNOWN for name in fields)
+        return message.name if has_all else None
 
     def names_in(self, data: bytes) -> list[str]:
         """Return the messages that the place at the start of a record may mean. Raises Mismatch."""
-        return self._names_at(_place_at_start(data)[0])
+        place, _ = _place_at_start(data)
+        return self._names_at(place)
 
     def _names_at(self, place: Place) -> list[str]:
         return list(
@@ -96,10 +96,11 @@ class Protobuf:
                 if name == names[-1] and not readings:
                     raise
         if len(readings) > 1:
-            readings = [each for each in readings if HAS_UNKNOWN not in each[1]]
+            readings = [(name, text) for name, text in readings if HAS_UNKNOWN not in text]
         if len(readings) != 1:
+            for_java, for_confluent = names
             raise Mismatch(
-                f"the place {_dotted(place)} is {names[0]} for Java and {names[1]} for "
+                f"the place {_dotted(place)} is {for_java} for Java and {for_confluent} for "
                 f"confluent-kafka, {UNDECIDED}"
             )
         return readings[0]
@@ -116,13 +117,12 @@ class Protobuf:
         return self._written(dict(cells))
 
     def typed(self, value: Any) -> tuple[Message, Any]:
-        """Return the message that a value of JSON means, and the value without the name of its
-        type.
+        """Return the message that a JSON value means, and the value without its `@type`.
 
         Raises Mismatch.
         """
         if isinstance(value, dict) and TYPE in value:
-            name = str(value[TYPE]).rpartition("/")[2]
+            _, _, name = str(value[TYPE]).rpartition("/")
             if name not in self._places:
                 raise Mismatch(f"the schema has no message {quoted(value[TYPE])}", TYPE)
             message = self._named(name)
@@ -139,14 +139,15 @@ class Protobuf:
     def _place_of(self, name: str, data: bytes) -> Place:
         """Return a place from which these bytes are read as this message.
 
-        confluent-kafka's comes first, unless Java takes it for another.
+        confluent-kafka's place is preferred, unless Java would read it as another message.
         """
         in_text = self._places[name]
         compiled = self._compiled_places[name]
         if self._names.get(compiled, name) == name:
             return compiled
         with suppress(Mismatch):
-            if self._read(in_text, memoryview(data))[0] == name:
+            read_name, _ = self._read(in_text, memoryview(data))
+            if read_name == name:
                 return in_text
         raise Mismatch(
             f"{name} has the place {_dotted(in_text)} for Java and {_dotted(compiled)} for "
@@ -154,8 +155,10 @@ class Protobuf:
         )
 
     def _meant(self, value: Any) -> Message:
-        """The first message, unless it lacks a field of the value, and the value is another message
-        as `to_json` writes it.
+        """Return the message that a JSON value without `@type` means.
+
+        That is the first message of the schema, unless it lacks a field of the value and `to_json`
+        could have written the value for another message.
         """
         if not self._places:
             raise Mismatch("the schema has no message")
@@ -163,10 +166,12 @@ class Protobuf:
         if first.special or not isinstance(value, dict):
             return first
         names = value.keys() - {UNKNOWN}
-        stranger = next(
+        lacking = next(
             (name for name in value if name in names and name not in first.by_name), None
         )
-        for message in () if stranger is None else self._by_field.get(stranger, ()):
+        if lacking is None:
+            return first
+        for message in self._by_field.get(lacking, ()):
             if all(name in message.by_name for name in names) and all(
                 field.name in names for field in message.always_shown
             ):
@@ -207,9 +212,9 @@ def _dotted(place: Place) -> str:
 
 
 def _with_messages(files: Sequence[Any]) -> Any:
-    """Return the last file.
+    """Return the file that has the schema's messages.
 
-    One that only has an `import public` stands for the file that it imports.
+    That is the last file. If it has only an `import public`, it is the imported file.
     """
     by_name = {file.name: file for file in files}
     file = files[-1]
@@ -221,7 +226,10 @@ def _with_messages(files: Sequence[Any]) -> Any:
 def _messages(
     messages: Sequence[Any], outer: Place, scope: str, declared: Container[str] | None
 ) -> Iterator[tuple[Place, str]]:
-    """The entries of a map are counted only if they are `declared`, or if that is None."""
+    """Yield the place and the full name of each message, including nested ones.
+
+    The entry message of a map takes a place only if it is in `declared`, or if that is None.
+    """
     counted = (
         message
         for message in messages

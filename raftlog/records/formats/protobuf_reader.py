@@ -1,6 +1,6 @@
-"""Protobuf's bytes to the values of its JSON mapping.
+"""Decodes Protobuf to the values of its JSON mapping.
 
-What the mapping would lose or refuse is kept, see UNKNOWN.
+Bytes that the mapping would lose or refuse are kept in the field `@unknown`.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ from .protobuf_wire import (
     FREE_FORMS,
     GROUP,
     LENGTH,
+    MAP_KEY,
+    MAP_VALUE,
     NULL_VALUE,
     TEXTS,
     TYPE,
@@ -31,7 +33,7 @@ from .protobuf_wire import (
 from .values import name_of_float, string_of, unzigzag, varint_at
 
 NOTHING: Final = memoryview(b"")
-TEXT_COST: Final = 20  # The library's conversion takes as long as so many simple values.
+TEXT_COST: Final = 20  # Formatting a well-known type takes as long as this many simple values.
 TEXT_BYTES_MAX: Final = 100_000  # The largest FieldMask that is shown as one string.
 
 
@@ -43,14 +45,15 @@ class Reader:
         self._budget = Budget(size_bytes)
 
     def message(self, message: Message, data: memoryview, depth: int = 1) -> Any:
+        """Return the JSON value of one message."""
         if depth > DEPTH_MAX:
             raise too_deep()
         self._budget.spend(message.cost)
-        contents, unknown = self._sorted(message, data)
+        contents, unknown = self._contents_by_number(message, data)
         if message.special == "Any" and not unknown:
-            return self._any(
-                string_of(contents.get(1, [NOTHING])[-1]), contents.get(2, [NOTHING])[-1], depth
-            )
+            url = string_of(contents.get(1, [NOTHING])[-1])
+            return self._any(url, contents.get(2, [NOTHING])[-1], depth)
+
         found: dict[str, Any] = {}
         for number in sorted(contents):
             field = message.by_number[number]
@@ -67,6 +70,17 @@ class Reader:
                     found[field.name] = self._value(field, given[-1], depth)
             except Mismatch as problem:
                 raise problem.inside(field.name) from None
+        self._add_defaults(message, found, depth)
+        if unknown:
+            found[UNKNOWN] = _base64(unknown)
+
+        if message.special in FREE_FORMS:
+            return self._free_form(found, data)
+        self._budget.spend(TEXT_COST if message.special in TEXTS else 0)
+        return _special(message.special, found, data) if message.special else found
+
+    def _add_defaults(self, message: Message, found: dict[str, Any], depth: int) -> None:
+        """Add the fields without presence that the bytes leave out."""
         if message.defaults is None:
             message.defaults = {
                 field.name: self._value(field, _default(field), depth)
@@ -74,31 +88,26 @@ class Reader:
                 if not field.is_repeated
             }
         for field in message.always_shown:
-            if field.name not in found:
-                found[field.name] = (
-                    {}
-                    if field.is_map
-                    else []
-                    if field.is_repeated
-                    else message.defaults[field.name]
-                )
-        if unknown:
-            found[UNKNOWN] = _base64(unknown)
-        if message.special in FREE_FORMS:
-            return self._free_form(found, data)
-        self._budget.spend(TEXT_COST if message.special in TEXTS else 0)
-        return _special(message.special, found, data) if message.special else found
+            if field.name in found:
+                continue
+            if field.is_map:
+                found[field.name] = {}
+            elif field.is_repeated:
+                found[field.name] = []
+            else:
+                found[field.name] = message.defaults[field.name]
 
-    def _sorted(self, message: Message, data: memoryview) -> tuple[dict[int, list[Any]], bytearray]:
-        """Return the contents by the numbers of their fields, and the bytes of fields that the
-        schema does not have.
-        """
+    def _contents_by_number(
+        self, message: Message, data: memoryview
+    ) -> tuple[dict[int, list[Any]], bytearray]:
+        """Return the contents by field number, and the bytes of fields that the schema lacks."""
         contents: dict[int, list[Any]] = {}
         unknown = bytearray()
         chosen: dict[str, int] = {}  # The field that is set in each oneof.
         for number, wire_type, content, whole in entries(data, self._budget):
             field = message.by_number.get(number)
             if field is not None and wire_type == field.wire_type:
+                # Of the fields in a oneof, the last one counts.
                 if field.oneof is not None and chosen.setdefault(field.oneof, number) != number:
                     del contents[chosen[field.oneof]]
                     chosen[field.oneof] = number
@@ -116,11 +125,12 @@ class Reader:
         return contents, unknown
 
     def _unpacked(self, field: Field, data: memoryview) -> list[Any]:
+        """Return the contents of a packed repeated field."""
         if field.kind in FIXED:
             size = FIXED[field.kind].size
             if len(data) % size:
                 raise ends_early()
-            # Its shortest digits take time.
+            # A float costs more, because finding its shortest digits takes time.
             self._budget.spend(len(data) // size * (3 if field.kind == "float" else 1))
             raw = bytes(data)  # Its slices are smaller than those of a memoryview.
             return [raw[place : place + size] for place in range(0, len(raw), size)]
@@ -136,13 +146,13 @@ class Reader:
         return found
 
     def _map(self, entry: Message, given: Sequence[memoryview], depth: int) -> dict[str, Any]:
-        key_field = entry.by_number[1]
-        value_field = entry.by_number[2]
+        key_field = entry.by_number[MAP_KEY]
+        value_field = entry.by_number[MAP_VALUE]
         found = {}
         for data in given:
-            contents, _ = self._sorted(entry, data)
-            key = self._value(key_field, contents.get(1, [_default(key_field)])[-1], depth)
-            values = contents.get(2, [_default(value_field)])
+            contents, _ = self._contents_by_number(entry, data)
+            key = self._value(key_field, contents.get(MAP_KEY, [_default(key_field)])[-1], depth)
+            values = contents.get(MAP_VALUE, [_default(value_field)])
             name = str(key).lower() if isinstance(key, bool) else str(key)
             found[name] = self._value(
                 value_field,
@@ -178,9 +188,7 @@ class Reader:
         return str(number) if kind.endswith("64") else number
 
     def _free_form(self, fields: dict[str, Any], data: memoryview) -> Any:
-        """A Struct, Value or ListValue as the JSON that it holds, or as bytes if JSON has no such
-        value.
-        """
+        """Return a Struct, Value or ListValue as its JSON, or as bytes if JSON can't express it."""
         value = next(iter(fields.values()), None)
         is_odd = isinstance(fields.get("number_value"), str) or fields.get("null_value") is not None
         if len(fields) == 1 and UNKNOWN not in fields and not is_odd and not is_escape(value):
@@ -189,10 +197,10 @@ class Reader:
         return {UNKNOWN: _base64(data)}
 
     def _merged(self, parts: Sequence[memoryview]) -> memoryview:
-        """A message that occurs several times is read as one."""
+        """Join the parts of a message that occurs several times. Protobuf reads them as one."""
         if len(parts) == 1:
             return parts[0]
-        # Each level may copy them again.
+        # Charge for the copy, because each level of nesting may copy the bytes again.
         self._budget.spend(sum(map(len, parts)) // CHARS_PER_VALUE)
         return memoryview(b"".join(parts))
 
@@ -204,14 +212,14 @@ class Reader:
 
 
 def with_type(name: str, message: Message, value: Any) -> dict[str, Any]:
-    """A message with the name of its type, as an Any has it in JSON."""
+    """Return a message with the name of its type, as an Any has it in JSON."""
     return {TYPE: name, **({"value": value} if message.special else value)}
 
 
 def _special(special: str, fields: dict[str, Any], data: memoryview) -> Any:
-    """The form of a well-known type.
+    """Return the special JSON form of a well-known type.
 
-    A value that has none, such as a Timestamp after the year 9999, keeps its fields.
+    A value without such a form, like a Timestamp after the year 9999, keeps its fields.
     """
     if UNKNOWN in fields:
         return fields
@@ -221,12 +229,10 @@ def _special(special: str, fields: dict[str, Any], data: memoryview) -> Any:
     if len(data) > TEXT_BYTES_MAX:
         return fields
     library = text_type(special)
-    known, again = (
-        library(
-            **{name: int(value) if name == "seconds" else value for name, value in fields.items()}
-        ),
-        library(),
-    )
+    arguments = {name: int(value) if name == "seconds" else value for name, value in fields.items()}
+    known = library(**arguments)
+    # Use the string only if it parses back to the same value.
+    again = library()
     try:
         text = known.ToJsonString()
         again.FromJsonString(text)

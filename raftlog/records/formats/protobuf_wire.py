@@ -23,6 +23,8 @@ from .problems import (
 from .values import varint_at
 
 VARINT, FIXED_64, LENGTH, GROUP, GROUP_END, FIXED_32 = range(6)  # The wire types.
+MAP_KEY: Final = 1  # The field numbers in the entry of a map.
+MAP_VALUE: Final = 2
 ENTRY_COST: Final = 3  # A field with a tag takes as long as several simple values.
 TYPE: Final = "@type"  # In JSON: the name of a message, where its fields do not tell it.
 UNKNOWN: Final = "@unknown"  # In JSON: bytes that the schema does not explain, in base64.
@@ -53,11 +55,13 @@ TEXTS: Final = ("Timestamp", "Duration", "FieldMask")  # Well-known types that a
 FREE_FORMS: Final = ("Struct", "Value", "ListValue")  # Those that are any JSON.
 WRAPPER: Final = "wrapper"
 MODULES: Final = {"Timestamp": "timestamp", "Duration": "duration", "FieldMask": "field_mask"}
-# An Any may hold their types.
+# The well-known files. An Any may hold their types, even if the schema does not import them.
 COMMON_FILES: Final = ("any", "duration", "empty", "field_mask", "struct", "timestamp", "wrappers")
 
 
 class Field:
+    """A field of a message type."""
+
     def __init__(self, descriptor: Any) -> None:
         self.name: str = f"[{descriptor.full_name}]" if descriptor.is_extension else descriptor.name
         self.json_name: str = self.name if descriptor.is_extension else descriptor.json_name
@@ -76,7 +80,7 @@ class Field:
         self.oneof: str | None = descriptor.containing_oneof and descriptor.containing_oneof.name
         inner = self.message or self.enum
         self.type_name: str = self.kind if inner is None else inner.full_name
-        # With its default.
+        # The length of the field's name and of its default in JSON.
         self.shown_chars = len(self.name) + (
             len(self.enum.values[0].name) if self.enum is not None else 0
         )
@@ -84,11 +88,11 @@ class Field:
 
 
 def _has_label(descriptor: Any, label: str) -> bool:
-    """Version 6 of the library has replaced `label`."""
+    """True if a field is `repeated` or `required`. Version 6 of protobuf has replaced `label`."""
     found = getattr(descriptor, f"is_{label}", None)
-    return bool(
-        descriptor.label == getattr(F, f"LABEL_{label.upper()}") if found is None else found
-    )
+    if found is None:
+        return bool(descriptor.label == getattr(F, f"LABEL_{label.upper()}"))
+    return bool(found)
 
 
 class Message:
@@ -117,13 +121,10 @@ class Message:
         # The defaults of the single fields in `always_shown`. None until the reader needs them.
         self.defaults: dict[str, Any] | None = None
         self.special = ""
+        short = self.name.removeprefix(GOOGLE)
         if descriptor.file.name == "google/protobuf/wrappers.proto":
             self.special = WRAPPER
-        elif self.name.startswith(GOOGLE) and (short := self.name.removeprefix(GOOGLE)) in (
-            *TEXTS,
-            *FREE_FORMS,
-            "Any",
-        ):
+        elif self.name.startswith(GOOGLE) and short in (*TEXTS, *FREE_FORMS, "Any"):
             original = _well_known(self.name)
             # A schema may use the name for something else.
             self.special = short if _shape(original) == _shape(descriptor) else ""
@@ -145,14 +146,14 @@ def _shape(descriptor: Any) -> list[tuple[object, ...]]:
 
 
 def _well_known(name: str) -> Any:
-    """Raises KeyError."""
+    """Return the descriptor of a well-known type. Raises KeyError."""
     for file in COMMON_FILES:
         import_module(f"{GOOGLE}{file}_pb2")
     return descriptor_pool.Default().FindMessageTypeByName(name)
 
 
 def text_type(special: str) -> Any:
-    """The library's class for one of TEXTS, which converts it from and to its string."""
+    """Return the library's class for one of TEXTS, which converts it from and to its string."""
     return getattr(import_module(f"{GOOGLE}{MODULES[special]}_pb2"), special)
 
 
@@ -171,7 +172,7 @@ class Types:
 
     def named(self, url: str) -> Message | None:
         """Return the type with a full name, or with the URL of an Any."""
-        name = url.rpartition("/")[2]
+        _, _, name = url.rpartition("/")
         if name.isascii() and name.isprintable():
             with suppress(KeyError):
                 return self.of(self._pool.FindMessageTypeByName(name))
@@ -187,8 +188,10 @@ def entries(data: memoryview, budget: Budget) -> Iterator[tuple[int, int, Any, m
     """
     place = 0
     end = len(data)
-    groups: list[int] = []  # The numbers of those that are open.
-    start = inner = 0
+    # The numbers of the open groups. A group is yielded as one field when it ends.
+    groups: list[int] = []
+    start = 0  # Where the current field begins.
+    inner = 0  # Where the content of the outermost open group begins.
     try:
         while place < end:
             budget.spend(ENTRY_COST)
@@ -211,13 +214,13 @@ def entries(data: memoryview, budget: Budget) -> Iterator[tuple[int, int, Any, m
             elif wire_type == GROUP_END:
                 if not groups or groups.pop() != number:
                     raise Mismatch("the bytes are not Protobuf: a group ends that has not begun")
-                wire_type, content = GROUP, data[inner:before]
+                wire_type = GROUP
+                content = data[inner:before]
             else:
-                size, place = (
-                    varint_at(data, place)
-                    if wire_type == LENGTH
-                    else (8 if wire_type == FIXED_64 else 4, place)
-                )
+                if wire_type == LENGTH:
+                    size, place = varint_at(data, place)
+                else:
+                    size = 8 if wire_type == FIXED_64 else 4
                 content = data[place : place + size]
                 place += size
             if place <= end and not groups:

@@ -1,4 +1,4 @@
-"""Values of Protobuf's JSON mapping, or the cells of a CSV, to Protobuf's bytes."""
+"""Encodes values of Protobuf's JSON mapping, or the cells of a CSV, as Protobuf."""
 
 from __future__ import annotations
 
@@ -19,6 +19,8 @@ from .protobuf_wire import (
     GROUP,
     GROUP_END,
     LENGTH,
+    MAP_KEY,
+    MAP_VALUE,
     TEXTS,
     TYPE,
     UNKNOWN,
@@ -49,6 +51,7 @@ RANGES: Final = {
     **{f"{kind}{bits}": range(2**bits) for kind in ("uint", "fixed") for bits in (32, 64)},
 }
 BYTES: Final = ("bytes", "google.protobuf.BytesValue")
+WRAPPED_VALUE: Final = 1  # The number of the only field of a wrapper type.
 BELOW_NANOSECONDS: Final = re.compile(r"[.,][0-9]{9}0*[1-9]")
 KINDS_OF_VALUE: Final = {
     type(None): "null_value",
@@ -60,7 +63,7 @@ KINDS_OF_VALUE: Final = {
 
 
 class Writer:
-    """Its methods raise Mismatch and BeyondLimit."""
+    """Writes one record. Its methods raise Mismatch and BeyondLimit."""
 
     def __init__(self, types: Types, *, is_exact: bool = False) -> None:
         self._is_exact = is_exact
@@ -87,6 +90,7 @@ class Writer:
             try:
                 written = self._field(field, each, depth)
             except Mismatch as problem:
+                # A word such as NA that does not fit the type means that the field is not set.
                 if type(each) is Cell and each.may_be_null and not field.is_required:
                     continue
                 raise problem.inside(name) from None
@@ -99,6 +103,7 @@ class Writer:
                     name,
                 )
             parts[field.number] = written
+
         unknown = _bytes_of(given.get(UNKNOWN, ""))
         for field in message.required:
             if field.number not in parts:
@@ -106,7 +111,7 @@ class Writer:
         return b"".join(parts[number] for number in sorted(parts)) + unknown
 
     def _field(self, field: Field, value: Any, depth: int) -> bytes:
-        """All entries of a field, with their tags."""
+        """Return all entries of a field, with their tags."""
         if not field.is_repeated:
             content = self._content(field, value, depth)
             is_default = not field.has_presence and (
@@ -117,8 +122,8 @@ class Writer:
         place: Any = None
         if field.is_map:
             entry = self._types.of(field.message)
-            keys = entry.by_number[1]
-            values = entry.by_number[2]
+            keys = entry.by_number[MAP_KEY]
+            values = entry.by_number[MAP_VALUE]
             pairs = structure_of(value, dict, "map").items()
         else:
             pairs = enumerate(structure_of(value, list, f"repeated {field.type_name}"))
@@ -156,7 +161,7 @@ class Writer:
         return varint(zigzag(number) if kind.startswith("sint") else number % 2**64)
 
     def _fields_of_special(self, message: Message, value: Any, depth: int) -> Mapping[str, Any]:
-        """The fields of a well-known type that is given in its own form."""
+        """Return the fields of a well-known type that is given in its special JSON form."""
         special = message.special
         if special in FREE_FORMS:
             if type(value) is Cell:
@@ -165,15 +170,15 @@ class Writer:
                 return dict(value)
             if special == "Value":
                 return {KINDS_OF_VALUE.get(type(value), "number_value"): value}
-            return (
-                {"fields": structure_of(value, dict, message.name)}
-                if special == "Struct"
-                else {"values": structure_of(value, list, message.name)}
-            )
+            if special == "Struct":
+                return {"fields": structure_of(value, dict, message.name)}
+            return {"values": structure_of(value, list, message.name)}
         if special == WRAPPER and not isinstance(value, dict):
-            # Its error names no field, and a cell with NA is not taken for 0.
-            self._content(message.by_number[1], value, depth)
-            return {"value": str(value) if message.by_number[1].kind == "string" else value}
+            wrapped = message.by_number[WRAPPED_VALUE]
+            # Check the value here. Its error then names no inner field, and a cell with NA is not
+            # taken for 0.
+            self._content(wrapped, value, depth)
+            return {"value": str(value) if wrapped.kind == "string" else value}
         if special in TEXTS and isinstance(value, str):
             return _fields_of_text(message, value, is_exact=self._is_exact)
         fields: dict[str, Any] = structure_of(value, dict, message.name)
@@ -192,7 +197,7 @@ class Writer:
 
 
 def without_type(message: Message, fields: Mapping[str, Any]) -> Any:
-    """The message in an object that names its type."""
+    """Return the message within an object that has `@type`."""
     if not message.special:
         return {name: each for name, each in fields.items() if name != TYPE}
     if fields.keys() != {TYPE, "value"}:
@@ -202,7 +207,7 @@ def without_type(message: Message, fields: Mapping[str, Any]) -> Any:
 
 def _is_missing(field: Field, value: Any) -> bool:
     if type(value) is Cell:
-        # NULL is base64, too.
+        # The word NULL is valid base64, so a field of bytes would accept it.
         is_null = value.is_null or (
             value.may_be_null and field.type_name in BYTES and not field.is_required
         )
@@ -239,22 +244,18 @@ def _fields_of_text(message: Message, text: str, *, is_exact: bool) -> dict[str,
             ) from None
         if is_exact and moment.tzinfo is None:
             raise lacks_zone(text, message.name) from None
-    return (
-        {"paths": list(known.paths)}
-        if message.special == "FieldMask"
-        else {"seconds": known.seconds, "nanos": known.nanos}
-    )
+    if message.special == "FieldMask":
+        return {"paths": list(known.paths)}
+    return {"seconds": known.seconds, "nanos": known.nanos}
 
 
 def _enum_number(field: Field, value: Any) -> int:
     if value is None and field.takes_null:
         return 0
-    if (
-        isinstance(value, str)
-        and value.isidentifier()
-        and (named := field.enum.values_by_name.get(str(value))) is not None
-    ):
-        return int(named.number)
+    if isinstance(value, str) and value.isidentifier():
+        named = field.enum.values_by_name.get(str(value))
+        if named is not None:
+            return int(named.number)
     try:
         return integer_of(value, RANGES["int32"], field.type_name)
     except Mismatch:

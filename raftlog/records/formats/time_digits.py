@@ -1,5 +1,6 @@
-"""Refuses digits in a text that may be a date or a time of day, so that they are not stored as a
-number of days or milliseconds.
+"""Refuses digits that may be a date or a time of day.
+
+They would otherwise be stored as a number of days or milliseconds.
 
 Spreadsheets and pandas drop leading zeros and add `.0`: 08:30:00 arrives as `83000`, and 01.02.26
 as `10226.0`.
@@ -17,9 +18,10 @@ from .values import Cell
 SPREADSHEET_DAYS: Final = range(25_569, 73_051)
 YEARS: Final = range(1900, 2100)
 DAYS_END: Final = 100_000  # In the year 2243.
-# From 2024 to 2030. A few could be dates, but files with such dates mostly have others, too.
+# The days from 2024 to 2030. A few of these numbers look like dates, but are accepted: a file with
+# such dates usually has others, too, which are refused.
 USUAL_DAYS: Final = range(20_000, 22_000)
-# From 2001 to 2099. Some of these look like dates by chance.
+# The milliseconds from 2001 to 2099. They are accepted even if they look like dates.
 USUAL_MS: Final = range(10**12, 4_102_444_800_000)
 USUAL_SECONDS: Final = range(10**8, 10**11)  # From 1973 to 5138.
 CLOCK_MAX: Final = 240_000  # 24:00:00.
@@ -39,7 +41,11 @@ def _date(year: str) -> str:
 
 SHORT_DATE: Final = re.compile(_date("[0-9]{2}"))
 LONG_DATE: Final = re.compile(
-    f"{_YEAR}{_MONTH}|{_MONTH}{_YEAR}|{_YEAR}[0-3][0-9]{{2}}|{_date(_YEAR)}(?:{_HOUR}|{_CLOCK})?|{_date('[12][0-9]')}{_CLOCK}"
+    f"{_YEAR}{_MONTH}"
+    f"|{_MONTH}{_YEAR}"
+    f"|{_YEAR}[0-3][0-9]{{2}}"
+    f"|{_date(_YEAR)}(?:{_HOUR}|{_CLOCK})?"
+    f"|{_date('[12][0-9]')}{_CLOCK}"
 )
 CLOCK_WITH_FRACTION: Final = re.compile(f"{_HOUR}{_SIXTY}{_SIXTY}(?:[0-9]{{3}}){{1,2}}")
 
@@ -89,8 +95,9 @@ def is_usual_count(count: int, *, per_second: int) -> bool:
 
 
 def check_time_of_day(value: Any, number: int, name: str) -> None:
-    """Raise Mismatch if `value`, which is this number, may be hours, minutes and seconds, or may
-    have a coarser unit than its type.
+    """Raise Mismatch if `value`, which is this number, may be a time such as 083000.
+
+    Also raise it if the number may have a coarser unit than its type.
     """
     if isinstance(value, str) and number > 0:
         per_ms = 1 if name.endswith("millis") else 1000

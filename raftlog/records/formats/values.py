@@ -19,7 +19,7 @@ from raftlog.text import exact_json
 from .problems import Mismatch, NotJson, is_not, quoted, too_deep
 
 NULL_CELLS: Final = ("", "\\N")  # PostgreSQL and MySQL write the second.
-# Null only where the type has no such value.
+# These words mean null only if they are not a valid value of the type.
 NULL_WORDS: Final = frozenset({"null", "na", "n/a", "#n/a", "nan", "nat", "none", "<na>"})
 TRUTH: Final = {
     **dict.fromkeys(("true", "t", "yes", "y", "1", "1.0"), True),
@@ -61,16 +61,15 @@ class Cell(str):
 
 
 def parsed(text: bytes | str) -> Any:
-    """Return the value of JSON, as `exact_json` has it. Raises BeyondLimit, too."""
+    """Parse JSON with `exact_json`. Raises NotJson and BeyondLimit."""
     try:
         return exact_json.loads(text)
     except json.JSONDecodeError as error:
         raise NotJson(f"it is not JSON: {error.msg} at column {error.colno}") from None
     except ValueError as error:
-        raise NotJson(
-            "it is not JSON: "
-            f"{'it is not UTF-8' if isinstance(error, UnicodeError) else 'a number has too many digits'}"
-        ) from None
+        is_encoding = isinstance(error, UnicodeError)
+        reason = "it is not UTF-8" if is_encoding else "a number has too many digits"
+        raise NotJson(f"it is not JSON: {reason}") from None
     except RecursionError:
         raise too_deep() from None
 
@@ -112,12 +111,13 @@ def exact_of(value: Any, kind: str) -> Decimal:
 
 
 def integer_of(value: Any, allowed: range, kind: str) -> int:
-    """Return a whole number. `12.0` is one, because spreadsheets and pandas write them so."""
+    """Return an integer. `12.0` is accepted, because spreadsheets and pandas write integers so."""
     found = value
     if type(value) is not int:
         exact = exact_of(value, kind)
         if exact != exact.to_integral_value():
             raise Mismatch(f"{quoted(value)} is not of type {kind}: it has a fraction")
+        # A huge number is not converted, but replaced by one that is just out of range.
         found = int(exact) if not exact or exact.adjusted() < INTEGER_DIGITS_MAX else allowed.stop
     if found not in allowed:
         raise Mismatch(
@@ -136,10 +136,11 @@ def float_of(value: Any, kind: str, *, may_round: bool = False, is_exact: bool =
     """
     if type(value) is float and not math.isfinite(value):
         return value
-    if isinstance(value, (str, Raw)) and NOT_FINITE.fullmatch(
-        text := exact_json.text_of(value).strip()
-    ):
-        return float(text)
+    if isinstance(value, (str, Raw)):
+        text = exact_json.text_of(value).strip()
+        if NOT_FINITE.fullmatch(text):
+            return float(text)
+
     exact = decimal_of(value, kind)
     try:
         found = exact_json.nearest(str(exact), is_single=kind == "float")
@@ -148,8 +149,11 @@ def float_of(value: Any, kind: str, *, may_round: bool = False, is_exact: bool =
         if kind == "float" and exact == Decimal(repr(exact_json.shortest_single(found))):
             return found
     except exact_json.LostDigits:
-        if may_round and abs(found := float(exact)) < (SINGLE_END if kind == "float" else math.inf):
-            return found
+        if may_round:
+            found = float(exact)
+            limit = SINGLE_END if kind == "float" else math.inf
+            if abs(found) < limit:
+                return found
     raise Mismatch(f"the type {kind} can't keep the digits of {quoted(value)}")
 
 
@@ -179,17 +183,17 @@ def string_of(data: bytes | memoryview) -> str:
 
 
 def json_of(value: Any) -> bytes:
-    """Write what a reader has decoded."""
+    """Return a decoded value as JSON."""
     return json.dumps(value, ensure_ascii=False, check_circular=False).encode()
 
 
 def name_of_float(value: float) -> float | str:
-    """A number, or the name of what JSON has no number for."""
+    """Return the number, or its name if it is NaN or infinite. JSON has no such numbers."""
     return value if math.isfinite(value) else json.dumps(value)
 
 
 def varint(number: int) -> bytes:
-    """A number that is not negative, with seven bits in each byte."""
+    """Encode a number that is not negative, with seven bits in each byte."""
     found = bytearray()
     while number > 0x7F:
         found.append(number & 0x7F | 0x80)
@@ -199,7 +203,7 @@ def varint(number: int) -> bytes:
 
 
 def varint_at(data: bytes | memoryview, place: int) -> tuple[int, int]:
-    """Return such a number and the place after it. Raises IndexError at the end of the data."""
+    """Return a varint and the place after it. Raises IndexError at the end of the data."""
     number = data[place]
     if number < 0x80:
         return number, place + 1

@@ -1,1 +1,9 @@
-"""Part of `records`."""
+"""Reads the records of topics, alone or in a consumer group. Start in reader.py.
+
+reader.py        yields the records, and reacts to deleted or truncated logs
+ranges.py        finds the offsets between which to read
+windows.py       steps through a partition in growing windows of offsets
+filters.py       selects records by key, by regular expression or by JSON fields
+membership.py    joins a consumer group and commits, with librdkafka
+open_readers.py  closes the iterators that are still open when the program exits
+"""

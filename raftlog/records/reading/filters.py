@@ -1,6 +1,4 @@
-"""Which records `raftlog consume` and `Admin.consume` select: those with a key, with a text in the
-value, or with fields of a JSON value.
-"""
+"""The filters of `consume`: by key, by a regular expression, or by the fields of a JSON value."""
 
 from __future__ import annotations
 
@@ -15,7 +13,7 @@ from raftlog.text import exact_json
 from raftlog.text.decoding import encode_argument
 from raftlog.text.spelling import Spelling, as_option
 
-# The first operator counts.
+# A path, blanks, an operator and a value. The first operator in the text splits it.
 CONDITION: Final = re.compile(r"(.+?)((?<!\s)\s++|)(!=|>=|<=|=|>|<)(.*)", re.DOTALL)
 NOTES_MAX: Final = 20
 # The results of comparing field and value that satisfy each operator.
@@ -33,10 +31,10 @@ def compile_filter(
 ) -> Callable[[Consumed], bool]:
     """Return a function that is true for the records that meet all conditions.
 
-    Raises InvalidArgument; the function raises ClientError.
-
-    `note` is told of the first records that are left out because their fields can't be read. With
+    `note` gets the first records that are left out because their fields can't be read. With
     `may_signal`, a signal handler ends a regular expression that takes too long.
+
+    This call raises InvalidArgument, and the returned function raises ClientError.
     """
     conditions: list[Callable[[Consumed], bool]] = []
     if key is not None:
@@ -51,7 +49,7 @@ def compile_filter(
 
 
 def _in_any_form(is_met: Callable[[Consumed], bool]) -> Callable[[Consumed], bool]:
-    """A record also matches as earlier releases have printed it."""
+    """Return a condition that also matches the JSON that earlier releases printed for a record."""
     return lambda record: (
         is_met(record) or (isinstance(record, Respelled) and is_met(record.earlier()))
     )
@@ -88,9 +86,9 @@ class FieldCondition(NamedTuple):
     value: str
 
     def is_met_in(self, documents: Sequence[Any]) -> bool:
-        """The documents are the forms of one value.
+        """True if the condition holds for a value, given as its current and its earlier JSON.
 
-        Its field is unequal only if it is so in each form that has it.
+        One matching document is enough. For `!=`, the field must differ in each that has it.
         """
         fields = (field_of(document, self.path) for document in documents)
         results = [self._is_met(field) for field in fields if field is not MISSING]
@@ -104,7 +102,7 @@ class FieldCondition(NamedTuple):
 
 
 def _parse_condition(text: str, what: str) -> FieldCondition:
-    """Raises InvalidArgument."""
+    """Parse a condition such as `amount>400`. Raises InvalidArgument."""
     found = CONDITION.fullmatch(text)
     if found is None:
         raise InvalidArgument(
@@ -132,7 +130,7 @@ def _having(
                     "its JSON is nested too deeply to look at its fields"
                 )
         except ValueError:
-            pass
+            pass  # A value that is not JSON meets no condition.
         return False
 
     return has_fields

@@ -22,10 +22,10 @@ COMMITTED_WAIT_S_MAX: Final = 32.0
 
 
 class Membership:
-    """Call `poll` regularly, and `close` at the end.
+    """A member of one group. Call `poll` regularly, and `close` at the end.
 
-    `on_change` gets None when the member has lost its partitions. For new ones it gets the
-    committed offsets, negative if there is none, and their leader epochs.
+    `on_change` gets None when the member has lost its partitions. After a new assignment, it gets
+    the committed offset and leader epoch of each partition. An offset is negative if there is none.
     """
 
     def __init__(
@@ -44,7 +44,8 @@ class Membership:
         self._consumer = session.consumer(**settings)
         self._group = group
         self._on_change = on_change
-        self._new: list[Partition] | None = None  # An assignment whose offsets are not known yet.
+        # A new assignment whose committed offsets are not known yet.
+        self._new: list[Partition] | None = None
         self._wait_s = COMMITTED_WAIT_S_MIN
         self._rewound: set[TopicPartition] = set()
 
@@ -61,7 +62,7 @@ class Membership:
             self._on_change(None)
 
         def assigned(consumer: Consumer, partitions: list[Partition]) -> None:
-            # Nothing is there to fetch.
+            # Start at the end and pause, so that librdkafka fetches no records.
             consumer.assign(
                 [Partition(each.topic, each.partition, OFFSET_END) for each in partitions]
             )
@@ -81,31 +82,26 @@ class Membership:
             self._check(error, message.topic())
         if self._new is None:
             return
+
         try:
             found = self._consumer.committed(self._new, self._wait_s) if self._new else []
         except KafkaException as problem:
             self._check(problem.args[0], None)
-            self._wait_s = (
-                min(2 * self._wait_s, COMMITTED_WAIT_S_MAX)
-                if is_timeout(problem.args[0])
-                else self._wait_s
-            )
+            if is_timeout(problem.args[0]):
+                self._wait_s = min(2 * self._wait_s, COMMITTED_WAIT_S_MAX)
             return
         for each in found:
             if each.error is not None:
                 self._check(each.error, each.topic)
                 return
+
         self._new = None
         self._wait_s = COMMITTED_WAIT_S_MIN
-        epochs = (
-            NO_LEADER_EPOCH if each.leader_epoch is None else each.leader_epoch for each in found
-        )
-        self._on_change(
-            {
-                TopicPartition(each.topic, each.partition): (each.offset, epoch)
-                for each, epoch in zip(found, epochs, strict=True)
-            }
-        )
+        committed = {}
+        for each in found:
+            epoch = NO_LEADER_EPOCH if each.leader_epoch is None else each.leader_epoch
+            committed[TopicPartition(each.topic, each.partition)] = each.offset, epoch
+        self._on_change(committed)
 
     def store(self, key: TopicPartition, offset: int, leader_epoch: int) -> None:
         """Note the offset at which the group continues.
@@ -128,8 +124,9 @@ class Membership:
         self._rewound.add(key)
 
     def restart(self, key: TopicPartition) -> None:
-        """Replace the offset in a deleted topic, which would make the group skip records of the new
-        one.
+        """Commit offset 0 for a partition whose topic was deleted and created again.
+
+        The offset from the deleted topic would make the group skip records of the new one.
         """
         self.rewind(key)
         self.store(key, 0, NO_LEADER_EPOCH)
@@ -138,29 +135,18 @@ class Membership:
         """Raise errors that do not go away by themselves."""
         from confluent_kafka import KafkaError as Error
 
-        moving = (
+        passing_codes = (
             Error._WAIT_COORD,
             Error.COORDINATOR_LOAD_IN_PROGRESS,
             Error.COORDINATOR_NOT_AVAILABLE,
             Error.NOT_COORDINATOR,
+            Error.UNSTABLE_OFFSET_COMMIT,
         )
-        if not (
-            error.retriable()
-            or is_timeout(error)
-            or error.code() in (*moving, Error.UNSTABLE_OFFSET_COMMIT)
-        ):
-            is_denied = error.code() in (
-                Error.GROUP_AUTHORIZATION_FAILED,
-                Error.TOPIC_AUTHORIZATION_FAILED,
-            )
-            subject = (
-                topic
-                if topic and error.code() != Error.GROUP_AUTHORIZATION_FAILED
-                else f"group {self._group}"
-            )
-            raise error_of_kind(
-                error,
-                f"{subject}: {error.str().rstrip('.')}: {ALLOW}"
-                if is_denied
-                else f"{subject}: {error.str()}",
-            )
+        if error.retriable() or is_timeout(error) or error.code() in passing_codes:
+            return
+
+        is_about_topic = topic and error.code() != Error.GROUP_AUTHORIZATION_FAILED
+        subject = topic if is_about_topic else f"group {self._group}"
+        if error.code() in (Error.GROUP_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED):
+            raise error_of_kind(error, f"{subject}: {error.str().rstrip('.')}: {ALLOW}")
+        raise error_of_kind(error, f"{subject}: {error.str()}")

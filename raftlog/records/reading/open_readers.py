@@ -1,6 +1,7 @@
-"""Closes the iterators that a program leaves open, while their threads still run.
+"""Closes the iterators of `Admin.consume` that are still open when the program exits.
 
-Later they could not acknowledge or leave their group.
+This happens in an `atexit` handler, while their threads still run. Later, they could neither
+acknowledge records nor leave their group.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from weakref import WeakKeyDictionary
 from raftlog.client.errors import ClientError
 from raftlog.records.record import ConsumedRecord
 
-# Each with its process id.
+# The open iterators, each with the id of the process that created it. A forked child must not
+# close those of its parent.
 _open: Final[WeakKeyDictionary[Generator[ConsumedRecord, None, None], int]] = WeakKeyDictionary()
 
 

@@ -39,11 +39,10 @@ def find_range(
     from now on are not in the range. With `is_committed`, a partition ends before its first open
     transaction.
     """
-    starts = (
-        {}
-        if start is None or last
-        else require(choose_offsets(brokers, partitions, start, committed={}))
-    )
+    starts: Mapping[TopicPartition, int] = {}
+    if start is not None and not last:
+        starts = require(choose_offsets(brokers, partitions, start, committed={}))
+
     has_ends = ends_now or until_ms is not None
     bounds = bounds_of(brokers, partitions, is_committed=is_committed) if last or has_ends else {}
     if until_ms is not None:

@@ -1,4 +1,14 @@
-"""Reads the records of topics, for `Admin.consume` and `raftlog consume`."""
+"""Reads the records of topics, for `Admin.consume` and `raftlog consume`.
+
+In a consumer group, delivery is at least once. The order of the steps ensures that:
+
+1. The reader yields a record, and the caller asks for the next one.
+2. `Events.flush` lets the caller write out what it has buffered.
+3. Only then is the offset after the record stored for the next commit.
+
+If records are deleted or truncated before they are read, the reader reports that through `Events`
+before it continues at another offset.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +35,7 @@ from .ranges import Bounds, Range
 from .windows import STEP_GROWTH, Unread
 
 if TYPE_CHECKING:
-    from raftlog.records.fetching.fetcher import Fetched, Gap
+    from raftlog.records.fetching.fetcher import Fetched, Gap, Lost, Recreated, Unreadable
     from raftlog.records.fetching.unpacking import Batches
 
 # Equal to a TopicPartition, and faster to create for each record.
@@ -36,7 +46,7 @@ POLL_S: Final = 0.2
 # Unless it follows, a reader gives up after this time without an answer. Long enough for a
 # failover.
 SILENCE_S_MAX: Final = 30.0
-# Or after this time, if a topic is missing. A broker that starts may not know it for a moment.
+# For a missing topic, it gives up after this time. A broker that starts may not know the topic yet.
 MISSING_S_MAX: Final = 3.0
 # A rebalance waits for members that have crashed, up to their max.poll.interval.ms of 300 s.
 JOIN_S_MAX: Final = 330.0
@@ -56,7 +66,7 @@ class Selection:
     is_wanted: Callable[[Consumed], bool] = lambda record: True
     count: int | None = None
     follow: bool = False
-    # A group's offsets are stored, and its member polls again, after so many records.
+    # After this many records, a member of a group stores its offset and polls again.
     batch_max: int = MESSAGES_PER_POLL_MAX
 
 
@@ -75,7 +85,7 @@ class Events:
         """The reader is about to wait for records. This is called several times a second."""
 
     def flush(self) -> None:
-        """The records that were yielded will now count as read for the group, unless this raises."""
+        """Write out the yielded records. Unless this raises, the group counts them as read."""
 
     def outage(self) -> None:
         """No broker can be reached. The reader keeps trying."""
@@ -88,24 +98,24 @@ class Events:
         raise ClientError(problem)
 
     def cut_off(self, problem: str) -> None:
-        """The log has lost records that were read, and others may have their offsets.
+        """The log was truncated below the reader's position, so new records may reuse offsets.
 
-        If this returns, the reader goes back to the first.
+        If this returns, the reader goes back to the offset of the truncation.
         """
         self.gap(problem)
 
     def too_slow(self, problem: str) -> None:
-        """A share group delivers records again that were handled, because that took too long.
+        """Handling records took so long that their locks expired, so they are delivered again.
 
         If this returns, the reader continues.
         """
         raise ClientError(problem)
 
     def warn(self, problem: str) -> None:
-        """A group's offset is moved, records may be lost or replaced or can't be read yet, or a
-        share group may repeat some.
+        """Report a problem after which the reader continues.
 
-        The reader continues.
+        For example, a group's offset was reset, records may be lost or can't be read yet, or a
+        share group may deliver records again.
         """
         warnings.warn(problem, RuntimeWarning, stacklevel=2)
 
@@ -128,7 +138,8 @@ class Reader:
         # It imports the whole protocol, which --help does not need.
         from raftlog.records.fetching.fetcher import Fetcher
 
-        self.read = self.selected = 0  # Numbers of records.
+        self.read = 0  # The number of records that were read.
+        self.selected = 0  # How many of them were yielded.
         self._decode = decode
         self._session = session
         self._topics = topics
@@ -138,19 +149,19 @@ class Reader:
         self._fetcher = Fetcher(
             session, topics, is_committed=isolation == READ_COMMITTED, on_outage=events.outage
         )
-        self._member = (
-            None
-            if group is None
-            else Membership(session, group, isolation=isolation, on_change=self._rebalanced)
-        )
-        # What is being read, and the rest of its records.
+        self._member: Membership | None = None
+        if group is not None:
+            self._member = Membership(
+                session, group, isolation=isolation, on_change=self._rebalanced
+            )
+        # The batches that are being read, and the rest of their records.
         self._current: tuple[Batches, Iterator[Consumed]] | None = None
         self._assigned: set[Place] | None = None
         self._ended: set[Place] = set()  # Partitions that have been read to their end.
         # The problem of each partition whose leader can't read the next records.
         self._unreadable: dict[Place, str] = {}
         self._with_gaps: set[Place] = set()  # Partitions that lack offsets between their batches.
-        self._is_compacted: dict[str, bool] = {}  # For their topics.
+        self._is_compacted: dict[str, bool] = {}  # For the topics of those partitions.
         # Topics that were created again meanwhile. All their records are new.
         self._recreated: set[str] = set()
         # The offset at which to stop in each partition.
@@ -175,10 +186,10 @@ class Reader:
 
     def seek(self, wanted: Range) -> None:
         """Read this range. Raises ClientError."""
-        self.assign(
-            self._starts_of_newest(wanted.bounds, wanted.last) if wanted.last else wanted.starts,
-            wanted.ends,
-        )
+        if wanted.last:
+            self.assign(self._starts_of_newest(wanted.bounds, wanted.last), wanted.ends)
+        else:
+            self.assign(wanted.starts, wanted.ends)
 
     def assign(
         self,
@@ -200,13 +211,15 @@ class Reader:
         self._member.join(self._topics)
 
     def _rebalanced(self, committed: Mapping[TopicPartition, tuple[int, int]] | None) -> None:
-        resets = {
-            key: (EARLIEST if key.topic in self._recreated else self._reset, NO_LEADER_EPOCH)
-            for key in committed or ()
-        }
-        self._fetch(
-            resets | {key: found for key, found in (committed or {}).items() if found[0] >= 0}
-        )
+        """Fetch the new assignment from its committed offsets. None means that it was revoked."""
+        starts = {}
+        for key, (offset, epoch) in (committed or {}).items():
+            if offset >= 0:
+                starts[key] = offset, epoch
+            else:
+                reset = EARLIEST if key.topic in self._recreated else self._reset
+                starts[key] = reset, NO_LEADER_EPOCH
+        self._fetch(starts)
         if committed is None:
             self._assigned = None
 
@@ -214,7 +227,9 @@ class Reader:
         self, starts: Mapping[TopicPartition, tuple[int, int]], topic_id: TopicId = NO_UUID
     ) -> None:
         self._fetcher.assign(starts, self._ends, topic_id)
-        self._assigned, self._ended, self._current = set(starts), set(), None
+        self._assigned = set(starts)
+        self._ended = set()
+        self._current = None
         self._unreadable.clear()
 
     def _starts_of_newest(self, bounds: Bounds, count: int) -> dict[TopicPartition, int]:
@@ -222,28 +237,29 @@ class Reader:
         offsets: dict[Place, list[int]] = defaultdict(list)
 
         def take(record: Consumed) -> bool:
-            push_newest(offsets[record[:2]], record.offset, count)
+            push_newest(offsets[record.topic, record.partition], record.offset, count)
             return True
 
         self._read_back(bounds, count, take)
         self.read = 0
+        # Each list is a heap, so its first offset is the lowest.
         return {
             key: offsets[key][0] if len(offsets[key]) == count else start
             for key, (start, _) in bounds.items()
         }
 
     def newest(self, selection: Selection, tail: Tail) -> Generator[Consumed]:
-        """Yield the newest selected records in the order of their times, and then new ones if the
-        selection follows.
+        """Yield the newest selected records, sorted by time.
 
-        Raises ClientError.
+        With `selection.follow`, continue with new records. Raises ClientError.
         """
         newest: list[tuple[int, str, int, int, Consumed]] = []
 
         def take(record: Consumed) -> bool:
             if not selection.is_wanted(record):
                 return False
-            push_newest(newest, (record.timestamp_ms or 0, *record[:3], record), tail.count)
+            order = (record.timestamp_ms or 0, record.topic, record.partition, record.offset)
+            push_newest(newest, (*order, record), tail.count)
             return True
 
         self._read_back(tail.bounds, tail.count, take)
@@ -256,8 +272,10 @@ class Reader:
             yield from self.records(selection)
 
     def _read_back(self, bounds: Bounds, count: int, take: Callable[[Consumed], bool]) -> None:
-        """Read each partition until `take` was true for `count` of its newest records, or it has no
-        more.
+        """Read each partition backwards, in growing windows.
+
+        A partition is finished when `take` has returned True for `count` of its records, or when
+        its start is reached.
         """
         taken: Counter[Place] = Counter()
         selected = self.selected
@@ -265,17 +283,22 @@ class Reader:
             key: Unread(start, end, is_newest_first=True) for key, (start, end) in bounds.items()
         }
         size = count
-        while windows := {
-            key: rest.next_window(size)
-            for key, rest in unread.items()
-            if taken[key] < count and rest.start < rest.end
-        }:
+        while True:
+            windows = {
+                key: rest.next_window(size)
+                for key, rest in unread.items()
+                if taken[key] < count and rest.start < rest.end
+            }
+            if not windows:
+                break
             self.assign(
                 {key: start for key, (start, _) in windows.items()},
                 {key: end for key, (_, end) in windows.items()},
             )
-            taken.update(record[:2] for record in self.records(Selection(is_wanted=take)))
+            records = self.records(Selection(is_wanted=take))
+            taken.update((record.topic, record.partition) for record in records)
             size *= STEP_GROWTH
+        # The caller has not seen these records, so they do not count as selected.
         self.selected = selected
 
     def records(self, selection: Selection) -> Generator[Consumed]:
@@ -291,16 +314,16 @@ class Reader:
             self._events.polling()
             if self._member is not None:
                 self._member.poll(0 if self._assigned else POLL_S)
-            has_advanced = self._current is not None or (
-                bool(self._assigned) and self._note(self._fetcher.next(POLL_S))
-            )
+
+            has_advanced = self._current is not None
+            if not has_advanced and self._assigned:
+                has_advanced = self._handle(self._fetcher.next(POLL_S))
             if self._current is not None:
-                left = (
-                    MESSAGES_PER_POLL_MAX
-                    if selection.count is None
-                    else selection.count - self.selected
-                )
+                left = MESSAGES_PER_POLL_MAX
+                if selection.count is not None:
+                    left = selection.count - self.selected
                 yield from self._take(*self._current, min(selection.batch_max, left), selection)
+
             if has_advanced or selection.follow or self.has_partitions != had_partitions:
                 answered_s = time.monotonic()
                 had_partitions = self.has_partitions
@@ -311,7 +334,7 @@ class Reader:
     def batches(self) -> Iterator[Batches]:
         """Yield what is fetched up to the assigned ends, without unpacking it.
 
-        The caller reads each to its end before it asks for the next.
+        The caller must read each item to its end before it asks for the next one.
 
         Raises ClientError, Unreachable.
         """
@@ -322,13 +345,14 @@ class Reader:
             self._events.polling()
             fetched = self._fetcher.next(POLL_S)
             if isinstance(fetched, Recreated):
-                self._events.gap(
-                    problem := f"{fetched.key}: the topic was deleted and created again"
-                )
-                raise ClientError(problem)  # The assigned ends are those of the old topic.
-            if self._note(fetched):
+                problem = f"{fetched.key}: the topic was deleted and created again"
+                self._events.gap(problem)
+                # Reading can't continue, because the assigned ends are those of the old topic.
+                raise ClientError(problem)
+            if self._handle(fetched):
                 if self._current is not None:
-                    yield (batches := self._current[0])
+                    batches, _ = self._current
+                    yield batches
                     self._finish(batches)
                 answered_s = time.monotonic()
             self._check_silence(time.monotonic() - answered_s, SILENCE_S_MAX)
@@ -341,20 +365,24 @@ class Reader:
                 f"{min(missing)}: the topic was deleted before it was read to its end",
             )
         if silence_s > silence_s_max:
-            with Brokers(self._session) as brokers:
-                reason = next(
-                    filter(None, (why_silent(brokers, topic) for topic in self._topics)), None
-                )
-                reason = reason or min(self._unreadable.values(), default=None)
-                reasons = (why_unread(brokers, topic) for topic in self._topics)
-                reason = reason or next(
-                    filter(None, reasons),
-                    f"no answer from the cluster at {self._session.bootstrap_servers}",
-                )
+            reason = self._why_no_records()
             raise Unreachable(f"{reason}; no record arrived for {silence_s_max:.0f} s")
 
-    def _note(self, fetched: Fetched | None) -> bool:
-        """Return True if what was fetched has brought the reader forward."""
+    def _why_no_records(self) -> str:
+        """Ask the cluster why no records arrive, and return the first reason that is found."""
+        with Brokers(self._session) as brokers:
+            for topic in self._topics:
+                if reason := why_silent(brokers, topic):
+                    return reason
+            if reason := min(self._unreadable.values(), default=None):
+                return reason
+            for topic in self._topics:
+                if reason := why_unread(brokers, topic):
+                    return reason
+        return f"no answer from the cluster at {self._session.bootstrap_servers}"
+
+    def _handle(self, fetched: Fetched | None) -> bool:
+        """Handle a result of the fetcher, and return True if the reader has made progress."""
         from raftlog.records.fetching.fetcher import (
             End,
             Gap,
@@ -368,13 +396,9 @@ class Reader:
             return False
         key = fetched.key
         if isinstance(fetched, Unreadable):
-            if key not in self._unreadable:
-                self._events.warn(f"{fetched.problem}; still trying")
-            self._unreadable[key] = fetched.problem
-            # Also if the reader follows, or gets records of other partitions.
-            if fetched.duration_s > SILENCE_S_MAX:
-                raise Unreachable(f"{fetched.problem}; no record arrived for {SILENCE_S_MAX:.0f} s")
+            self._note_unreadable(fetched)
             return False
+
         self._unreadable.pop(key, None)
         if isinstance(fetched, End):
             # A new leader may report an earlier end for a moment.
@@ -386,48 +410,75 @@ class Reader:
             self._note_gap(fetched)
             return True
         if isinstance(fetched, SuspectedTruncation):
-            self._events.warn(_doubt(key, offset=fetched.offset, end=fetched.end))
+            self._events.warn(_truncation_warning(key, offset=fetched.offset, end=fetched.end))
             return True
+
         self._ended.discard(key)
-        if not isinstance(fetched, Lost | Recreated):
+        if isinstance(fetched, Recreated):
+            self._restart_in_new_topic(fetched)
+        elif not isinstance(fetched, Lost):
             self._current = fetched, self._records_in(fetched)
-        elif isinstance(fetched, Recreated):
-            self._recreated.add(key.topic)
-            if self._member is not None:
-                self._member.restart(key)
-            elif fetched.offset > 0:
-                self._events.gap(f"{key}: the topic was deleted and created again")
-            self._fetcher.seek(key, EARLIEST)
         elif self._member is not None:
-            # A wrong epoch must not skip more than the reset.
-            ends = (fetched.end, fetched.doubted_end if self._reset == LATEST else None)
-            offset = next((end for end in ends if end is not None), self._reset)
-            where = {EARLIEST: "the start", LATEST: "the end"}.get(offset, f"offset {offset}")
-            more = (
-                ". Earlier records may have been replaced, too"
-                if offset >= 0 and fetched.doubted_end == EARLIEST
-                else ""
-            )
-            self._events.warn(
-                f"{key}: the group's offset is not in the partition; continuing at {where}{more}"
-            )
-            self._member.rewind(key)
-            self._fetcher.seek(key, offset)
-        elif fetched.end is not None and fetched.doubted_end != EARLIEST:
-            self._events.cut_off(f"{key}: {CUT_OFF} at offset {fetched.end}")
-            self._fetcher.seek(key, fetched.end)
-        elif fetched.end is not None:
-            self._events.gap(f"{key}: {CUT_OFF} at offset {fetched.end} or earlier")
-            self._fetcher.seek(key, EARLIEST)
+            self._reset_group_offset(self._member, fetched)
         else:
-            self._events.gap(f"{key}: the next record was deleted before it could be read")
-            self._fetcher.seek(key, EARLIEST)
+            self._continue_after_loss(fetched)
         return True
 
-    def _note_gap(self, gap: Gap) -> None:
-        """Warn once for each partition, unless compaction explains it.
+    def _note_unreadable(self, unreadable: Unreadable) -> None:
+        """Warn once, and raise Unreachable if the partition has been unreadable for too long."""
+        if unreadable.key not in self._unreadable:
+            self._events.warn(f"{unreadable.problem}; still trying")
+        self._unreadable[unreadable.key] = unreadable.problem
+        # This limit also applies if the reader follows, or gets records from other partitions.
+        if unreadable.duration_s > SILENCE_S_MAX:
+            raise Unreachable(f"{unreadable.problem}; no record arrived for {SILENCE_S_MAX:.0f} s")
 
-        It is no error, because the topic may have been compacted earlier.
+    def _restart_in_new_topic(self, recreated: Recreated) -> None:
+        key = recreated.key
+        self._recreated.add(key.topic)
+        if self._member is not None:
+            self._member.restart(key)
+        elif recreated.offset > 0:
+            self._events.gap(f"{key}: the topic was deleted and created again")
+        self._fetcher.seek(key, EARLIEST)
+
+    def _reset_group_offset(self, member: Membership, lost: Lost) -> None:
+        """Warn that the group's offset is not in the partition, and continue at a valid one."""
+        if lost.end is not None:
+            offset = lost.end
+        elif lost.suspected_end is not None and self._reset == LATEST:
+            # The committed epoch may be wrong, so it is used only if a reset would skip more.
+            offset = lost.suspected_end
+        else:
+            offset = self._reset
+
+        where = {EARLIEST: "the start", LATEST: "the end"}.get(offset, f"offset {offset}")
+        more = ""
+        if offset >= 0 and lost.suspected_end == EARLIEST:
+            more = ". Earlier records may have been replaced, too"
+        self._events.warn(
+            f"{lost.key}: the group's offset is not in the partition; continuing at {where}{more}"
+        )
+        member.rewind(lost.key)
+        self._fetcher.seek(lost.key, offset)
+
+    def _continue_after_loss(self, lost: Lost) -> None:
+        """Report a loss to a reader without a group, and continue unless `Events` raises."""
+        key = lost.key
+        if lost.end is None:
+            self._events.gap(f"{key}: the next record was deleted before it could be read")
+            self._fetcher.seek(key, EARLIEST)
+        elif lost.suspected_end == EARLIEST:
+            self._events.gap(f"{key}: {CUT_OFF} at offset {lost.end} or earlier")
+            self._fetcher.seek(key, EARLIEST)
+        else:
+            self._events.cut_off(f"{key}: {CUT_OFF} at offset {lost.end}")
+            self._fetcher.seek(key, lost.end)
+
+    def _note_gap(self, gap: Gap) -> None:
+        """Warn of missing offsets once for each partition, unless compaction explains them.
+
+        A gap is not an error, because the topic may have been compacted in the past.
         """
         key = gap.key
         if key in self._with_gaps or (key in self._ends and gap.offsets.start >= self._ends[key]):
@@ -474,14 +525,15 @@ class Reader:
                 offset = record.offset
                 epoch = batches.leader_epoch
         finally:
-            # Commit only what was written: the reader of a pipe may have ended, or the disk may be
-            # full.
+            # Flush first, so that only records that the caller has written out are committed. That
+            # can fail if the reader of a pipe has ended, or if the disk is full.
             self._events.flush()
             if self._member is not None and offset is not None and epoch is not None:
                 self._member.store(batches.key, offset + 1, epoch)
 
 
-def _doubt(key: TopicPartition, *, offset: int, end: int) -> str:
+def _truncation_warning(key: TopicPartition, *, offset: int, end: int) -> str:
+    """Return the warning for a `SuspectedTruncation`."""
     if end == EARLIEST:
         return (
             f"{key}: the leader does not know the leader epoch of the last record or commit; "

@@ -1,8 +1,8 @@
-"""Steps through the records of a partition, from the newest back or from the oldest on.
+"""Steps through the offsets of a partition in windows, backwards or forwards.
 
-Compacted records, aborted transactions and records that were filtered out leave gaps. So it is not
-known how many offsets must be read for some records. They are read in windows: the records of one
-come in order, and the next window is longer.
+Compaction, aborted transactions and filters leave gaps, so a reader does not know how many offsets
+it must read to get a number of records. It reads one window of offsets in order. If that has too
+few records, it reads the next window, which is longer.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ STEP_GROWTH: Final = 4  # Each window is this many times as long as the last one
 
 
 class Unread:
-    """The offsets of one partition that no window had yet."""
+    """The offsets of one partition that have not been in a window yet."""
 
     def __init__(self, start: int, end: int, *, is_newest_first: bool) -> None:
         self.start = start
@@ -23,9 +23,11 @@ class Unread:
     def next_window(self, size: int) -> tuple[int, int]:
         """Return the start and the end of the next `size` offsets, which will be read now."""
         if self.is_newest_first:
-            window = max(self.start, self.end - size), self.end
-            self.end = window[0]
+            start = max(self.start, self.end - size)
+            end = self.end
+            self.end = start
         else:
-            window = self.start, min(self.end, self.start + size)
-            self.start = window[1]
-        return window
+            start = self.start
+            end = min(self.end, self.start + size)
+            self.start = end
+        return start, end

@@ -17,7 +17,7 @@ from raftlog.records.formats.values import Cell, json_of, string_of
 
 
 class IdInSubject(NamedTuple):
-    """Each context of a registry counts its own ids. The subject tells the context."""
+    """A schema id with its subject. Ids are unique only in a context, which the subject tells."""
 
     number: int
     subject: str
@@ -30,6 +30,7 @@ SchemaId: TypeAlias = int | UUID | IdInSubject
 Part: TypeAlias = Literal["key", "value"]
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
 
+# The module in `formats` and its class, for each type of schema. They are imported when needed.
 FORMATS: Final = {
     "AVRO": ("avro", "Avro"),
     "JSON": ("json_schema", "JsonSchema"),
@@ -37,7 +38,7 @@ FORMATS: Final = {
 }
 ID_SIZES: Final = {b"\0": 5, b"\1": 17}  # By the first byte: a number or a UUID follows.
 SCHEMAS_KEPT_MAX: Final = 1000
-# For these schemas together. A parsed schema takes up to 30 times its text.
+# The limit for the texts of all cached schemas. A parsed schema takes up to 30 times its text.
 TEXT_KEPT_MAX: Final = 4_000_000
 
 
@@ -52,9 +53,10 @@ class Format(Protocol):
 
 
 class Schema(NamedTuple):
-    """`references` are the texts of the schemas that it needs, by the names that it gives them.
+    """The type and the text of a schema.
 
-    Each comes after those that it needs.
+    `references` has the texts of the schemas that it needs, by the names that it gives them. Each
+    comes after those that it needs itself.
     """
 
     kind: str
@@ -91,7 +93,7 @@ def header_of(part: Part) -> str:
 def frame_of(
     data: bytes, part: Part = "value", headers: Headers = (), subject: str = ""
 ) -> Frame | None:
-    """Return None if the bytes were not written with a schema registry."""
+    """Find the schema id of a key or value. Return None if it was not written with a registry."""
     name = header_of(part)
     header = next((value for each, value in reversed(headers) if each == name), None)
     named = data if header is None else header
@@ -99,12 +101,13 @@ def frame_of(
     if size is None or len(named) < size:
         return None
     number = int.from_bytes(named[1:size])
-    schema_id: SchemaId = (
-        UUID(int=number) if named[0] else IdInSubject(number, subject) if subject else number
-    )
-    return Frame(
-        schema_id, header is not None, data[size:] if header is None else header[size:] + data
-    )
+    schema_id: SchemaId = number
+    if named.startswith(b"\1"):
+        schema_id = UUID(int=number)
+    elif subject:
+        schema_id = IdInSubject(number, subject)
+    payload = data[size:] if header is None else header[size:] + data
+    return Frame(schema_id, header is not None, payload)
 
 
 def prefix_of(schema_id: SchemaId) -> bytes:
@@ -114,7 +117,7 @@ def prefix_of(schema_id: SchemaId) -> bytes:
 
 
 def format_of(schema: Schema) -> Format:
-    """Raises ValueError if the schema is wrong."""
+    """Parse a schema. Raises ValueError if it is not valid."""
     if schema.kind not in FORMATS:
         raise ValueError("only AVRO, JSON and PROTOBUF are known")
     module, name = FORMATS[schema.kind]
@@ -139,7 +142,7 @@ class Codec:
         It raises ValueError for one that can't be used.
         """
         self._fetch = fetch
-        # Or why there is none, and the size of the text.
+        # By id: the parsed schema or the reason why there is none, and the size of its text.
         self._formats: OrderedDict[SchemaId, tuple[Format | str, int]] = OrderedDict()
         self._size = 0
         self._lock = Lock()
@@ -161,7 +164,7 @@ class Codec:
     def encode(
         self, text: bytes, schema_id: SchemaId, part: Part = "value", *, is_exact: bool = False
     ) -> bytes:
-        """Convert what `decode` returns.
+        """Encode JSON in the form that `decode` returns.
 
         A key may also be a string without its quotes. The result begins with the id.
 
@@ -176,6 +179,7 @@ class Codec:
             except Mismatch as problem:
                 if text.lstrip().startswith((b"{", b"[", b'"')):
                     raise
+                # Try the key as a string without quotes.
                 try:
                     return found.from_json(json_of(string_of(text)), is_exact=is_exact)
                 except Mismatch as second:
@@ -229,12 +233,15 @@ class Codec:
 
     def _keep(self, schema_id: SchemaId, found: Format | str, size: int) -> None:
         with self._lock:
-            self._size += size - self._formats.pop(schema_id, (None, 0))[1]
+            _, replaced_size = self._formats.pop(schema_id, (None, 0))
+            self._size += size - replaced_size
             self._formats[schema_id] = found, size
+            # Evict the oldest schemas, but keep a few even if they are very large.
             while len(self._formats) > SCHEMAS_KEPT_MAX or (
                 self._size > TEXT_KEPT_MAX and len(self._formats) > 4
             ):
-                self._size -= self._formats.popitem(last=False)[1][1]
+                _, (_, evicted_size) = self._formats.popitem(last=False)
+                self._size -= evicted_size
 
 
 def _size_of(schema: Schema) -> int:

@@ -1,5 +1,7 @@
-"""Converts whole records with the schemas of a registry: which parts, with which schema, and what
-is reported if that fails.
+"""Converts whole records with the schemas of a registry.
+
+This module decides whether the key and the value are converted, with which schema, and what is
+reported if that fails.
 """
 
 from __future__ import annotations
@@ -23,8 +25,7 @@ LENGTH: Final = (
 
 
 class Decoder:
-    """Converts the values of records to JSON, and the keys if the registry has a schema for the
-    keys of their topic.
+    """Converts the values of records to JSON, and their keys if those have a schema.
 
     What can't be converted stays as it is, and the record gets the reason. Raises ClientError if
     the registry does not answer.
@@ -54,13 +55,16 @@ class Decoder:
         return respelled
 
     def has_key_schema(self, record: Consumed) -> bool:
-        """The first byte does not tell: most keys that are numbers begin with 0, too."""
+        """True if the registry or a header names a schema for the record's key.
+
+        The key's first byte does not tell, because most keys that are numbers also begin with 0.
+        """
         return subject_of(record.topic, "key") in self._subjects or any(
             name == header_of("key") for name, _ in record.headers
         )
 
     def schemas_of(self, raw: Consumed, shown: Consumed) -> dict[Part, SchemaId]:
-        """Return the schemas that have made one record of the other."""
+        """Return the schemas with which the parts of `raw` were decoded into `shown`."""
         parts = [
             part
             for part in PARTS
@@ -76,7 +80,7 @@ class Decoder:
     def _decoded(
         self, record: Consumed, part: Part, earlier: dict[str, Callable[[], bytes]]
     ) -> Consumed:
-        """Convert one part, and note in `earlier` how to get its earlier form, if it may have one."""
+        """Decode one part. If earlier releases printed it differently, note how in `earlier`."""
         data = getattr(record, part)
         subject = subject_of(record.topic, part)
         if data is None:
@@ -88,19 +92,16 @@ class Decoder:
             reason = f"the {part} {problem}"
             self._report(record, (part, problem.schema_id), reason)
             if problem.schema_id is None:
-                return (
-                    record._replace(plain=(*record.plain, part))
-                    if subject in self._subjects
-                    else record
-                )
-            return (
-                record._replace(key_problem=reason)
-                if part == "key"
-                else record._replace(value_problem=reason)
-            )
+                if subject in self._subjects:
+                    return record._replace(plain=(*record.plain, part))
+                return record
+            if part == "key":
+                return record._replace(key_problem=reason)
+            return record._replace(value_problem=reason)
+
         assert frame is not None
         schema: Any = self._codec.format(frame.schema_id)
-        if hasattr(schema, "to_earlier_json"):  # Only Avro has changed.
+        if hasattr(schema, "to_earlier_json"):  # Only Avro has an earlier form.
             if schema.has_earlier_json:
                 earlier[part] = partial(schema.to_earlier_json, frame.payload)
             if schema.may_have_length(frame.payload):
@@ -134,26 +135,25 @@ def encoded(
 ) -> Iterator[Record]:
     """Convert each part with the first of its schemas that it fits.
 
-    A part without any stays as it is. Raises ClientError.
+    A part without schemas stays as it is. A schema that a header of the record names is tried
+    first, unless the part is the value and the user has chosen its schema (`is_chosen`).
 
-    A schema that a header of the record names comes first, unless the one of the values `is_chosen`
-    by the user. `check` returns why a part must not be converted. `is_exact` is that of
-    `Codec.encode`.
+    `check` returns why a part must not be converted. For `is_exact`, see `Codec.encode`. Raises
+    ClientError, unless `refuse` takes the record.
     """
     for number, record in enumerate(records, 1):
         try:
             for part in PARTS:
-                if getattr(record, part) is not None and part not in record.as_bytes:
-                    if schemas[part] and (reason := check(record, part)):
-                        raise ClientError(f"the {part} of record {number} {reason}")
-                    headers = record.headers if part == "key" or not is_chosen else []
-                    named = (
-                        frame_of(b"", part, headers, subject_of(record.source or topic, part))
-                        if headers
-                        else None
-                    )
-                    choices = schemas[part] if named is None else [named.schema_id, *schemas[part]]
-                    record = _with_encoded(codec, record, part, choices, number, is_exact=is_exact)
+                if getattr(record, part) is None or part in record.as_bytes:
+                    continue
+                if schemas[part] and (reason := check(record, part)):
+                    raise ClientError(f"the {part} of record {number} {reason}")
+                named = None
+                if record.headers and (part == "key" or not is_chosen):
+                    subject = subject_of(record.source or topic, part)
+                    named = frame_of(b"", part, record.headers, subject)
+                choices = schemas[part] if named is None else [named.schema_id, *schemas[part]]
+                record = _with_encoded(codec, record, part, choices, number, is_exact=is_exact)
         except ClientError as problem:
             take_or_raise(refuse, record.line, problem)
         else:
@@ -169,6 +169,7 @@ def _with_encoded(
     *,
     is_exact: bool,
 ) -> Record:
+    """Return the record with one part encoded by the first schema that fits. Raises ClientError."""
     problem = None
     forms: Iterable[tuple[SchemaId, bytes]] = [
         (schema_id, getattr(record, part)) for schema_id in schemas
@@ -182,20 +183,21 @@ def _with_encoded(
             else:
                 data = codec.encode(text, schema_id, part, is_exact=is_exact)
         except Unconvertible as error:
-            # The user should hear of the newest schema, and not of an old version.
+            # Report the error of one of `schemas`, and not that of an older version.
             if schema_id in schemas:
                 problem = error
             continue
-        # Deserializers believe the header, so it must go if it does not name this schema and
-        # message.
+        # Deserializers trust the header. If it names this schema and message, the data must not
+        # repeat the id. Otherwise the header must be removed.
         header = dict(record.headers).get(header_of(part))
         if header and data.startswith(header):
             data = data[len(header) :]
         elif header is not None:
             record = record._replace(
-                headers=[each for each in record.headers if each[0] != header_of(part)]
+                headers=[(name, value) for name, value in record.headers if name != header_of(part)]
             )
         return record._replace(key=data) if part == "key" else record._replace(value=data)
+
     if problem is None:
         return record
     if record.row is None:

@@ -126,7 +126,8 @@ def _parse_column(entry: str) -> tuple[Place, ColumnType]:
     pair = _PAIR.fullmatch(entry.strip())
     if pair is None:
         raise InvalidArgument(f"{entry.strip()!r} declares no type; write {FORMS}")
-    return parse_place(pair[1].strip()), parse_type(pair[2])
+    place_text, type_text = pair.groups()
+    return parse_place(place_text.strip()), parse_type(type_text)
 
 
 def parse_place(text: str) -> Place:
@@ -165,15 +166,14 @@ def text_of_place(place: Place) -> str:
 
 
 def parse_type(text: str) -> ColumnType:
-    """Raises InvalidArgument."""
+    """Parse a type such as `list<decimal(12,2)>`. Raises InvalidArgument."""
     spelling = "".join(text.lower().split())
     if spelling in NAMES:
         return ColumnType(NAMES[spelling])
     if timestamp := _TIMESTAMP.fullmatch(spelling):
         return ColumnType("timestamp", unit=timestamp[1] or "us")
     if decimal := _DECIMAL.fullmatch(spelling):
-        precision = int(decimal[1])
-        scale = int(decimal[2] or 0)
+        precision, scale = map(int, decimal.groups(default="0"))
         if not 0 < precision <= DECIMAL_DIGITS_MAX or scale > precision:
             raise InvalidArgument(
                 f"{spelling}: a decimal has 1 to {DECIMAL_DIGITS_MAX} digits, "
@@ -182,5 +182,6 @@ def parse_type(text: str) -> ColumnType:
         return ColumnType("decimal", precision, scale)
     container = _CONTAINER.fullmatch(spelling)
     if container and spelling.count("<") <= NESTING_MAX:
-        return ColumnType(container[1], item=parse_type(container[2]))
+        name, item_text = container.groups()
+        return ColumnType(name, item=parse_type(item_text))
     raise InvalidArgument(f"{text.strip()!r} is no type; the types are {KNOWN}")

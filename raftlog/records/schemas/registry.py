@@ -53,7 +53,7 @@ class Missing(ClientError):
 
 
 class Failing(ClientError):
-    """The registry has an error of its own, which may pass."""
+    """The registry has an internal error (HTTP 5xx), which may be temporary."""
 
 
 class Version(NamedTuple):
@@ -69,6 +69,8 @@ class Version(NamedTuple):
 
 
 class SchemaRegistry:
+    """A connection to one registry. `codec` converts keys and values with its schemas."""
+
     def __init__(self, settings: Mapping[str, Any], *, timeout_s: float) -> None:
         """`settings` have confluent-kafka's names. Raises ClientError if one is wrong."""
         self._url = settings["url"]
@@ -77,14 +79,14 @@ class SchemaRegistry:
         except (ValueError, OSError) as error:
             raise ClientError(f"schema registry {self._url}: {error}") from None
         self.codec = Codec(self._schema)
-        # Tables and decoders outlive the call that opens a registry, so its connections end with
-        # the last of them, if not before.
+        # Tables and decoders outlive the call that opens a registry. So the connections are closed
+        # when the last of them is freed, unless `close` is called earlier.
         self.close = weakref.finalize(self, self._client.__exit__)
 
     def decoder(
         self, topics: Iterable[str], *, warn: Callable[[str], None] | None = None
     ) -> Decoder:
-        """Raises ClientError."""
+        """Return a decoder for the records of these topics. Raises ClientError."""
         subjects = {
             subject_of(topic, part)
             for topic in topics
@@ -94,7 +96,7 @@ class SchemaRegistry:
         return Decoder(self.codec, subjects, warn=warn)
 
     def _schema(self, schema_id: SchemaId) -> Schema | None:
-        """Raises ValueError, ClientError."""
+        """Fetch a schema, or return None if it is missing. Raises ValueError, ClientError."""
         try:
             if isinstance(schema_id, UUID):
                 found = self._ask(lambda: self._client.get_schema_by_guid(str(schema_id)))
@@ -108,11 +110,11 @@ class SchemaRegistry:
         return self._with_references(found)
 
     def subjects(self) -> list[str]:
-        """Raises ClientError."""
+        """Return the sorted names of all subjects. Raises ClientError."""
         return sorted(self._ask(self._client.get_subjects))
 
     def version(self, subject: str, number: int | None = None) -> Version:
-        """A version of a subject, or its newest one. Raises ClientError."""
+        """Return a version of a subject, by default the newest. Raises ClientError."""
         numbers = tuple(self._ask(lambda: self._client.get_versions(subject)))
         found = self._ask(
             lambda: self._client.get_version(subject, numbers[-1] if number is None else number)
@@ -162,8 +164,7 @@ class SchemaRegistry:
         return self._latest(topic, "value") is not None
 
     def versions(self, topic: str, part: Part) -> list[SchemaId]:
-        """Return the ids of all versions of the schema for the keys or the values of a topic, the
-        newest first.
+        """Return the ids of all versions of a topic's key or value schema, the newest first.
 
         Raises ClientError.
         """
@@ -173,7 +174,7 @@ class SchemaRegistry:
         numbers = sorted(self._ask(lambda: self._client.get_versions(latest.subject)), reverse=True)
         requests = [partial(self._client.get_version, latest.subject, number) for number in numbers]
         found = list(map(self._ask, requests))
-        # The client keeps a schema that it has fetched by its id without that id.
+        # The client caches a schema that it has fetched by id without that id.
         if any(each.schema_id is None for each in found):
             self._client.clear_caches()  # type: ignore[no-untyped-call]
             found = list(map(self._ask, requests))
@@ -200,22 +201,30 @@ class SchemaRegistry:
         note: Callable[[str], None] = lambda text: None,
         warn: Callable[[str], None] = lambda text: None,
     ) -> Iterator[Record]:
-        """Convert the values of records from JSON, and the keys if the registry has a schema for
-        the topic's keys.
+        """Encode the values of records from JSON, and the keys if the topic has a key schema.
 
-        The schema of the values is registered if it is given as a file. Otherwise it is the newest
-        one of the topic. `refuse` takes what does not fit its schema. `original` is the topic that
-        the records were read from. `note` is told of schemas that are copied from it. Errors call
-        the file `argument`, such as `schema=`. `is_exact` is that of `Codec.encode`. Raises
-        ClientError.
+        Args:
+            schema_file: A schema to register for the values. By default, the topic's newest one
+                is used.
+            refuse: Takes the records that do not fit their schema.
+            argument: How errors name the option for the file, such as `schema=`.
+            is_exact: See `Codec.encode`.
+            original: The topic that the records were read from. If `topic` has no schema for its
+                values yet, it gets the schemas of the original.
+            note: Gets the schemas that are copied from the original.
+            warn: Gets a warning if keys that had a schema are sent as text.
+
+        Raises:
+            ClientError: The topic has no usable schema, or a request to the registry has failed.
         """
         subject = subject_of(topic, "value")
         is_new = bool(original) and not self.has_schema(topic)
         values = [] if schema_file is None else [self._registered(subject, schema_file, argument)]
         for part in PARTS if is_new else ():
-            # The user may have no right to the original.
+            # The user may not be allowed to read the original. With a file, that is no error.
             with suppress(ClientError) if schema_file is not None else nullcontext():
                 self._copy_schema(original, topic, part, note)
+
         values = values or self.newest(topic, "value")
         keys = self.newest(topic, "key")
         if not values and not (original and keys):
@@ -223,12 +232,13 @@ class SchemaRegistry:
                 f"the schema registry has no schema for the values of {topic} (subject "
                 f"{subject}); give one with {argument}FILE"
             )
-        with suppress(ClientError):  # The user may have no right to the original.
+        with suppress(ClientError):  # The user may not be allowed to read the original.
             if original and not keys and self._latest(original, "key") is not None:
                 warn(
                     f"the keys of {original} have a schema and those of {topic} have none, "
                     "so they are sent as text"
                 )
+
         checks = RoundTripChecks(
             self.codec, lambda source, part: self._protobuf_versions(source, topic, part)
         )
@@ -255,23 +265,19 @@ class SchemaRegistry:
             note(f"registered the schema of {original}-{part} as {topic}-{part}")
 
     def _protobuf_versions(self, original: str, topic: str, part: Part) -> list[Format]:
-        """Return the newest schema of a copy and the last ones of its original, as far as they are
-        Protobuf and can be read.
+        """Return the newest schema of a mirror, and then the last versions of its original.
+
+        Only Protobuf schemas that can be read are returned.
         """
         formats: list[Format] = []
         newest = self._latest(topic, part)
         if newest is not None and newest.schema.schema_type == "PROTOBUF":
             with suppress(ClientError, ValueError):
                 subject = subject_of(original, part)
-                numbers = self._ask(lambda: self._client.get_versions(subject))[
-                    -VERSIONS_COMPARED_MAX:
-                ]
-                versions = [
-                    newest,
-                    *(
-                        self._ask(partial(self._client.get_version, subject, number))
-                        for number in numbers
-                    ),
+                numbers = self._ask(lambda: self._client.get_versions(subject))
+                versions = [newest] + [
+                    self._ask(partial(self._client.get_version, subject, number))
+                    for number in numbers[-VERSIONS_COMPARED_MAX:]
                 ]
                 formats += (
                     format_of(self._with_references(_stored(each)))
@@ -281,8 +287,7 @@ class SchemaRegistry:
         return formats
 
     def newest(self, topic: str, part: Part) -> list[SchemaId]:
-        """Return the id of the newest schema for the keys or the values of a topic, if there is
-        one.
+        """Return a list with the id of a topic's newest key or value schema, or an empty list.
 
         Raises ClientError.
         """
@@ -313,20 +318,19 @@ class SchemaRegistry:
         return schema
 
     def _latest(self, topic: str, part: Part) -> Any:
-        """A registry also looks in other contexts.
+        """Return the newest version of a topic's key or value schema, or None.
 
-        A schema for keys counts only in the context of the one for the values.
+        A registry also looks in other contexts. A key schema counts only if it is in the same
+        context as the value schema.
         """
         try:
             found = self._ask(lambda: self._client.get_latest_version(subject_of(topic, part)))
         except Missing:
             return None
         values = self._latest(topic, "value") if part == "key" else None
-        return (
-            found
-            if values is None or context_of(values.subject) == context_of(found.subject)
-            else None
-        )
+        if values is not None and context_of(values.subject) != context_of(found.subject):
+            return None
+        return found
 
     def _registered(self, subject: str, given: Path | Schema, argument: str) -> SchemaId:
         """Add a schema to a subject, unless it is there. Raises ClientError."""
@@ -339,13 +343,15 @@ class SchemaRegistry:
         return IdInSubject(number, subject)
 
     def _with_references(self, stored: Stored) -> Schema:
-        """Ask once for each schema that this one needs.
+        """Return a schema with all its direct and indirect references.
 
-        Of several with the same name, the first counts. Raises ValueError, ClientError.
+        Each is fetched once. Of several with the same name, the first counts. Raises ValueError,
+        ClientError.
         """
         texts: dict[str, str] = {}
         seen: set[object] = set()
         size = 0
+        # The stack of a depth-first walk. A text is added after the texts that it needs.
         waiting = [("", stored, iter(stored.references or ()))]
         while True:
             name, schema, references = waiting[-1]
@@ -357,22 +363,7 @@ class SchemaRegistry:
                 texts[name] = schema.schema_str or ""
             elif reference.name not in seen:
                 seen.add(reference.name)
-                try:
-                    needed = _stored(
-                        self._ask(
-                            partial(
-                                self._client.get_version,
-                                str(reference.subject),
-                                reference.version or 1,
-                                deleted=True,
-                            )
-                        )
-                    )
-                except Missing:
-                    raise ValueError(
-                        f"the registry does not have version {reference.version} of "
-                        f"{reference.subject}, which it needs"
-                    ) from None
+                needed = self._referenced(reference)
                 size += len(needed.schema_str or "")
                 if len(seen) > REFERENCES_MAX or size > TOTAL_BYTES_MAX:
                     raise ValueError(
@@ -380,6 +371,19 @@ class SchemaRegistry:
                         f"or more than {TOTAL_BYTES_MAX:,} bytes of them"
                     )
                 waiting.append((str(reference.name), needed, iter(needed.references or ())))
+
+    def _referenced(self, reference: SchemaReference) -> Stored:
+        """Fetch a referenced schema, even a soft-deleted one. Raises ValueError, ClientError."""
+        request = partial(
+            self._client.get_version, str(reference.subject), reference.version or 1, deleted=True
+        )
+        try:
+            return _stored(self._ask(request))
+        except Missing:
+            raise ValueError(
+                f"the registry does not have version {reference.version} of "
+                f"{reference.subject}, which it needs"
+            ) from None
 
     def _ask(self, request: Callable[[], Answer]) -> Answer:
         """Return the registry's answer.
@@ -415,7 +419,7 @@ class SchemaRegistry:
 
 
 def schema_in(file: Path, argument: str) -> Schema:
-    """Errors call the file `argument`. Raises ClientError."""
+    """Read a schema file. Errors put `argument` before its name. Raises ClientError."""
     kind = KINDS.get(file.suffix.lower())
     if kind is None:
         raise InvalidArgument(
@@ -429,7 +433,7 @@ def schema_in(file: Path, argument: str) -> Schema:
 
 
 def checked_format(schema: Schema) -> Format:
-    """Raises ClientError if the schema is not valid."""
+    """Parse a schema. Raises ClientError if it is not valid."""
     try:
         return format_of(schema)
     except ValueError as error:
@@ -439,7 +443,7 @@ def checked_format(schema: Schema) -> Format:
 def _stored(version: Any) -> Stored:
     """Return the schema of a version.
 
-    Its references name their context, which is that of the version.
+    Its references are qualified with the context of the version.
     """
     schema: Stored = version.schema
     context = context_of(version.subject)

@@ -24,7 +24,7 @@ NAMES: Final = {  # Java's names, and confluent-kafka's names for the same setti
     "ssl.truststore.location": "ssl.ca.location",
     "ssl.keystore.location": "ssl.certificate.location",
 }
-# They are always USER_INFO and PEM.
+# Java's settings that are dropped, because their values can only be USER_INFO and PEM.
 IMPLIED: Final = ("basic.auth.credentials.source", "ssl.truststore.type", "ssl.keystore.type")
 
 
@@ -55,10 +55,10 @@ def open_registry(
     settings = {
         NAMES.get(name, name): value for name, value in given.items() if name not in IMPLIED
     }
-    if USER_INFO in settings and settings[USER_INFO] == _login_of(
-        Session(session.bootstrap_servers, config=session.config)
-    ).get(USER_INFO):
-        # The registry has the cluster's users. In the console, each user has their own login.
+
+    if USER_INFO in settings and settings[USER_INFO] == _configured_login(session):
+        # The registry has the same users as the cluster. So use the session's login, which in the
+        # console is that of the user who is signed in.
         settings |= _login_of(session)
     if url == LOCAL:
         settings |= {"url": start(session)} | _login_of(session)
@@ -71,10 +71,13 @@ def open_registry(
     return SchemaRegistry(settings, timeout_s=session.timeout_s)
 
 
+def _configured_login(session: Session) -> str | None:
+    """Return `user:password` of the client properties, which the session may have replaced."""
+    return _login_of(Session(session.bootstrap_servers, config=session.config)).get(USER_INFO)
+
+
 def _login_of(session: Session) -> dict[str, str]:
     login = {} if session.login is None else session.login.librdkafka()
-    return (
-        {USER_INFO: f"{login['sasl.username']}:{login['sasl.password']}"}
-        if "sasl.username" in login
-        else {}
-    )
+    if "sasl.username" not in login:
+        return {}
+    return {USER_INFO: f"{login['sasl.username']}:{login['sasl.password']}"}

@@ -1,4 +1,4 @@
-"""Finds the records of a copy that `produce --registry` would change without an error."""
+"""Finds the mirrored records that `produce --registry` would change without an error."""
 
 from __future__ import annotations
 
@@ -13,12 +13,14 @@ from raftlog.records.text.lines import Record
 from .codec import Codec, Part, Unconvertible
 from .conversion import subject_of
 
-KEPT_MAX: Final = 100  # Topics, and sets of fields.
+KEPT_MAX: Final = 100  # The size of the caches for topics and for sets of fields.
 
 
 class RoundTripChecks:
+    """Finds a part that is encoded already, or that would become another Protobuf message."""
+
     def __init__(self, codec: Codec, versions: Callable[[str, Part], Sequence[Any]]) -> None:
-        """`versions` returns the Protobuf schema of the copy, and then those of an original."""
+        """`versions` returns the Protobuf schema of the mirror, and then those of an original."""
         self._codec = codec
         self._versions = lru_cache(KEPT_MAX)(versions)
         self._other_message = lru_cache(KEPT_MAX)(self._find_other_message)
@@ -44,19 +46,19 @@ class RoundTripChecks:
         return None
 
     def _find_other_message(self, original: str, part: Part, fields: tuple[str, ...]) -> str | None:
-        """JSON tells its message by its fields, and these may have moved to another message."""
+        """Return a problem if these fields mean another message in a schema of the original.
+
+        JSON identifies its message only by its fields, and they may have moved between versions.
+        """
         value = dict.fromkeys(fields)
         newest, *older = self._versions(original, part)
         name = newest.message_of(value)
-        other = next(
-            (
-                found
-                for each in older
-                if (found := each.message_of(value)) not in (None, name)
-                and newest.has_message(found)
-            ),
-            None,
-        )
+        other = None
+        for schema in older:
+            found = schema.message_of(value)
+            if found not in (None, name) and newest.has_message(found):
+                other = found
+                break
         if name is None or other is None:
             return None
         return (

@@ -1,6 +1,4 @@
-"""Gives the cells of a CSV their declared types, so that its rows are JSON with numbers and not
-only texts.
-"""
+"""Gives the cells of a CSV their declared types, so that its JSON has numbers, not only strings."""
 
 from __future__ import annotations
 
@@ -42,7 +40,7 @@ class TypedCells:
     """Converts rows. A column without a declared type stays text."""
 
     def __init__(self, declaration: Declaration, schema: Schema | None) -> None:
-        """Raises InvalidArgument."""
+        """Raises InvalidArgument if a type is declared for a nested column."""
         for place in declaration.columns:
             if len(place) > 1:
                 whole = text_of_place((text_of_place(place),))
@@ -85,9 +83,10 @@ class TypedCells:
         return fields
 
     def _by_schema(self, cells: Mapping[str, Cell]) -> dict[str, Any]:
-        """The codec writes decimals and Protobuf's 64-bit integers as strings.
+        """Convert the cells with the schema.
 
-        Here they are numbers.
+        The codec writes decimals and Protobuf's 64-bit integers as strings. This makes them
+        numbers.
         """
         fields = parsed(self._format.to_json(self._format.from_cells(cells)))
         if not isinstance(fields, dict):
@@ -178,7 +177,10 @@ def _count_since_1970(cell: Cell, kind: ColumnType, *, per_second: int) -> int:
 
 
 def _timestamp_of(cell: Cell, kind: ColumnType) -> str | int:
-    """Avro's rules read the many ways to write a time. They know no seconds and nanoseconds."""
+    """Convert a time with Avro's logical types, which read the many ways to write one.
+
+    They have no units of seconds and nanoseconds, so those are handled here.
+    """
     logical = Timestamp("timestamp-millis" if kind.unit in ("s", "ms") else "timestamp-micros")
     if kind.unit == "s" and DIGITS.fullmatch(cell):
         return logical.shown(_count_since_1970(cell, kind, per_second=1) * 1000)

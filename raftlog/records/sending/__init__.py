@@ -1,1 +1,9 @@
-"""Part of `records`."""
+"""Sends records to a topic with librdkafka. Start in sender.py.
+
+sender.py              sends records and counts the results, also in transactions
+producers.py           creates librdkafka's producer
+partitioners.py        how keys choose partitions
+source_partitions.py   gives a new topic the partitions that its records were read from
+placement.py           keeps the rows of a table in their partitions, or lets the keys choose
+ignored_properties.py  warns of client properties that have no effect
+"""

@@ -10,52 +10,48 @@ from typing import Final
 
 from . import partitioners
 
-# These are beginnings of names, as are the next two.
+# The next three tuples hold prefixes of property names.
 OF_LOGINS: Final = ("sasl.", "schema.registry.", "basic.auth.", "bearer.auth.")
 OF_PRODUCERS: Final = (
-    *(
-        "acks",
-        "request.required.acks",
-        "batch.",
-        "buffer.memory",
-        "compression.",
-        "delivery.",
-        "enable.idempotence",
-        "linger.ms",
-    ),
-    *(
-        "max.block.ms",
-        "max.in.flight",
-        "max.request.size",
-        "message.timeout.ms",
-        "partitioner",
-        "queue.buffering.",
-        "retries",
-    ),
-    *("sticky.partitioning.", "transaction", "key.serializer", "value.serializer"),
+    "acks",
+    "request.required.acks",
+    "batch.",
+    "buffer.memory",
+    "compression.",
+    "delivery.",
+    "enable.idempotence",
+    "linger.ms",
+    "max.block.ms",
+    "max.in.flight",
+    "max.request.size",
+    "message.timeout.ms",
+    "partitioner",
+    "queue.buffering.",
+    "retries",
+    "sticky.partitioning.",
+    "transaction",
+    "key.serializer",
+    "value.serializer",
 )
 OF_CONSUMERS: Final = (
-    *(
-        "auto.commit.",
-        "auto.offset.",
-        "check.crcs",
-        "enable.auto.",
-        "enable.partition.eof",
-        "fetch.",
-        "group.",
-        "heartbeat.",
-    ),
-    *(
-        "isolation.level",
-        "max.partition.fetch.",
-        "max.poll.",
-        "partition.assignment.",
-        "queued.",
-        "session.timeout.ms",
-    ),
-    *("key.deserializer", "value.deserializer"),
+    "auto.commit.",
+    "auto.offset.",
+    "check.crcs",
+    "enable.auto.",
+    "enable.partition.eof",
+    "fetch.",
+    "group.",
+    "heartbeat.",
+    "isolation.level",
+    "max.partition.fetch.",
+    "max.poll.",
+    "partition.assignment.",
+    "queued.",
+    "session.timeout.ms",
+    "key.deserializer",
+    "value.deserializer",
 )
-SAME_VALUES: Final = {"acks": {"all", "-1"}}
+SAME_VALUES: Final = {"acks": {"all", "-1"}}  # Values of a property that mean the same.
 ALWAYS: Final = {"client.dns.lookup": "use_all_dns_ips"}  # All connections work like this.
 FIXES: Final = {
     "partitioner.class": f"write {partitioners.PROPERTY}=java for Java's default partitioner"
@@ -65,7 +61,10 @@ FIXES: Final = {
 def warn_for_producer(
     properties: Mapping[str, str], settings: Mapping[str, object], warn: Callable[[str], object]
 ) -> None:
-    """`settings` are those of the producer. A property with the same value is not ignored."""
+    """Warn of the properties that a producer with these `settings` ignores.
+
+    A property that has the same value as the producer's setting gets no warning.
+    """
     ignored = []
     for name, value in _not_for_connections(properties).items():
         is_in_effect = name == partitioners.PROPERTY or (
@@ -77,14 +76,14 @@ def warn_for_producer(
 
 
 def warn_for_reader(properties: Mapping[str, str], warn: Callable[[str], object]) -> None:
-    _warn(
-        [name for name in _not_for_connections(properties) if not name.startswith(OF_PRODUCERS)],
-        "reading",
-        warn,
-    )
+    """Warn of the properties that a reader ignores."""
+    unused = _not_for_connections(properties)
+    ignored = [name for name in unused if not name.startswith(OF_PRODUCERS)]
+    _warn(ignored, "reading", warn)
 
 
 def _not_for_connections(properties: Mapping[str, str]) -> dict[str, str]:
+    """Return the properties that neither a connection nor a login uses."""
     if not properties:  # Commands start faster without these imports.
         return {}
     from raftlog.client.properties import DECISIVE
@@ -108,7 +107,7 @@ def _is_same(name: str, given: str, used: object) -> bool:
 
 
 def _warn(names: list[str], activity: str, warn: Callable[[str], object]) -> None:
-    """The values are not shown, because they may be secret."""
+    """Name the ignored properties in one warning. Their values may be secret, and are not shown."""
     if names:
         fixes = "".join(f"; {FIXES[name]}" for name in names if name in FIXES)
         warn(

@@ -25,7 +25,8 @@ OF_LIBRDKAFKA: Final = (
     "fnv1a_random",
 )
 
-# librdkafka chooses the partition of each record that is sent. The hashes here serve only warnings.
+# librdkafka chooses the partition of each record that is sent. The hashes in this module are only
+# used to decide about warnings.
 
 MURMUR_SEED: Final = 0x9747B28C
 MURMUR_FACTOR: Final = 0x5BD1E995
@@ -33,10 +34,9 @@ WORD: Final = 2**32 - 1
 
 
 def choose_partitioner(given: str | None, properties: Mapping[str, str]) -> str:
-    """Return librdkafka's name for the given partitioner, or else for that of the client
-    properties.
+    """Return librdkafka's name for the given partitioner.
 
-    Raises InvalidArgument.
+    Without one, the client properties decide. Raises InvalidArgument.
     """
     name = properties.get(PROPERTY, DEFAULT) if given is None else given
     if name not in (*BY_CLIENT, *OF_LIBRDKAFKA):
@@ -58,7 +58,10 @@ def librdkafka_partition(key: bytes, partition_count: int) -> int:
 
 
 def java_partition(key: bytes, partition_count: int) -> int:
-    """Source: Kafka's `Utils.murmur2` and `BuiltInPartitioner.partitionForKey`."""
+    """Return the partition that Java's clients choose for a key.
+
+    Source: Kafka's `Utils.murmur2` and `BuiltInPartitioner.partitionForKey`.
+    """
     whole_bytes = len(key) // 4 * 4
     code = MURMUR_SEED ^ len(key)
     for (word,) in struct.iter_unpack("<I", key[:whole_bytes]):
@@ -72,8 +75,9 @@ def java_partition(key: bytes, partition_count: int) -> int:
 
 
 def partition_of(key: bytes, partition_count: int, partitioner: str) -> int | None:
-    """Return the partition of a key, or None if the partitioner hashes neither as Java nor as
-    librdkafka's default.
+    """Return the partition that a partitioner chooses for a key.
+
+    Return None if it uses neither Java's hash nor librdkafka's default hash.
     """
     name = BY_CLIENT.get(partitioner, partitioner)
     if name.startswith("murmur2"):

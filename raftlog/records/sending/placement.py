@@ -40,7 +40,7 @@ class Placement:
     is_topic_new: bool
     warn: Callable[[str], None]
     note: Callable[[str], None] = lambda text: None
-    # The user has named it, and is told if the partitions of the rows override it.
+    # The partitioner that the user has named. A warning says if the rows' partitions override it.
     partitioner: str | None = None
 
     def __iter__(self) -> Iterator[Record]:
@@ -51,7 +51,7 @@ class Placement:
     ) -> Iterator[Record]:
         """Return the records with partitions that the topic has.
 
-        Raises ClientError, and so does the iterator.
+        Both this call and the iterator raise ClientError.
         """
         if self.is_topic_new and may_add_partitions(session, topic):
             records = self._warn_of_partitioner(iter(records), topic, None)
@@ -68,7 +68,7 @@ class Placement:
     ) -> Iterator[Record]:
         """Yield the records, and warn if the named partitioner would choose other partitions.
 
-        A new topic has no count yet.
+        `partition_count` is None for a new topic, which gets as many partitions as the rows need.
         """
         if self.partitioner is not None:
             ahead = _first_of(records)
@@ -115,11 +115,10 @@ def within(
                 f"{topic} has only {partitions}, so the keys choose the partitions of {which}; "
                 "drop the column _partition to avoid this warning"
             )
-        yield (
-            record
-            if is_kept and record.partition < partition_count
-            else record._replace(partition=ANY_PARTITION)
-        )
+        if is_kept and record.partition < partition_count:
+            yield record
+        else:
+            yield record._replace(partition=ANY_PARTITION)
 
 
 def _first_of(records: Iterator[Record]) -> list[Record]:
@@ -135,9 +134,7 @@ def _first_of(records: Iterator[Record]) -> list[Record]:
 
 
 def _are_hashed(records: Sequence[Record], partition_count: int) -> bool:
-    """True if Java's or librdkafka's hash puts these keys where they are, with this partition
-    count.
-    """
+    """True if Java's or librdkafka's hash explains the partitions of these keys."""
     places = {
         record.key: record.partition
         for record in records

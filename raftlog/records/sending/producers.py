@@ -35,9 +35,8 @@ def open_producer(
 ) -> Producer:
     """Return a producer, which is idempotent if it waits for all replicas.
 
-    It creates no topics. Raises ClientError.
-
-    `warn` is told of the client properties that it ignores.
+    The producer creates no topics. `warn` gets the client properties that it ignores. Raises
+    ClientError.
     """
     timeout_ms = int(delivery_timeout_s * 1000)
     settings: dict[str, Any] = {
@@ -58,10 +57,10 @@ def open_producer(
 
 
 def has_topic(producer: Producer, topic: str, *, timeout_s: float) -> bool:
-    """True if the topic exists. False if not, or if that is not known.
+    """Return True if the topic exists, and False if it does not or if that is not known.
 
-    The producer needs this request anyway. Our own request would import the whole protocol, which
-    takes longer than to send a record.
+    The producer needs this metadata anyway. A request with our own client would import the whole
+    protocol, which takes longer than sending a record.
     """
     from confluent_kafka import KafkaException
 

@@ -1,5 +1,14 @@
-"""Sends records to a topic, with or without transactions, for `Admin.produce` and
-`raftlog produce`.
+"""Sends records to a topic, with or without transactions.
+
+`Sender.send_all` has these steps:
+
+1. It passes the records to librdkafka, until they end, an error occurs or the user presses Ctrl-C.
+2. It waits until each record is acknowledged or has failed. After Ctrl-C, it waits only briefly.
+3. With a rejects file, it sends the records of refused batches again, one at a time. A broker
+   refuses a whole batch because of one bad record, and this finds the bad ones.
+4. With transactions, it commits the open transaction, or aborts it after a failure.
+
+A record counts as acknowledged only when its delivery report has arrived.
 """
 
 from __future__ import annotations
@@ -33,7 +42,7 @@ POLL_EVERY: Final = 200
 SHOW_EVERY_S: Final = 0.1
 # Say why the cluster is silent after this time without an acknowledgement.
 SILENCE_S_MAX: Final = 5.0
-# Ctrl-C works after this time at the latest: librdkafka does not return earlier.
+# librdkafka can't be interrupted, so a call waits at most this long before Ctrl-C is checked.
 STEP_S_MAX: Final = 0.5
 # After Ctrl-C, wait this long for the acknowledgements that are on the way.
 INTERRUPTED_S_MAX: Final = 2.0
@@ -55,17 +64,19 @@ class Sender:
     ) -> None:
         """`warn` gets problems that do not end the sending.
 
-        `advise` may add to the reason for a refusal what the user can do.
+        `advise` may extend the reason for a refusal with what the user can do.
         """
         # By partition: the offset after the last acknowledged record.
         self.end_offsets: dict[int, int] = {}
-        self.sent = self.acknowledged = self.failed = 0
+        self.sent = 0
+        self.acknowledged = 0
+        self.failed = 0
         # Records in committed transactions; None without transactions.
         self.committed: int | None = None
         self.first_error: KafkaError | None = None
-        # A command enters it before the first record, so that Ctrl-C loses no counts.
+        # A command enters this context before the first record, so that Ctrl-C loses no counts.
         self.interrupts = Interrupts()
-        # The latest one that a user who types records has not seen.
+        # The latest error that `warn_of_refusal` has not shown yet.
         self._unseen_error: KafkaError | None = None
         self._session = session
         self._warn = warn
@@ -76,9 +87,11 @@ class Sender:
         self._rejects = rejects
         self._started_s = self._answered_s = time.monotonic()
         self._is_silence_explained = False
-        # The records of refused batches, if there are `rejects`.
-        self._again: deque[Record] = deque()
-        self._are_alone = self._is_overtaken = False
+        # The records of refused batches. They are sent again only if there is a rejects file.
+        self._to_resend: deque[Record] = deque()
+        self._is_resending = False
+        # True if later records were answered while others waited in `_to_resend`.
+        self._is_overtaken = False
 
     def send_all(
         self,
@@ -95,25 +108,16 @@ class Sender:
         problem: ClientError | None = None
         wait_until_s = float("inf")
         try:
-            for record in self.interrupts.awaited(records):
-                if self._has_timed_out:
-                    raise ClientError("the cluster does not take the records")
-                while rate is not None and (left_s := self.sent / rate - self.elapsed_s) > 0:
-                    self._producer.poll(min(left_s, SHOW_EVERY_S))
-                    self._explain_silence()
-                    refresh()
-                    self.interrupts.check()
-                self._send(record)
-                if self.sent % poll_every == 0:
-                    self._producer.poll(0)
-                    refresh()
+            self._enqueue_all(records, rate=rate, poll_every=poll_every, refresh=refresh)
         except (ClientError, OSError) as error:
             problem = ClientError(f"{error}; {self.outcome}")
         except KeyboardInterrupt:
-            problem, wait_until_s = Interrupted("interrupted"), time.monotonic() + INTERRUPTED_S_MAX
+            problem = Interrupted("interrupted")
+            wait_until_s = time.monotonic() + INTERRUPTED_S_MAX
             self._is_silence_explained = True
+
         try:
-            # Each record fails after the delivery time-out.
+            # This loop needs no limit of its own: each record fails after the delivery timeout.
             while self._is_waiting() and time.monotonic() < wait_until_s:
                 refresh()
                 self.interrupts.check()
@@ -121,12 +125,34 @@ class Sender:
                 self._send_again(refresh)
         except KeyboardInterrupt:
             problem = Interrupted("interrupted")
-        while self._again and self._rejects is not None:
-            self._rejects.add(
-                self._again.popleft().line, "a record of a refused batch was not sent again"
-            )
+
+        while self._to_resend and self._rejects is not None:
+            record = self._to_resend.popleft()
+            self._rejects.add(record.line, "a record of a refused batch was not sent again")
         refresh()
         return self._end(problem)
+
+    def _enqueue_all(
+        self,
+        records: Iterable[Record],
+        *,
+        rate: float | None,
+        poll_every: int,
+        refresh: Callable[[], None],
+    ) -> None:
+        """Pass the records to librdkafka, at most `rate` in a second."""
+        for record in self.interrupts.awaited(records):
+            if self._has_timed_out:
+                raise ClientError("the cluster does not take the records")
+            while rate is not None and (left_s := self.sent / rate - self.elapsed_s) > 0:
+                self._producer.poll(min(left_s, SHOW_EVERY_S))
+                self._explain_silence()
+                refresh()
+                self.interrupts.check()
+            self._send(record)
+            if self.sent % poll_every == 0:
+                self._producer.poll(0)
+                refresh()
 
     @property
     def _has_timed_out(self) -> bool:
@@ -146,18 +172,19 @@ class Sender:
         return self._advise(error, why_refused(self._session, self._topic, error))
 
     def _is_waiting(self) -> bool:
-        """Wait for acknowledgements for a while. False if there are none left to wait for."""
+        """Wait briefly for acknowledgements, and return True if some are still missing."""
         from confluent_kafka import KafkaException
 
         self._explain_silence()
         try:
             return self._producer.flush(SHOW_EVERY_S) > 0
         except KafkaException as error:  # The cluster refuses the producer itself.
-            self.first_error, self.failed = error.args[0], self.sent - self.acknowledged
+            self.first_error = error.args[0]
+            self.failed = self.sent - self.acknowledged
             return False
 
     def _explain_silence(self) -> None:
-        """Say once why there are no acknowledgements, if that is so for a while."""
+        """Warn once, with the reason, if no acknowledgement has arrived for SILENCE_S_MAX."""
         is_silent = (
             self.sent > self.acknowledged + self.failed
             and time.monotonic() - self._answered_s > SILENCE_S_MAX
@@ -168,12 +195,12 @@ class Sender:
             self._warn(f"no acknowledgement for {SILENCE_S_MAX:.0f} s, still trying: {reason}")
 
     def _end(self, problem: ClientError | None) -> ClientError | None:
-        """All records were acknowledged or have failed. Returns the error that ends the sending."""
+        """Finish after the last wait, and return the error that ends the sending, if any."""
         return problem
 
     @property
     def outcome(self) -> str:
-        """What was done before an error ended the input."""
+        """Text for an error message: what happened to the records before the error."""
         return (
             "the records before it were sent, nothing after it" if self.sent else "nothing was sent"
         )
@@ -202,7 +229,8 @@ class Sender:
         if record.timestamp_ms != NOW:
             arguments["timestamp"] = record.timestamp_ms
         if self.sent == self.acknowledged + self.failed:
-            self._answered_s = time.monotonic()  # There was nothing to answer.
+            # No record is in flight, so the wait for an acknowledgement begins here.
+            self._answered_s = time.monotonic()
         while True:
             try:
                 self._producer.produce(self._topic, **arguments)
@@ -225,9 +253,10 @@ class Sender:
         return why_key_needed(self._session, self._topic)
 
     def _refuse_keyless(self, record: Record, reason: str) -> None:
-        """The broker would refuse its whole batch.
+        """Reject a record without a key for a compacted topic, without sending it.
 
-        The other records would then arrive late, and replace newer values of their keys.
+        The broker would refuse its whole batch. The other records of that batch would then arrive
+        late, and replace newer values of their keys.
         """
         from confluent_kafka import KafkaError
 
@@ -260,27 +289,31 @@ class Sender:
     def _delivered_or_rejected(
         self, record: Record, error: KafkaError | None, message: Message
     ) -> None:
-        """A broker refuses a whole batch for one of its records, so each is sent again on its own."""
+        """Handle a delivery report when there is a rejects file.
+
+        A broker refuses a whole batch because of one record. So a refused record is rejected only
+        after it was sent again on its own, or after a timeout.
+        """
         assert self._rejects is not None
-        if error is not None and not self._are_alone and not is_timeout(error):
+        if error is not None and not self._is_resending and not is_timeout(error):
             self.sent -= 1
-            self._again.append(record)
+            self._to_resend.append(record)
             return
-        self._is_overtaken |= bool(self._again) and not self._are_alone
+        self._is_overtaken |= bool(self._to_resend) and not self._is_resending
         self._delivered(error, message)
         if error is not None:
             self._rejects.add(record.line, self.why_refused(error))
 
     def _send_again(self, refresh: Callable[[], None]) -> None:
         """Send the records of refused batches, one in each batch."""
-        self._are_alone = True
+        self._is_resending = True
         if self._is_overtaken and not self._has_timed_out:
             self._warn(
-                f"{len(self._again):,} records of refused batches are sent again, "
+                f"{len(self._to_resend):,} records of refused batches are sent again, "
                 "so they come after later records, also of the same key"
             )
-        while self._again and not self._has_timed_out:
-            self._send(self._again.popleft())
+        while self._to_resend and not self._has_timed_out:
+            self._send(self._to_resend.popleft())
             while self._is_waiting():
                 refresh()
                 self.interrupts.check()
@@ -310,7 +343,7 @@ class Sender:
 
 
 class _TimedOut(ClientError):
-    """A step of a transaction has no answer.
+    """A step of a transaction has timed out.
 
     It is not Unreachable: the cluster may be waiting for another producer.
     """
@@ -337,7 +370,7 @@ class TransactionalSender(Sender):
         self._size = size
         self._timeout_s = timeout_s
         self._is_open = False
-        self._is_in_doubt = False  # A commit has no answer.
+        self._is_in_doubt = False  # True if a commit has timed out and may still succeed.
         self._do(producer.init_transactions, timeout_s)
 
     def _send(self, record: Record) -> None:
@@ -352,6 +385,7 @@ class TransactionalSender(Sender):
         try:
             self._do(self._producer.commit_transaction, self._timeout_s)
         except _TimedOut:
+            # If a record is still unacknowledged, librdkafka has not sent the commit yet.
             self._is_in_doubt = self.acknowledged == self.sent
             raise
         self.committed = self.sent
@@ -364,7 +398,7 @@ class TransactionalSender(Sender):
         except ClientError as error:
             problem = ClientError(f"{error}; {self.outcome}")
         if self._is_open:
-            # The coordinator aborts the transaction after its time-out.
+            # If this fails, the coordinator aborts the transaction after its timeout.
             with suppress(ClientError):
                 self._do(self._producer.abort_transaction, self._timeout_s)
         return problem
@@ -384,25 +418,26 @@ class TransactionalSender(Sender):
         return f"the transaction was aborted; {committed}"
 
     def _do(self, step: Callable[..., object], timeout_s: float | None = None) -> None:
-        """Take a step of a transaction.
+        """Run one of librdkafka's transaction calls, in waits of STEP_S_MAX.
 
-        After Ctrl-C, it has little time left. Raises ClientError.
+        After Ctrl-C, the call has at most INTERRUPTED_S_MAX left. Raises ClientError.
         """
         from confluent_kafka import KafkaError, KafkaException
 
         deadline_s = time.monotonic() + (timeout_s or 0)
+        arguments = () if timeout_s is None else (STEP_S_MAX,)
         while True:
             try:
-                step(*(() if timeout_s is None else (STEP_S_MAX,)))
+                step(*arguments)
                 return
             except KafkaException as error:
                 if self.interrupts.count:
                     deadline_s = min(deadline_s, time.monotonic() + INTERRUPTED_S_MAX)
-                # After a time-out, the step continues.
-                if error.args[0].code() != KafkaError._TIMED_OUT or time.monotonic() >= deadline_s:
-                    raise _refusal(
-                        error.args[0], f"{step.__name__.replace('_', ' ')}: {error.args[0].str()}"
-                    ) from None
+                # After a timeout, librdkafka continues the step, and the next call waits for it.
+                cause = error.args[0]
+                if cause.code() != KafkaError._TIMED_OUT or time.monotonic() >= deadline_s:
+                    step_name = step.__name__.replace("_", " ")
+                    raise _refusal(cause, f"{step_name}: {cause.str()}") from None
 
 
 def _refusal(error: KafkaError, text: str) -> ClientError:

@@ -1,4 +1,4 @@
-"""A topic that was created for a copy gets the partitions that its records come from."""
+"""Gives a topic that was created as a mirror the partitions that its records were read from."""
 
 from __future__ import annotations
 
@@ -33,27 +33,20 @@ def with_partitions(
     note: Callable[[str], None],
     is_table: bool = False,
 ) -> Iterator[Record]:
-    """The same records.
+    """Yield the records, and add partitions to the new topic before a record needs them.
 
-    Before each one that was read from a topic, the new topic gets the partition of that record.
-    Raises ClientError.
-
-    If this cluster has the original, the copy gets as many partitions at once, so that new records
-    with the same keys go to the same ones. The rows of a table do not name their original.
+    If this cluster has the original topic, the mirror gets as many partitions at once. New records
+    with the same keys then go to the same partitions. The rows of a table do not name their
+    original. Raises ClientError.
     """
     count = 0
     for record in records:
-        if (
-            (record.source or is_table)
-            and record.partition != ANY_PARTITION
-            and count <= record.partition < PARTITIONS_MAX
-        ):
+        has_original_partition = (record.source or is_table) and record.partition != ANY_PARTITION
+        if has_original_partition and count <= record.partition < PARTITIONS_MAX:
             with Brokers(session) as brokers:
-                wanted = max(
-                    record.partition + 1,
-                    0 if count or is_table else _count_of(brokers, record.source),
-                )
-                count = _grown(brokers, topic, wanted, note)
+                original_count = 0 if count or is_table else _count_of(brokers, record.source)
+                wanted = max(record.partition + 1, original_count)
+                count = _grow(brokers, topic, wanted, note)
             _wait_until_known(producer, topic, count, timeout_s=session.timeout_s)
         yield record
 
@@ -70,16 +63,18 @@ def may_add_partitions(session: Session, topic: str) -> bool:
 
 
 def _count_of(brokers: Brokers, topic: str) -> int:
-    """0 if the topic is not there, or hidden."""
+    """Return the number of partitions, or 0 if the topic is missing or hidden from this user."""
     with suppress(ClientError):
         return len(brokers.metadata([topic]).topics[0].partitions)
     return 0
 
 
-def _grown(brokers: Brokers, topic: str, wanted: int, note: Callable[[str], None]) -> int:
+def _grow(brokers: Brokers, topic: str, wanted: int, note: Callable[[str], None]) -> int:
+    """Give the topic at least `wanted` partitions, and return their number. Raises ClientError."""
     count = _count_of(brokers, topic)
     if count < wanted:
         problem = create_partitions(brokers, [topic], wanted)[topic]
+        # Count again after an error: another client may have added the partitions.
         if problem is not None and _count_of(brokers, topic) < wanted:
             raise ClientError(
                 f"topic {topic} can't get {counted(wanted, 'partition')}: {problem}; {FIX}"
@@ -89,7 +84,7 @@ def _grown(brokers: Brokers, topic: str, wanted: int, note: Callable[[str], None
 
 
 def _wait_until_known(producer: Producer, topic: str, count: int, *, timeout_s: float) -> None:
-    """The producer refuses a record for a partition that it has not heard of."""
+    """Wait until the producer knows `count` partitions. It refuses records for unknown ones."""
     from confluent_kafka import KafkaException
 
     deadline_s = time.monotonic() + timeout_s

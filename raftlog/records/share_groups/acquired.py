@@ -1,5 +1,8 @@
-"""The records of one partition that a member of a share group has acquired, and the
-acknowledgements for them.
+"""Tracks the records of one partition that a member of a share group has acquired.
+
+Each acquired offset gets exactly one acknowledgement. A record that was handled gets the type that
+the caller chooses. An offset without a record is a gap. All others are released, so that they are
+delivered again: the records that were not reached, and those of a batch that can't be read.
 """
 
 from __future__ import annotations
@@ -32,9 +35,10 @@ class Run:
 
 
 class Acquired:
-    """`ranges` has the first offset and the end of each acquired range, in order.
+    """The acquired records of one partition from one fetch.
 
-    The batches may also have records of other members.
+    `ranges` has the first offset and the end of each acquired range, in order. The batches in
+    `data` may also have records that other members have acquired.
     """
 
     def __init__(self, key: TopicPartition, data: bytes, ranges: Sequence[tuple[int, int]]) -> None:
@@ -45,22 +49,26 @@ class Acquired:
         self._ranges = ranges
         self._runs: list[list[Run]] = [[] for _ in ranges]
         self._index = 0  # The range of the current record.
-        self._unread = ranges[0][0]  # Offsets before this one are in a run, or have no record.
+        first_offset, _ = ranges[0]
+        _, self._end_offset = ranges[-1]
+        self._unread = first_offset  # Offsets before this one are in a run, or have no record.
 
     def records(self) -> Iterator[Consumed]:
         """Yield the records. Call `handled` for each before the next one.
 
-        A batch that can't be read is left out. The records after it would otherwise use up their
-        deliveries with it.
+        A batch that can't be read is skipped, and its error is kept in `problem`. If reading
+        stopped there, the records after it would be released each time, and use up their
+        deliveries.
         """
-        ranges = self._ranges
-        for data, end_offset in _split(self._data, ranges[-1][1]):
+        for data, end_offset in _split(self._data, self._end_offset):
             batches = Batches(self._key, data, self._unread)
             try:
-                for record in batches.checked(ranges[-1][1]):
-                    while record.offset >= ranges[self._index][1]:
+                for record in batches.checked(self._end_offset):
+                    first, end = self._ranges[self._index]
+                    while record.offset >= end:
                         self._index += 1
-                    if record.offset >= ranges[self._index][0]:
+                        first, end = self._ranges[self._index]
+                    if record.offset >= first:
                         yield record
                 if len(data) < _size_at(data, 0):
                     raise ClientError(
@@ -68,13 +76,19 @@ class Acquired:
                         "it is incomplete"
                     )
             except ClientError as error:
-                for (first, end), runs in zip(ranges, self._runs, strict=True):
-                    if (first := max(first, self._unread)) < (end := min(end, end_offset)):
-                        runs.append(Run(first, end, is_handled=False))
-                        # The traceback would keep the unpacked bytes.
-                        self.problem = self.problem or ClientError(*error.args)
+                self._note_unreadable(end_offset, error)
             self._unread = max(self._unread, end_offset)
-        self._unread = ranges[-1][1]
+        self._unread = self._end_offset
+
+    def _note_unreadable(self, end_offset: int, error: ClientError) -> None:
+        """Mark the acquired offsets that are unread before `end_offset` for release."""
+        for (range_first, range_end), runs in zip(self._ranges, self._runs, strict=True):
+            first = max(range_first, self._unread)
+            end = min(range_end, end_offset)
+            if first < end:
+                runs.append(Run(first, end, is_handled=False))
+                # Copy the error, because its traceback would keep the unpacked bytes in memory.
+                self.problem = self.problem or ClientError(*error.args)
 
     def handled(self, record: Consumed) -> None:
         runs = self._runs[self._index]
@@ -89,7 +103,8 @@ class Acquired:
 
         Compaction leaves such holes.
         """
-        if any(self._runs) or self._unread < (end := self._ranges[-1][1]):
+        end = self._end_offset
+        if any(self._runs) or self._unread < end:
             return 0
         batches = Batches(self._key, self._data, end)
         try:
@@ -99,16 +114,16 @@ class Acquired:
         return (batches.offset if following is None else following.offset) - end
 
     def acknowledgements(self, kind: int) -> list[dict[str, Any]]:
-        """Return the batches of a ShareAcknowledge: `kind` for the handled records, and a release
-        for the others.
+        """Return the batches of a ShareAcknowledge request.
+
+        Handled records get the type `kind`, and the others are released.
         """
         found = []
         for (at, end), runs in zip(self._ranges, self._runs, strict=True):
             for run in runs:
-                found += [
-                    (at, run.first, GAP),
-                    (run.first, at := run.end, kind if run.is_handled else RELEASED),
-                ]
+                found.append((at, run.first, GAP))
+                found.append((run.first, run.end, kind if run.is_handled else RELEASED))
+                at = run.end
             unread = min(max(self._unread, at), end)
             found += [(at, unread, GAP), (unread, end, RELEASED)]
         return [
@@ -125,7 +140,8 @@ def _size_at(data: bytes, position: int) -> int:
 def _split(data: bytes, end_offset: int) -> Iterator[tuple[bytes, int]]:
     """Yield each batch, and the offset of the next one.
 
-    The checksum covers neither offset nor length, so they also serve for a damaged batch.
+    This reads only offsets and lengths, which the checksum does not cover. So it also works for a
+    batch whose checksum is wrong.
     """
     position = 0
     while position < len(data):
@@ -135,11 +151,9 @@ def _split(data: bytes, end_offset: int) -> Iterator[tuple[bytes, int]]:
         following = (
             end_offset if is_last else int.from_bytes(data[position : position + OFFSET_BYTES])
         )
-        if not is_last and data[position + MAGIC_POSITION : position + MAGIC_POSITION + 1] in (
-            b"\0",
-            b"\1",
-        ):
-            # An old format has the offset of its last record.
+        magic_at = position + MAGIC_POSITION
+        if not is_last and data[magic_at : magic_at + 1] in (b"\0", b"\1"):
+            # The next message has an old format, whose header has its last offset, not its first.
             following = int.from_bytes(data[start : start + OFFSET_BYTES]) + 1
         yield data[start:position], min(following, end_offset)
         if is_last:

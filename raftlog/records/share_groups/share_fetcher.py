@@ -1,7 +1,8 @@
 """Acquires the records of a share group from the leaders, and acknowledges them (KIP-932).
 
-It asks one broker at a time, and only when the caller wants more: each record that it acquires uses
-up one of its deliveries.
+The fetcher asks one broker at a time, and only when the caller wants more records. It never fetches
+ahead, because each acquisition uses up one of a record's deliveries. Only a broker that has not
+answered for SLOW_S lets another one be asked meanwhile.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ from .acquired import Acquired
 from .share_membership import ShareMembership, SharePlace
 
 RECORDS_PER_FETCH: Final = 500  # As in Kafka's clients. A broker adds the rest of the last batch.
-RECORD_LIMIT: Final = 1  # The mode in which a broker does not do that. Kafka has it from 4.2 on.
+# The acquire mode in which a broker keeps to the limit exactly. Kafka has it from 4.2 on.
+RECORD_LIMIT: Final = 1
 FINAL_EPOCH: Final = -1
 SESSION_CODES: Final = frozenset(
     {
@@ -43,6 +45,8 @@ DENIED_CODES: Final = frozenset(
 
 @dataclass(slots=True)
 class ShareSession:
+    """The state of the share session with one broker."""
+
     epoch: int = 0  # The epoch of the next request. 0 opens the session.
     places: frozenset[SharePlace] = field(default_factory=frozenset)
 
@@ -77,7 +81,7 @@ class ShareFetcher:
         self._failures: dict[Address, ClientError] = {}
         # How many of the next offsets have no record. A broker counts them as records.
         self._holes: dict[SharePlace, int] = {}
-        # It is raised after the records that the same answer has acquired.
+        # An error to raise after the caller has taken the records of the same response.
         self._refusal: Refused | None = None
         self._ready: deque[Delivery] = deque()
 
@@ -109,21 +113,17 @@ class ShareFetcher:
 
     @property
     def trouble(self) -> str | None:
-        """Why there may be records although none arrive."""
+        """The reason why no records may arrive although there are some, or None."""
         if self._member.failure is not None:
             return str(self._member.failure)
         if self._plan is not None and None in self._plan:
             return f"no leader of {self._key(min(self._plan[None]))} can be reached"
         if any(time.monotonic() - sent_s > SLOW_S for sent_s in self._asking.values()):
             return "a leader does not answer"
-        return next(
-            (
-                str(error)
-                for address, error in self._failures.items()
-                if address in (self._plan or ())
-            ),
-            None,
-        )
+        for address, error in self._failures.items():
+            if address in (self._plan or ()):
+                return str(error)
+        return None
 
     def next(self, wait_s: float, *, count_max: int | None) -> Delivery | None:
         """Return the next records, or None if none arrive in time. Raises ClientError."""
@@ -136,7 +136,7 @@ class ShareFetcher:
         return self._ready.popleft() if self._ready else None
 
     def acknowledge(self, delivery: Delivery, kind: int) -> ClientError | None:
-        """Give the handled records this answer, and release the others.
+        """Acknowledge the handled records with the type `kind`, and release the others.
 
         Return the error if the broker has not confirmed that.
         """
@@ -154,16 +154,19 @@ class ShareFetcher:
         return self._failures.pop(delivery.address, None)
 
     def _make_plan(self) -> dict[Address | None, frozenset[SharePlace]]:
-        led: dict[Address | None, set[SharePlace]] = defaultdict(set)
+        """Group the assigned partitions by leader. Those without a known leader are under None."""
+        by_leader: dict[Address | None, set[SharePlace]] = defaultdict(set)
         for place in self._assigned:
             leader = self._leaders.current.get(self._key(place))
-            led[None if leader is None else leader.address].add(place)
-        return {address: frozenset(places) for address, places in led.items()}
+            by_leader[None if leader is None else leader.address].add(place)
+        return {address: frozenset(places) for address, places in by_leader.items()}
 
     def _key(self, place: SharePlace) -> TopicPartition:
-        return TopicPartition(self._leaders.names.get(place[0], ""), place[1])
+        topic_id, number = place
+        return TopicPartition(self._leaders.names.get(topic_id, ""), number)
 
     def _send(self, count_max: int | None) -> None:
+        """Send a ShareFetch to the next broker, unless a recent request is still open."""
         now_s = time.monotonic()
         assigned = self._member.assignment()
         if self._plan is None or assigned is not self._assigned:
@@ -176,34 +179,37 @@ class ShareFetcher:
             }
         is_slow = any(now_s - sent_s > SLOW_S for sent_s in self._asking.values())
         self._leaders.refresh(is_searching=None in self._plan, is_slow=is_slow)
-        address = next(
-            (
-                address
-                for address in self._sessions
-                if address in self._plan and address not in self._asking
-            ),
-            None,
-        )
+
+        idle = (each for each in self._sessions if each not in self._asking)
+        address = next((each for each in idle if each in self._plan), None)
         if address is None or any(now_s - sent_s <= SLOW_S for sent_s in self._asking.values()):
             return
+        self._fetch_from(address, self._plan, count_max)
+
+    def _fetch_from(
+        self,
+        address: Address,
+        plan: Mapping[Address | None, frozenset[SharePlace]],
+        count_max: int | None,
+    ) -> None:
+        # Move the broker to the end, so that the others are asked before it is asked again.
         session = self._sessions[address] = self._sessions.pop(address)
         sent = session.places if session.epoch else frozenset()
-        session.places = self._plan[address]
-        if (
-            count_max is not None
-            and (place := next((place for place in self._holes if place in session.places), None))
-            is not None
-        ):
-            # Other partitions would deliver more than the caller wants.
-            session.places = frozenset({place})
-            count_max += self._holes.pop(place)
+        session.places = plan[address]
+        with_hole = next((place for place in self._holes if place in session.places), None)
+        if count_max is not None and with_hole is not None:
+            # The broker counts the offsets of a hole as records, so raise the limit by their
+            # number. Fetch only this partition: others would deliver more than the caller wants.
+            session.places = frozenset({with_hole})
+            count_max += self._holes.pop(with_hole)
+
         forgotten: dict[Any, list[int]] = defaultdict(list)
         for topic_id, number in sent - session.places:
             forgotten[topic_id].append(number)
+        # Let a broker wait for records only after all others had none.
+        may_wait = self._empty_count >= len(plan) - 1
         fields = {
-            "max_wait": 0
-            if self._empty_count < len(self._plan) - 1
-            else FETCH_WAIT_MS // max(2, len(self._plan)),
+            "max_wait": FETCH_WAIT_MS // max(2, len(plan)) if may_wait else 0,
             "min_bytes": 1,
             "max_bytes": ANSWER_BYTES_MAX,
             "max_records": RECORDS_PER_FETCH,
@@ -225,20 +231,15 @@ class ShareFetcher:
 
     def _ask(self, address: Address, api_key: int, fields: dict[str, Any]) -> None:
         self._asking[address] = time.monotonic()
-        self._broker_threads.send(
-            Request(
-                address,
-                api_key,
-                self._member.ids | {"share_session_epoch": self._sessions[address].epoch} | fields,
-            )
-        )
+        epoch = {"share_session_epoch": self._sessions[address].epoch}
+        self._broker_threads.send(Request(address, api_key, self._member.ids | epoch | fields))
 
     def _await(self, addresses: Collection[Address], wait_s: float) -> None:
         deadline_s = time.monotonic() + wait_s
-        while (
-            any(address in self._asking for address in addresses)
-            and (left_s := deadline_s - time.monotonic()) > 0
-        ):
+        while any(address in self._asking for address in addresses):
+            left_s = deadline_s - time.monotonic()
+            if left_s <= 0:
+                break
             self._receive(left_s)
 
     def _receive(self, wait_s: float) -> None:
@@ -249,14 +250,16 @@ class ShareFetcher:
             self._leaders.accept(request, answer)
             self._plan = None
             return
+
         del self._asking[request.address]
         session = self._sessions[request.address]
         code = 0 if isinstance(answer, Exception) else answer.error_code
-        session.epoch = (
-            0 if code or isinstance(answer, Exception) else session.epoch % EPOCH_MAX + 1
-        )
+        has_failed = code or isinstance(answer, Exception)
+        # After a failure, the next request opens a new session.
+        session.epoch = 0 if has_failed else session.epoch % EPOCH_MAX + 1
         self._failures.pop(request.address, None)
-        if (failure := answer if isinstance(answer, ClientError) else error_of(code)) is not None:
+        failure = answer if isinstance(answer, ClientError) else error_of(code)
+        if failure is not None:
             self._failures[request.address] = failure
         if code in DENIED_CODES:
             raise Refused(code, f"group {self._group}: {error_of(code, answer.error_message)}")
@@ -266,6 +269,7 @@ class ShareFetcher:
         if not self._leaders.accept(request, error_of(code) or answer):
             self._plan = None
             return
+
         items = [
             ((topic.topic_id, item.partition_index), item)
             for topic in answer.responses
@@ -273,9 +277,9 @@ class ShareFetcher:
         ]
         if request.api_key == ApiKey.SHARE_FETCH:
             self._fetched(request.address, items)
-        elif (
-            failure := next(filter(None, (error_of(item.error_code) for _, item in items)), None)
-        ) is not None:
+            return
+        failure = next(filter(None, (error_of(item.error_code) for _, item in items)), None)
+        if failure is not None:
             self._failures[request.address] = failure
 
     def _fetched(self, address: Address, items: Iterable[tuple[SharePlace, Any]]) -> None:

@@ -1,6 +1,6 @@
 """A member of a share group.
 
-A thread sends its heartbeats, so that the caller may take its time with a record (KIP-932).
+A thread sends its heartbeats, so that a slow caller stays in the group (KIP-932).
 """
 
 from __future__ import annotations
@@ -77,32 +77,33 @@ class ShareMembership:
         """Send heartbeats until `close`. Raises ClientError."""
         pause_s = 0.0
         retry_s = RETRY_PAUSE_S
-        doubted_s: float | None = None  # Since when a login has failed, or the like.
+        # Since when heartbeats have failed with an error that may be permanent, such as a login.
+        failing_since_s: float | None = None
         while not self._closing.wait(pause_s):
             if time.monotonic() - self._used_s > IDLE_S_MAX:
                 continue
             try:
                 pause_s = self._beat(brokers)
                 retry_s = RETRY_PAUSE_S
-                doubted_s = None
+                failing_since_s = None
                 self.failure = None
             except ClientError as error:
                 self.failure = error
-                pause_s, retry_s = retry_s, min(retry_s * 1.5, SEARCH_PAUSE_S_MAX)
-                if isinstance(error, Refused) and error.code in (
-                    Code.UNKNOWN_MEMBER_ID,
-                    Code.FENCED_MEMBER_EPOCH,
-                ):
-                    self._epoch, self._assigned = JOINING, frozenset()
-                elif is_retriable(error) or (
-                    isinstance(error, Refused) and error.code in PASSING_CODES
-                ):
-                    doubted_s = None
-                elif (
-                    isinstance(error, Refused)
-                    or time.monotonic() - (doubted_s := doubted_s or time.monotonic()) > DOUBT_S
-                ):
+                pause_s = retry_s
+                retry_s = min(retry_s * 1.5, SEARCH_PAUSE_S_MAX)
+                code = error.code if isinstance(error, Refused) else None
+                if code in (Code.UNKNOWN_MEMBER_ID, Code.FENCED_MEMBER_EPOCH):
+                    # The group has removed this member. The next heartbeat joins again.
+                    self._epoch = JOINING
+                    self._assigned = frozenset()
+                elif is_retriable(error) or code in PASSING_CODES:
+                    failing_since_s = None
+                elif isinstance(error, Refused):
                     raise
+                else:
+                    failing_since_s = failing_since_s or time.monotonic()
+                    if time.monotonic() - failing_since_s > DOUBT_S:
+                        raise
 
     def _beat(self, brokers: Brokers) -> float:
         """Send a heartbeat, and return the time until the next one. Raises ClientError."""

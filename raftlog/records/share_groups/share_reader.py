@@ -1,5 +1,10 @@
-"""Reads records as a member of a share group: each record goes to one member, which acknowledges
-it.
+"""Reads records as a member of a share group, where each record goes to one member.
+
+Delivery is at least once. For each fetch, the steps are:
+
+1. The reader yields the records. A record counts as handled when the caller asks for the next one.
+2. `Events.flush` lets the caller write out what it has buffered.
+3. Only then does the reader acknowledge the handled records, and release the others.
 """
 
 from __future__ import annotations
@@ -22,7 +27,7 @@ ACCEPT: Final = "accept"
 RELEASE: Final = "release"
 REJECT: Final = "reject"
 JOIN_S_MAX: Final = 15.0  # The longest wait for the first records.
-LOCK_S_MIN: Final = 1.0  # No group has shorter locks.
+LOCK_S_MIN: Final = 1.0  # The shortest lock duration that a group can have.
 
 
 class ShareReader:
@@ -63,18 +68,19 @@ class ShareReader:
 
         Without `follow`, end when no more come. Raises ClientError.
 
-        Unless `may_repeat`, it ends after it has released one fetch: more rounds would use up the
-        record's deliveries.
+        Unless `may_repeat`, end after the records of one fetch were released. Further fetches would
+        get the same records, and use up their deliveries.
         """
         from .acquired import ACCEPTED, REJECTED, RELEASED
 
         kind = {ACCEPT: ACCEPTED, RELEASE: RELEASED, REJECT: REJECTED}[answer]
         yielded = 0
         quiet_s_max = math.inf if follow else JOIN_S_MAX
-        while (
-            yielded != count
-            and (delivery := self._next(quiet_s_max, count and count - yielded)) is not None
-        ):
+        while yielded != count:
+            delivery = self._next(quiet_s_max, None if count is None else count - yielded)
+            if delivery is None:
+                return
+
             before = yielded
             polled_s = time.monotonic()
             is_finished = False
@@ -83,7 +89,8 @@ class ShareReader:
                     for record in part.records():
                         yield record if self._decode is None else self._decode(record)
                         part.handled(record)
-                        if (yielded := yielded + 1) == count:
+                        yielded += 1
+                        if yielded == count:
                             break
                     if yielded == count:
                         break
@@ -95,17 +102,17 @@ class ShareReader:
                     isinstance(failure, Refused) and failure.code == Code.INVALID_RECORD_STATE
                 )
                 busy_s = time.monotonic() - polled_s
-                # A new leader has no locks either.
+                # Locks are also lost when the leader changes, so the time must fit, too.
                 is_too_slow = is_finished and has_lost_locks and busy_s >= LOCK_S_MIN
                 if failure is not None and yielded > before and not is_too_slow:
                     self._events.warn(
                         f"group {self._group}: {yielded - before} records may come again, "
                         f"as their acknowledgement failed: {failure}"
                     )
-            if problem := next(
-                (part.problem for part in delivery.parts.values() if part.problem), None
-            ):
-                raise problem
+
+            for part in delivery.parts.values():
+                if part.problem:
+                    raise part.problem
             if is_too_slow:
                 self._events.too_slow(
                     f"group {self._group}: {yielded - before} records of one fetch took "
@@ -131,9 +138,10 @@ class ShareReader:
                 return delivery
             if (trouble := self._fetcher.trouble) is None:
                 quiet_s += time.monotonic() - began_s
-            elif (
-                failing_s := failing_s + time.monotonic() - began_s
-            ) > SILENCE_S_MAX and quiet_s_max < math.inf:
+                continue
+            failing_s += time.monotonic() - began_s
+            # A reader that follows has no limit, and waits for the cluster.
+            if failing_s > SILENCE_S_MAX and quiet_s_max < math.inf:
                 raise Unreachable(
                     f"group {self._group}: {trouble}; no record arrived for {SILENCE_S_MAX:.0f} s"
                 )

@@ -1,1 +1,7 @@
-"""Part of `records`."""
+"""Converts records from and to lines, JSON and CSV. Start in lines.py.
+
+lines.py       the internal record types, and their conversion from and to text
+input.py       opens the input of `produce`, and chooses how its lines become records
+csv_output.py  writes records as rows of a CSV
+rejects.py     the file for lines that were refused
+"""

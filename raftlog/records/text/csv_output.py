@@ -11,8 +11,8 @@ from .lines import Consumed, headers_text
 from .rejects import csv_line
 
 CSV_HEADER: Final = csv_line(("partition", "offset", "timestamp", "key", "value", "headers"))
-# Spreadsheets in other countries begin a new cell after a semicolon or a tab, and a new row after a
-# line break, also within our quotes.
+# The start of a cell that a spreadsheet would run as a formula. In some locales, spreadsheets begin
+# a new cell after a semicolon or a tab, and a new row after a line break, even within quotes.
 FORMULA: Final = re.compile(
     r'(?:^|[;\t\r\n])(?=[^\S\t\r\n]*+"*+[^\S\t\r\n'
     r"]*+(?:[=+@]|-(?![0-9][0-9.,]*+(?:[eE][+-]?[0-9]++)?(?:[;\t\r\n]|\Z))))"
@@ -33,6 +33,6 @@ def csv_record(record: Consumed) -> bytes:
 
 
 def cell(text: str) -> str:
-    """The text, with an apostrophe before all that a spreadsheet would take for a formula."""
+    """Return the text, with an apostrophe before each part that could be run as a formula."""
     guarded = FORMULA.sub(r"\g<0>'", text)
     return f"'{guarded}" if text.startswith(("\t", "\r")) else guarded

@@ -24,7 +24,7 @@ CSV: Final = "csv"
 JSON_LINES: Final = "json-lines"
 FORMATS: Final = ("lines", CSV, JSON_LINES)
 SIGNATURE_BYTES: Final = 8
-# A marker, and the size of the schema.
+# An Arrow stream begins with a marker and the size of its schema.
 ARROW_STREAM: Final = re.compile(rb"\xff{4}...\0", re.DOTALL)
 DELIMITERS: Final = {"tab": "\t", "\\t": "\t"}
 
@@ -42,22 +42,13 @@ class Layout:
     partition: int | None  # None keeps the partition of a JSON line.
     tombstones: bool
     table: Options
-    has_schema: bool = False  # The values will be encoded with one.
+    has_schema: bool = False  # True if the values will be encoded with a schema.
     spell: Spelling = as_option
 
     def __post_init__(self) -> None:
         spell = self.spell
-        if (
-            sum(
-                (
-                    self.key is not None,
-                    self.key_separator is not None,
-                    self.key_field is not None,
-                    self.is_json_lines,
-                )
-            )
-            > 1
-        ):
+        key_sources = (self.key, self.key_separator, self.key_field)
+        if sum(source is not None for source in key_sources) + self.is_json_lines > 1:
             raise InvalidArgument(
                 f"{spell('key')}, {spell('key_separator')}, {spell('key_field')} and "
                 f"{spell('json_lines')} exclude each other"
@@ -112,11 +103,9 @@ class Layout:
                 refuse=refuse,
                 spell=self.spell,
             )
-        return (
-            (record._replace(value=record.value or None) for record in records)
-            if self.tombstones
-            else records
-        )
+        if self.tombstones:
+            return (record._replace(value=record.value or None) for record in records)
+        return records
 
 
 def table_options(
@@ -128,10 +117,9 @@ def table_options(
     csv: bool,
     spell: Spelling = as_option,
 ) -> Options:
-    """Return how a table is written, where that can't be recognised. Raises InvalidArgument."""
-    if not csv and (
-        delimiter is not None or names is not None or header_line is not None or short_rows
-    ):
+    """Check the options that override the detected layout of a CSV. Raises InvalidArgument."""
+    is_any_given = short_rows or any(each is not None for each in (delimiter, names, header_line))
+    if is_any_given and not csv:
         raise InvalidArgument(
             f"{spell('delimiter')}, {spell('columns')}, {spell('header_line')} and "
             f"{spell('short_rows')} need {spell('csv')}"
@@ -162,9 +150,9 @@ def opened(file: Path) -> Iterator[BinaryIO]:
 
 
 def table_kind(source: BinaryIO) -> str | None:
-    """Return PARQUET, AVRO or ARROW for a file that begins as these do.
+    """Return PARQUET, AVRO or ARROW if the file has such a signature, and otherwise None.
 
-    A pipe does not count, because its start can't be read twice.
+    The result for a pipe is None, because its start can't be read twice.
     """
     if not source.seekable():
         return None
@@ -178,9 +166,9 @@ def table_kind(source: BinaryIO) -> str | None:
 def lines_from(
     source: BinaryIO, encoding: str | None, *, name: str | None = None, spell: Spelling = as_option
 ) -> Iterator[bytes]:
-    """The lines of the input, in UTF-8 if it is text.
+    """Return the lines of the input, which may be compressed. Text is converted to UTF-8.
 
-    It may be compressed. Raises InvalidArgument; the iterator raises NotText.
+    This call raises InvalidArgument, and the iterator raises NotText.
     """
     if encoding == AS_BYTES:
         return iter(source)

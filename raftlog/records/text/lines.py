@@ -25,8 +25,8 @@ Headers: TypeAlias = list[tuple[str, bytes | None]]
 Refuse: TypeAlias = Callable[[bytes, str], None]  # Takes a line that can't be sent, and the reason.
 
 ANY_PARTITION: Final = -1
-MISSING: Final = object()
-NOW: Final = 0
+MISSING: Final = object()  # The result of `field_of` for a field that does not exist.
+NOW: Final = 0  # With this timestamp, librdkafka uses the time of sending.
 RECORD_FIELDS: Final = (
     "key",
     "key_base64",
@@ -40,7 +40,7 @@ RECORD_FIELDS: Final = (
     "topic",
     "offset",
 )
-TABLE: Final = Options()  # All of it is recognised.
+TABLE: Final = Options()  # The default: the whole layout of a table is detected.
 ESCAPES: Final = {"n": "\n", "t": "\t", "r": "\r", "0": "\0", "\\": "\\"}
 
 
@@ -59,12 +59,12 @@ class Record(NamedTuple):
     headers: Headers
     partition: int = ANY_PARTITION
     timestamp_ms: int = NOW
-    line: bytes = b""  # The input, if it may be refused.
-    row: Row | None = None  # If the value is made of one.
+    line: bytes = b""  # The input line. It is kept only if there is a rejects file.
+    row: Row | None = None  # The row of a CSV that the value was made from.
     source: str = ""  # The topic that it was read from.
     # The parts ("key", "value") that are sent as they are, even with a registry.
     as_bytes: tuple[str, ...] = ()
-    # Schema ids and texts for a part that does not fit as it is.
+    # Returns other schema ids and texts to try if the key or the value does not fit its schema.
     other_forms: Callable[[str], Iterable[tuple[Any, bytes]]] | None = None
 
 
@@ -78,7 +78,8 @@ class Consumed(NamedTuple):
     key: bytes | None
     value: bytes | None
     headers: Headers
-    key_problem: str = ""  # Why it is still bytes, although it names a schema.
+    # Why the key or the value could not be decoded, although it names a schema.
+    key_problem: str = ""
     value_problem: str = ""
     # The parts ("key", "value") that name no schema, although their topic has one.
     plain: tuple[str, ...] = ()
@@ -87,7 +88,7 @@ class Consumed(NamedTuple):
 class Respelled(Consumed):
     """A decoded record that earlier releases may have printed in another way."""
 
-    # For "key" and "value". They run only for a filter.
+    # Functions that return the earlier form of "key" and "value". Only a filter calls them.
     conversions: Mapping[str, Callable[[], bytes]] = MappingProxyType({})
 
     def earlier(self) -> Consumed:
@@ -108,9 +109,9 @@ def records_of_lines(
     refuse: Refuse | None = None,
     spell: Spelling = as_option,
 ) -> Iterator[Record]:
-    """One record for each line, or for each JSON document if a field of it is the key.
+    """Yield a record for each line, or for each JSON document if a field of it is the key.
 
-    Blank lines have no key, and are skipped.
+    If the key comes from the line, blank lines are skipped.
 
     Raises ClientError for a line without the separator, or without the field of its JSON that is
     the key, unless `refuse` takes it. `note` gets a warning if lines look like text in another
@@ -120,17 +121,13 @@ def records_of_lines(
     kept = _kept(refuse)
     try:
         if key_field is not None:
-            is_list = key_field.partition(".")[0].isdecimal()  # Then each line is an array.
-            for number, document in numbered_lines(lines) if is_list else documents_in(lines):
-                try:
-                    record_key = _key_in(
-                        document, key_field, number, has_schema=has_schema, spell=spell
-                    )
-                except ClientError as error:
-                    take_or_raise(refuse, document, error)
-                else:
-                    yield Record(record_key, document, headers, partition, line=kept(document))
+            keyed = _keyed_documents(
+                lines, key_field, has_schema=has_schema, refuse=refuse, spell=spell
+            )
+            for record_key, document in keyed:
+                yield Record(record_key, document, headers, partition, line=kept(document))
             return
+
         lines = iter(lines)
         first = next(lines, b"")
         if first.strip() in (b"[", b"{"):
@@ -140,11 +137,9 @@ def records_of_lines(
             )
         for number, raw in enumerate(chain([first], lines) if first else (), 1):
             line = raw.rstrip(b"\r\n")
-            if (
-                is_utf_8
-                and not line.isascii()
-                and (problem := _encoding_problem(line, spell)) is not None
-            ):
+            # Only the first line that is not UTF-8 is looked at, so there is at most one warning.
+            problem = _encoding_problem(line, spell) if is_utf_8 and not line.isascii() else None
+            if problem is not None:
                 is_utf_8 = False
                 if problem:
                     note(f"line {number}: {problem}")
@@ -155,30 +150,38 @@ def records_of_lines(
             if found:
                 yield Record(record_key, value, headers, partition, line=kept(line))
             elif line.strip():
-                take_or_raise(
-                    refuse,
-                    line,
-                    ClientError(
-                        f"line {number} has no key separator "
-                        f"{key_separator.decode(errors='replace')!r}"
-                    ),
-                )
+                separator = key_separator.decode(errors="replace")
+                reason = f"line {number} has no key separator {separator!r}"
+                take_or_raise(refuse, line, ClientError(reason))
     except NotText as error:
         raise ClientError(str(error)) from None
 
 
-def take_or_raise(refuse: Refuse | None, line: bytes, problem: ClientError) -> None:
-    """Let `refuse` take a line that can't be sent, so that the others are.
+def _keyed_documents(
+    lines: Iterable[bytes], path: str, *, has_schema: bool, refuse: Refuse | None, spell: Spelling
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the field at `path` and the text of each JSON document."""
+    # A path that begins with an index means that each line is an array.
+    first_step, _, _ = path.partition(".")
+    documents = numbered_lines(lines) if first_step.isdecimal() else documents_in(lines)
+    for number, document in documents:
+        try:
+            key = _key_in(document, path, number, has_schema=has_schema, spell=spell)
+        except ClientError as error:
+            take_or_raise(refuse, document, error)
+        else:
+            yield key, document
 
-    Without it, raise the problem.
-    """
+
+def take_or_raise(refuse: Refuse | None, line: bytes, problem: ClientError) -> None:
+    """Pass a line that can't be sent to `refuse`, or raise the problem if there is no `refuse`."""
     if refuse is None:
         raise problem
     refuse(line, str(problem))
 
 
 def _kept(refuse: Refuse | None) -> Callable[[bytes], bytes]:
-    """What a record keeps of its line: all if the line may still be refused."""
+    """Return a function that gives `Record.line`: the line if it may be refused, or else b""."""
     return bytes if refuse is not None else lambda line: b""
 
 
@@ -190,26 +193,25 @@ def _encoding_fix(spell: Spelling) -> str:
 
 
 def _encoding_problem(line: bytes, spell: Spelling) -> str | None:
-    """None for UTF-8, a warning for text in another encoding, and nothing to say about binary data,
-    which has control characters.
+    """Return None for a line in UTF-8, and a warning for text in another encoding.
+
+    Return an empty string for binary data, which is recognised by its control characters.
     """
     try:
         line.decode()
     except UnicodeDecodeError as error:
         is_binary = any(byte < 32 and byte != 9 for byte in line)
+        if is_binary:
+            return ""
         return (
-            ""
-            if is_binary
-            else (
-                f"{reason_of(error)}, so its bytes are sent as they are; if this is text, "
-                f"{_encoding_fix(spell)}"
-            )
+            f"{reason_of(error)}, so its bytes are sent as they are; if this is text, "
+            f"{_encoding_fix(spell)}"
         )
     return None
 
 
 def _key_in(line: bytes, path: str, number: int, *, has_schema: bool, spell: Spelling) -> bytes:
-    """The field of a JSON line that is the key. Raises ClientError."""
+    """Return the field of a JSON line that is the key. Raises ClientError."""
     try:
         document = exact_json.loads(line)
         found = field_of(document, path)
@@ -219,16 +221,15 @@ def _key_in(line: bytes, path: str, number: int, *, has_schema: bool, spell: Spe
             return exact_json.text_of(found).encode()
     except (ValueError, RecursionError) as error:
         raise ClientError(f"line {number} is not JSON: {_reason(error, spell)}") from None
-    raise ClientError(
-        f"line {number} has no field {path!r}"
-        if found is MISSING
-        else f"line {number}: the field {path!r} is null, so the record has no key"
-    )
+    if found is MISSING:
+        raise ClientError(f"line {number} has no field {path!r}")
+    raise ClientError(f"line {number}: the field {path!r} is null, so the record has no key")
 
 
 def _field_in_branches(document: Any, path: str) -> Any:
-    """Return the field with a path that leaves out the names of the branches of unions, as in
-    `event.id` for `event.Closed.id`.
+    """Return the field at a path that leaves out the names of union branches.
+
+    For example, `event.id` finds `event.Closed.id`.
     """
     for name in path.split("."):
         if isinstance(document, dict) and len(document) == 1 and name not in document:
@@ -248,7 +249,7 @@ def records_of_csv(
     note: Callable[[str], None] = lambda text: None,
     rejects: Rejects | None = None,
 ) -> Iterator[Record]:
-    """One record for each row. Its value is a JSON object with the row's texts by column.
+    """Yield a record for each row. Its value is a JSON object with the row's texts by column.
 
     `note` gets what the user should know about the table. Raises ClientError, which names the line,
     unless `rejects` takes it.
@@ -289,7 +290,7 @@ def records_of_json(
     refuse: Refuse | None = None,
     spell: Spelling = as_option,
 ) -> Iterator[Record]:
-    """One record per JSON document, in the form that `consume --json` prints.
+    """Yield a record for each JSON document, in the form that `consume --json` prints.
 
     Raises ClientError, which names the line, unless `refuse` takes it.
 
@@ -301,11 +302,8 @@ def records_of_json(
             try:
                 record = record_of_json(line, spell)
             except (ValueError, RecursionError) as error:
-                take_or_raise(
-                    refuse,
-                    line,
-                    ClientError(f"line {number} is not a valid record: {_reason(error, spell)}"),
-                )
+                reason = f"line {number} is not a valid record: {_reason(error, spell)}"
+                take_or_raise(refuse, line, ClientError(reason))
                 continue
             yield record._replace(
                 headers=record.headers + headers,
@@ -317,13 +315,16 @@ def records_of_json(
 
 
 def record_of_json(line: bytes, spell: Spelling = as_option) -> Record:
-    """A record like `{"key": "k", "value": "v", "headers": [["name", "text"]], "partition": 0,
-    "timestamp": 1700000000000}`.
+    """Parse one record in the form that `consume --json` prints.
 
-    Only `value` is required. A key or value is a string or null; other JSON is sent as JSON;
+        {"key": "k", "value": "v", "headers": [["h", "text"]], "timestamp": 1700000000000}
+
+    Only `value` is required. A key or value is a string or null, and other JSON is sent as JSON.
     `key_base64` and `value_base64` carry bytes. A header's value is a string, null or
-    `{"base64": "…"}`. `topic` and `offset` say where the record was read. `key_error` and
-    `value_error` say that a schema could not decode the bytes, so they are not encoded either.
+    `{"base64": "…"}`. `partition` says where to send the record, and `topic` and `offset` where it
+    was read. `key_error` and `value_error` say that a schema could not decode the bytes, so they
+    are not encoded either.
+
     Raises ValueError for anything else, so that no part of a line is lost.
     """
     fields = exact_json.loads_strictly(line)
@@ -357,7 +358,7 @@ def record_of_json(line: bytes, spell: Spelling = as_option) -> Record:
 
 
 def json_line(record: Consumed) -> bytes:
-    """A record as one line of JSON, which `record_of_json` reads.
+    """Return a record as one line of JSON, which `record_of_json` reads.
 
     Bytes that are not UTF-8 are in base64.
     """
@@ -383,7 +384,7 @@ def json_line(record: Consumed) -> bytes:
 
 
 def printable_bytes(content: bytes) -> bytes:
-    """`printable` for bytes; those that are not UTF-8 are written as `\\xff`."""
+    """Like `printable`, for bytes. Those that are not UTF-8 are written as `\\xff`."""
     return printable(content.decode(errors="backslashreplace")).encode()
 
 
@@ -435,7 +436,7 @@ def compile_format(
 
 
 def indented_json(value: bytes) -> bytes:
-    """The value on several lines if it is JSON, otherwise as it is."""
+    """Return the value indented if it is JSON, and otherwise unchanged."""
     try:
         return exact_json.indented(value)
     except (ValueError, RecursionError):
@@ -450,16 +451,12 @@ def field_of(document: Any, path: str) -> Any:
     if isinstance(document, dict) and path in document:
         return document[path]
     first, dot, rest = path.partition(".")
-    if (
-        isinstance(document, list)
-        and first.isdecimal()
-        and len(first) < 10
-        and int(first) < len(document)
-    ):
+    is_index = isinstance(document, list) and first.isdecimal() and len(first) < 10
+    if is_index and int(first) < len(document):
         found = document[int(first)]
         return field_of(found, rest) if dot else found
     name = first
-    # The branch of a union has a name such as `shop.Closed`.
+    # Try longer and longer names, because the branch of a union has a name such as `shop.Closed`.
     while dot and isinstance(document, dict):
         if name in document and (found := field_of(document[name], rest)) is not MISSING:
             return found
@@ -469,23 +466,21 @@ def field_of(document: Any, path: str) -> Any:
 
 
 def headers_text(headers: Sequence[tuple[str, bytes | None]]) -> bytes:
-    """`name=value,name=value`. A header without a value is only its name."""
+    """Return `name=value,name=value`. A header without a value is only its name."""
     return b",".join(
         name.encode() if value is None else name.encode() + b"=" + value for name, value in headers
     )
 
 
 def _reason(error: Exception, spell: Spelling) -> str:
-    """Why a text is not valid JSON."""
+    """Return why a text is not valid JSON."""
     if isinstance(error, json.JSONDecodeError):
         return f"{error.msg} at column {error.colno}"
     if isinstance(error, RecursionError):
         return "it is nested too deeply"
-    return (
-        f"{reason_of(error)}; {_encoding_fix(spell)}"
-        if isinstance(error, UnicodeDecodeError)
-        else str(error)
-    )
+    if isinstance(error, UnicodeDecodeError):
+        return f"{reason_of(error)}; {_encoding_fix(spell)}"
+    return str(error)
 
 
 def _integer(fields: Mapping[str, Any], name: str) -> int | None:
@@ -496,7 +491,10 @@ def _integer(fields: Mapping[str, Any], name: str) -> int | None:
 
 
 def _timestamp(fields: Mapping[str, Any]) -> int | None:
-    """The timestamp in milliseconds. A record that was read from a topic keeps its own."""
+    """Return the timestamp in milliseconds.
+
+    A record with an `offset` was read from a topic, so its timestamp is taken as it is.
+    """
     value = exact_json.whole(fields.get("timestamp"))
     if not isinstance(value, (str, int)) or "offset" in fields:
         return _integer(fields, "timestamp")
@@ -507,7 +505,7 @@ def _timestamp(fields: Mapping[str, Any]) -> int | None:
 
 
 def _content(fields: Mapping[str, Any], name: str) -> bytes | None:
-    """The key or the value."""
+    """Return the bytes of the key or the value, as `name` says."""
     if name + "_base64" in fields:
         if name in fields:
             raise ValueError(f"it has both {name!r} and '{name}_base64'")
@@ -519,9 +517,7 @@ def _content(fields: Mapping[str, Any], name: str) -> bytes | None:
 
 
 def _headers(given: Any) -> Headers:
-    """The headers of a line, as an object or as a list of pairs, which can name a header more than
-    once.
-    """
+    """Parse the headers of a line: an object, or a list of pairs, which may repeat a name."""
     pairs = list(given.items()) if isinstance(given, dict) else given or []
     if not (
         isinstance(pairs, list)
@@ -551,7 +547,7 @@ def _bytes_of_base64(text: Any) -> bytes:
 
 
 def _json_content(content: bytes | None) -> str | dict[str, str] | None:
-    """A string or null; `{"base64": "…"}` for bytes that are not UTF-8."""
+    """Return a string or None, or `{"base64": "…"}` for bytes that are not UTF-8."""
     if content is None:
         return None
     try:

@@ -15,14 +15,15 @@ PROBLEMS_REPORTED_MAX: Final = 20
 
 
 class Rejects:
-    """Lines as they were in the input.
+    """Writes the refused lines as they were in the input.
 
-    Used as a context manager. Without any, the file is deleted at the end.
+    Use it as a context manager. If no line was refused, it deletes the file at the end.
     """
 
     def __init__(self, path: Path, *, warn: Callable[[str], None]) -> None:
-        """Raises ClientError if the file exists, because it may be the input, or the lines of an
-        earlier run.
+        """Create the file.
+
+        Raises ClientError if it exists, because it may be the input or hold an earlier run's lines.
         """
         self.path = path
         self._warn = warn

@@ -205,7 +205,7 @@ def test_a_committed_offset_beyond_a_cut_log_is_only_lost(monkeypatch: pytest.Mo
     script = Script(monkeypatch, epoch=0)
     script.metadata(leader=1, epoch=5)
     assert script.fetched(diverging=Fields(epoch=0, end_offset=3), end=4) is None
-    assert script.fetched(Code.OFFSET_OUT_OF_RANGE) == Lost(KEY, doubted_end=3)
+    assert script.fetched(Code.OFFSET_OUT_OF_RANGE) == Lost(KEY, suspected_end=3)
     assert script.fetcher.next(0) is None
 
 
