@@ -90,8 +90,8 @@ class RecordAdmin(Connected):
         partition.
 
         At the first failure, it takes no more records, waits for those that are in flight, and
-        raises. Records that were written by then stay. An exception from `records` ends the call in
-        the same way, and is raised unchanged.
+        raises. Records that were written by then stay, unless their transaction is aborted. An
+        exception from `records` ends the call in the same way, and is raised unchanged.
 
         Args:
             topic: The name of an existing topic.
