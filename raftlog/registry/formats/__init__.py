@@ -1,15 +1,26 @@
-"""PURE.
+"""PURE. The schema formats: how a schema is parsed, written in canonical form, and compared.
 
-What the registry knows of a schema: its canonical text, and which older data a new schema can read.
+Start reading at `parse` below. A schema of 1 MB takes about a second, so call it in a thread.
 
-avro.py, json_schema.py, protobuf.py    the three formats; the files that begin with their names
-                                        read, write and compare them
-compatibility.py                        the levels, such as BACKWARD
-limits.py                               the limits of size, depth and work
-needs.py                                the search behind the comparisons, for types that contain
-                                        themselves
-
-`parse` is the entry point. A schema of 1 MB takes about a second, so call it in a thread.
+compatibility.py        the compatibility levels, such as BACKWARD
+limits.py               the limits of size, depth and work
+needs.py                the search that all comparisons use; it handles recursive types
+avro.py                 Avro: the parsed schema and its canonical text
+  avro_types.py           reads the JSON into types, and checks defaults
+  avro_changes.py         the compatibility rules
+json_schema.py          JSON Schema: the parsed schema
+  json_documents.py       checks keywords, and resolves `$ref`
+  json_values.py          validates values against a schema
+  json_patterns.py        regular expressions with bounded time
+  json_changes.py         the compatibility rules
+protobuf.py             Protobuf: the parsed schema, linked with its imports
+  protobuf_tokens.py      the tokenizer
+  protobuf_parser.py      parses text into a descriptor
+  protobuf_imports.py     the well-known imports; some are in google_protos/
+  protobuf_names.py       resolves type names, and validates files
+  protobuf_options.py     interprets and writes options
+  protobuf_text.py        writes a descriptor as text
+  protobuf_changes.py     the compatibility rules
 """
 
 from __future__ import annotations
@@ -23,7 +34,7 @@ class ParsedSchema(Protocol):
     """A valid schema.
 
     Schemas that differ only in their layout have the same `text`. The methods raise ValueError
-    beyond a limit.
+    if a limit is exceeded.
     """
 
     text: str
@@ -32,28 +43,21 @@ class ParsedSchema(Protocol):
     extra_bytes: int
 
     def normalized(self) -> str:
-        """Return a text that is the same for schemas that mean the same, such as with fields in
-        another order.
-        """
+        """Return a text that is equal for equivalent schemas, such as with reordered properties."""
 
     def fingerprint(self) -> bytes:
-        """Return a digest that is the same for schemas which a look-up in a subject does not tell
-        apart.
-        """
+        """Return a digest that is equal for schemas that a lookup treats as the same."""
 
     def problems_reading(self, older: ParsedSchema) -> list[str]:
-        """Return why this schema may not read data that was written with another one of the same
-        format.
-        """
+        """Return why this schema can't read data written with `older`, of the same format."""
 
     def formatted(self, name: str) -> str:
-        """Return the schema in another format that clients may ask for, or `text` if it has none of
-        this name.
-        """
+        """Return the schema in the output format `name`, or `text` if that format is unknown."""
 
 
 # The format of a Protobuf schema with all maps as `map<…>`, before the nested messages.
 FOLDED: Final = "folded"
+# The module and the class of each schema type. A module is imported when it is first needed.
 KINDS: Final[Mapping[str, tuple[str, str]]] = {
     "JSON": ("json_schema", "JsonSchema"),
     "PROTOBUF": ("protobuf", "Protobuf"),
@@ -66,11 +70,16 @@ def parse(
 ) -> ParsedSchema:
     """Parse a schema.
 
-    `references` are the texts of the schemas that it needs, by the names that it gives them.
+    Args:
+        kind: The schema type, a key of KINDS.
+        text: The schema.
+        references: The texts of the schemas that it refers to, by the names that it uses for them.
+            Each comes after those that it refers to itself.
+        is_new: Also refuse mistakes such as invalid names and defaults. Pass False for a stored
+            schema, because other registries and earlier releases have accepted such mistakes.
 
-    Each of them comes after those that it needs itself. Other registries and earlier releases have
-    stored schemas with mistakes, such as wrong names and defaults: these are refused only if the
-    schema `is_new`. Raises ValueError.
+    Raises:
+        ValueError: The schema is not valid, or exceeds a limit.
     """
     module, name = KINDS[kind]
     parser: Callable[..., ParsedSchema] = getattr(import_module(f"{__name__}.{module}"), name)

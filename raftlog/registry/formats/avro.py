@@ -1,7 +1,7 @@
-"""PURE.
+"""PURE. Avro schemas.
 
-Avro schemas. The canonical text is the one that Avro for Java writes, so that all registries find
-the same schema again.
+The canonical text is the one that Avro for Java writes, so that all registries recognize the same
+schema.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ from raftlog.registry.formats.limits import JsonReader, Work, checked_size, refu
 FIELD: Final = ("name", "type", "doc", "default", "order", "aliases")
 # The first properties in the normalized form.
 LOGICAL: Final = ("logicalType", "precision", "scale")
-# Or a string, in group 1.
+# Matches a comment, or a string (group 1). Strings are matched so that `//` inside them is kept.
 COMMENT: Final = re.compile(r'("(?:[^"\\]++|\\.)*+"?)|//[^\n]*|/\*.*?(?:\*/|\Z)', re.DOTALL)
 RESOLVED: Final = "resolved"
 
 
 class Avro:
-    """`root` is the type of the schema.
+    """A parsed Avro schema.
 
-    `types` are the named ones by their full names, with those of the references.
+    `root` is its type. `types` has all named types by full name, including those of the references.
     """
 
     @refusing_deep_nesting()
@@ -72,8 +72,9 @@ class Avro:
 
     @refusing_deep_nesting()
     def fingerprint(self) -> bytes:
-        """It does not matter whether a type is in a reference or written out, nor in which order
-        properties are.
+        """Return a digest that ignores the order of properties.
+
+        It is also the same whether a type is defined inline or in a reference.
         """
         if not self._fingerprint:
             writer = _Writer(self.types, normalize=True)
@@ -118,11 +119,8 @@ class _Writer:
     def type(self, kind: AvroType, space: str) -> Any:
         if kind.name:
             if kind.name in self._known or kind.name in self._written:
-                return (
-                    kind.short_name
-                    if kind.space == space and kind.short_name not in PRIMITIVES
-                    else kind.name
-                )
+                is_local = kind.space == space and kind.short_name not in PRIMITIVES
+                return kind.short_name if is_local else kind.name
             return self.definition(kind, space)
         if kind.kind == "union":
             return [self.type(branch, space) for branch in kind.branches]
@@ -154,6 +152,7 @@ class _Writer:
             }
         else:
             found["size"] = kind.size
+
         properties = self._properties(kind.properties)
         if not self._normalize and "default" in source:  # `null` counts as a property.
             properties = {
@@ -163,14 +162,7 @@ class _Writer:
             }
         aliases = source.get("aliases")
         if self._normalize:
-            aliases = [
-                alias.rpartition(".")[2]
-                if alias.rpartition(".")[0] == inner
-                else alias
-                if "." in alias
-                else f".{alias}"
-                for alias in sorted(set(kind.aliases))
-            ]
+            aliases = [_relative_alias(alias, inner) for alias in sorted(set(kind.aliases))]
         return found | properties | ({"aliases": aliases} if aliases else {})
 
     def _field(self, field: AvroField, kind: Any) -> dict[str, Any]:
@@ -209,6 +201,15 @@ class _Writer:
         }
 
 
+def _relative_alias(alias: str, space: str) -> str:
+    """Return the full name of an alias as it is written inside the namespace `space`."""
+    alias_space, _, short_name = alias.rpartition(".")
+    if alias_space == space:
+        return short_name
+    # A leading dot marks a name without a namespace.
+    return alias if "." in alias else f".{alias}"
+
+
 def _json_of(text: str, source: JsonReader) -> Any:
     try:
         return source.read(text)
@@ -217,7 +218,7 @@ def _json_of(text: str, source: JsonReader) -> Any:
 
 
 def _outline(kind: AvroType) -> Any:
-    """Return what two definitions of a name must agree in."""
+    """Return the parts that must be equal in two definitions of the same name."""
 
     def outline(one: AvroType) -> Any:
         return one.name or (one.kind, one.properties, [outline(inner) for inner in one.inner()])
@@ -229,11 +230,9 @@ def _outline(kind: AvroType) -> Any:
 
 
 def _sorted(value: Any) -> Any:
-    return (
-        msgspec.Raw(msgspec.json.encode(value, order="sorted"))
-        if isinstance(value, (dict, list))
-        else value
-    )
+    if isinstance(value, (dict, list)):
+        return msgspec.Raw(msgspec.json.encode(value, order="sorted"))
+    return value
 
 
 def _compact(schema: Any) -> str:

@@ -1,7 +1,4 @@
-"""PURE.
-
-Compares two Avro schemas by the rules of schema resolution, as Avro for Java applies them.
-"""
+"""PURE. Compares two Avro schemas by the schema resolution rules of Avro for Java."""
 
 from __future__ import annotations
 
@@ -13,14 +10,14 @@ from raftlog.registry.formats.avro_types import CONTAINERS, PRIMITIVES, AvroType
 from raftlog.registry.formats.limits import Work, quoted
 from raftlog.registry.formats.needs import Need, unmet
 
-READERS: Final = {  # The other types that can read a type.
+READERS: Final = {  # Type promotion: for each writer type, the other types that can read it.
     "int": ("long", "float", "double"),
     "long": ("float", "double"),
     "float": ("double",),
     "string": ("bytes",),
     "bytes": ("string",),
 }
-ITEM_STEPS: Final = 0.1  # For looking at a field or a symbol.
+ITEM_STEPS: Final = 0.1  # The cost of looking at one field or branch.
 
 
 def problems(*, reader: AvroType, writer: AvroType, work: Work) -> list[str]:
@@ -35,6 +32,8 @@ def problems(*, reader: AvroType, writer: AvroType, work: Work) -> list[str]:
 
 
 class _Comparison:
+    """A question (see needs.py) is a pair of types: can the reader read the writer's data?"""
+
     def __init__(self, work: Work) -> None:
         self._work = work
         self._branches = cache(_branches_by_name)
@@ -72,17 +71,18 @@ class _Comparison:
                 "/size", problem=f"fixed size mismatch: expected {writer.size}, found {reader.size}"
             )
         elif reader.kind == "enum" and not isinstance(reader.source.get("default"), str):
+            # An enum with a default can read unknown symbols, so only others are checked.
             self._work.spend((len(reader.symbols) + len(writer.symbols)) * ITEM_STEPS / 10)
             if missing := set(writer.symbols).difference(reader.symbols):
                 yield Need("/symbols", problem=f"missing enum symbols: {quoted(sorted(missing))}")
 
     def _of_union(self, reader: AvroType, writer: AvroType, place: str) -> Iterator[Need]:
         branches = self._branches(reader)
-        names = (
-            (f"={writer.name}", f"*{writer.short_name}")
-            if writer.name
-            else (writer.kind, *READERS.get(writer.kind, ()))
-        )
+        # The keys are those of `_branches_by_name`.
+        if writer.name:
+            names = [f"={writer.name}", f"*{writer.short_name}"]
+        else:
+            names = [writer.kind, *READERS.get(writer.kind, ())]
         found = [branches[name] for name in names if name in branches]
         if not found:
             yield Need(
@@ -103,11 +103,11 @@ class _Comparison:
             self._work.spend((len(names) - 1) * ITEM_STEPS)
             found = [written[name] for name in dict.fromkeys(names) if name in written]
             if len(found) > 1:
+                first, second, *_ = found
                 yield Need(
                     f"/fields/{index}",
                     problem=(
-                        f"ambiguous alias: {field.name} matches both {found[0].name} and "
-                        f"{found[1].name}"
+                        f"ambiguous alias: {field.name} matches both {first.name} and {second.name}"
                     ),
                 )
             elif not found:
@@ -121,15 +121,16 @@ class _Comparison:
 
 
 def _branches_by_name(union: AvroType) -> dict[str, list[AvroType]]:
-    """Return the branches by what they can read: a kind, `=` and a full name, or `*` and a name in
-    any namespace.
+    """Index the branches of a union by what they can read.
+
+    A key is the kind of an unnamed type, `=` and a full name, or `*` and a name in any namespace.
     """
     found: dict[str, list[AvroType]] = {}
     for branch in union.branches:
-        for name in (
-            (f"*{branch.short_name}", *(f"={name}" for name in (branch.name, *branch.aliases)))
-            if branch.name
-            else (branch.kind,)
-        ):
+        names = [branch.kind]
+        if branch.name:
+            full_names = (branch.name, *branch.aliases)
+            names = [f"*{branch.short_name}", *(f"={name}" for name in full_names)]
+        for name in names:
             found.setdefault(name, []).append(branch)
     return found

@@ -14,7 +14,7 @@ from raftlog.registry.formats.needs import Need, unmet
 PRIMITIVES: Final = frozenset(
     ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
 )
-# The kind of each.
+# The kind of each named type. An error is a record.
 NAMED: Final = {"record": "record", "error": "record", "enum": "enum", "fixed": "fixed"}
 CONTAINERS: Final = {"array": "items", "map": "values"}
 FLOATS: Final = ("float", "double")
@@ -22,15 +22,14 @@ RESERVED: Final = frozenset(
     ("type", "name", "namespace", "doc", "fields", "items", "values", "size", "symbols", "aliases")
 )
 ORDERS: Final = ("ascending", "descending", "ignore")
-BITS: Final = {"int": 31, "long": 63}
-DEFAULTS: Final[Mapping[str, tuple[type, ...]]] = {  # What JSON has for the default of each kind.
-    **{
-        "null": (type(None),),
-        "boolean": (bool,),
-        "array": (list,),
-        "map": (dict,),
-        "record": (dict,),
-    },
+BITS: Final = {"int": 31, "long": 63}  # Without the sign.
+# The Python types that a default of each kind may have after JSON decoding.
+DEFAULTS: Final[Mapping[str, tuple[type, ...]]] = {
+    "null": (type(None),),
+    "boolean": (bool,),
+    "array": (list,),
+    "map": (dict,),
+    "record": (dict,),
     **dict.fromkeys(BITS, (int,)),
     **dict.fromkeys(FLOATS, (int, float)),
     **dict.fromkeys(("string", "bytes", "fixed", "enum"), (str,)),
@@ -42,10 +41,9 @@ NO_SOURCE: Final[Mapping[str, Any]] = {}
 
 @dataclass(eq=False, slots=True, repr=False)
 class AvroType:
-    """A type.
+    """An Avro type. `source` is the JSON object that defines it.
 
-    Types may contain themselves, so they are compared by identity. `source` is the JSON object that
-    defines it.
+    Types may be recursive, so they are compared by identity.
     """
 
     kind: str
@@ -53,15 +51,17 @@ class AvroType:
     name: str = ""  # With the namespace.
     fields: Sequence[AvroField] = ()
     branches: Sequence[AvroType] = ()
-    items: AvroType = field(init=False)  # Only of arrays and maps.
+    items: AvroType = field(init=False)  # Set only for arrays and maps.
 
     @property
     def space(self) -> str:
+        """The namespace."""
         return self.name.rpartition(".")[0]
 
     @property
     def short_name(self) -> str:
-        return self.name.rpartition(".")[2]
+        _, _, short_name = self.name.rpartition(".")
+        return short_name
 
     @property
     def symbols(self) -> Sequence[str]:
@@ -79,7 +79,7 @@ class AvroType:
 
     @property
     def properties(self) -> dict[str, Any]:
-        """What Avro itself does not define, and logical types."""
+        """The attributes that are not part of the type's structure, including logical types."""
         return {
             name: value
             for name, value in self.source.items()
@@ -87,12 +87,10 @@ class AvroType:
         }
 
     def inner(self) -> Sequence[AvroType]:
-        """Return the types that are directly in this one."""
-        return (
-            [self.items]
-            if self.kind in CONTAINERS
-            else self.branches or [one.type for one in self.fields]
-        )
+        """Return the types that this type directly contains."""
+        if self.kind in CONTAINERS:
+            return [self.items]
+        return self.branches or [one.type for one in self.fields]
 
 
 @dataclass(eq=False, slots=True, repr=False)
@@ -109,7 +107,7 @@ class AvroField:
     def default(self) -> Any:
         """The default as JSON.
 
-        That of a float may be written as a string, which stays one only if JSON has no such number.
+        A float's default may be a string. It is converted, unless it is not a finite number.
         """
         value = self.source.get("default")
         if self.type.kind in FLOATS and isinstance(value, str):
@@ -125,24 +123,24 @@ class AvroField:
 
 
 class TypeReader:
-    """Reads schemas that share their names. The methods raise ValueError."""
+    """Reads schemas that share one set of named types. The methods raise ValueError."""
 
     def __init__(self) -> None:
         self.types: dict[str, AvroType] = {}
         # Second definitions of a name. The caller checks that they equal the first.
         self.repeated: list[AvroType] = []
         self._plain = {kind: AvroType(kind, NO_SOURCE) for kind in PRIMITIVES}
-        self._promised: dict[str, AvroType] = {}  # Names that were used before their definition.
+        self._undefined: dict[str, AvroType] = {}  # Names that are used, but not defined yet.
         self._is_strict = False
         self.names_bytes = 0  # The total size of the full names of types and their aliases.
 
     def read(self, schema: Any, *, is_strict: bool) -> AvroType:
-        """Names are checked only if `is_strict`."""
+        """Return the type of a schema. Names are checked only if `is_strict`."""
         self._is_strict = is_strict
         found = self._type(schema, "")
-        if self._promised:
+        if self._undefined:
             raise ValueError(
-                f"the type {quoted(next(iter(self._promised)))} is not defined; "
+                f"the type {quoted(next(iter(self._undefined)))} is not defined; "
                 "other schemas must be in `references`"
             )
         return found
@@ -171,11 +169,12 @@ class TypeReader:
         return found
 
     def _known(self, name: str, space: str) -> AvroType:
+        """Return the type with a name, or a placeholder that its later definition fills in."""
         full = full_name(name, space)
-        found = self.types.get(full) or self.types.get(name) or self._promised.get(full)
+        found = self.types.get(full) or self.types.get(name) or self._undefined.get(full)
         if found is None:
             self._count(len(full))
-            found = self._promised[full] = AvroType("", NO_SOURCE, full)
+            found = self._undefined[full] = AvroType("", NO_SOURCE, full)
         return found
 
     def _count(self, size_bytes: int) -> None:
@@ -198,7 +197,7 @@ class TypeReader:
     def _named(self, schema: Mapping[str, Any], space: str) -> AvroType:
         given = schema.get("name")
         own_space = schema.get("namespace")
-        if not isinstance(given, str) or not given.rpartition(".")[2]:
+        if not isinstance(given, str) or not given or given.endswith("."):
             raise ValueError(f"the type {schema['type']} needs a `name`")
         name = full_name(given, own_space if isinstance(own_space, str) else space)
         if name in PRIMITIVES:
@@ -207,12 +206,15 @@ class TypeReader:
             self._check_name(part, "the type", name)
         self._check_aliases(schema, name)
         self._count(len(name) * (1 + len(_aliases(schema))))
-        found = self._promised.pop(name, None) or AvroType("", NO_SOURCE, name)
+
+        # Register the type before its fields are read, because they may refer to it.
+        found = self._undefined.pop(name, None) or AvroType("", NO_SOURCE, name)
         found.kind = NAMED[schema["type"]]
         found.source = schema
         first = self.types.setdefault(name, found)
         if first is not found:
             self.repeated.append(found)
+
         if found.kind == "record":
             if not isinstance(schema.get("fields"), list):
                 raise ValueError(f"the record {name} needs a list of `fields`")
@@ -281,7 +283,7 @@ class TypeReader:
 
 
 def full_name(name: str, space: str) -> str:
-    """Raises ValueError if it is too long."""
+    """Qualify a name with a namespace, unless it has one. Raises ValueError if it is too long."""
     found = name.removeprefix(".") if "." in name or not space else f"{space}.{name}"
     if len(found) > NAME_LENGTH_MAX:
         raise ValueError(f"the name {quoted(found)} has more than {NAME_LENGTH_MAX:,} characters")
@@ -289,7 +291,8 @@ def full_name(name: str, space: str) -> str:
 
 
 def check_defaults(record: AvroType, work: Work) -> None:
-    """Raise ValueError if a default does not fit its field. That of a union may fit any branch."""
+    """Raise ValueError if a default does not fit its field. In a union it may fit any branch."""
+    # A question must be hashable, and JSON values are not. So a question holds the value's `id`.
     values: dict[int, Any] = {}
 
     def fitting(value: Any, kinds: Sequence[AvroType]) -> Need:
@@ -297,8 +300,8 @@ def check_defaults(record: AvroType, work: Work) -> None:
         return Need(candidates=((id(value), kind) for kind in kinds))
 
     def needs_of(question: tuple[int, AvroType]) -> Iterator[Need]:
-        value = values[question[0]]
-        kind = question[1]
+        value_id, kind = question
+        value = values[value_id]
         if kind.kind == "union":
             yield fitting(value, kind.branches)
         elif not _has_form(value, kind):
@@ -335,16 +338,21 @@ def check_defaults(record: AvroType, work: Work) -> None:
 
 
 def _is_plain(value: Any, kind: AvroType) -> bool:
-    """True if a value without parts fits a type, or one of the two branches that most unions have."""
-    return not isinstance(value, (list, dict)) and any(
-        _has_form(value, one) for one in (kind.branches[:2] if kind.kind == "union" else [kind])
-    )
+    """True if a scalar fits a type, or one of the first two branches of a union.
+
+    This is a shortcut for the usual defaults, which avoids the full search.
+    """
+    if isinstance(value, (list, dict)):
+        return False
+    kinds = kind.branches[:2] if kind.kind == "union" else [kind]
+    return any(_has_form(value, one) for one in kinds)
 
 
 def _has_form(value: Any, kind: AvroType) -> bool:
-    return type(value) in DEFAULTS[kind.kind] and (
-        kind.kind not in BITS or value >> BITS[kind.kind] in (0, -1)
-    )
+    """True if a value has the right JSON type and, for an integer, is in range."""
+    if type(value) not in DEFAULTS[kind.kind]:
+        return False
+    return kind.kind not in BITS or value >> BITS[kind.kind] in (0, -1)
 
 
 def _aliases(source: Mapping[str, Any]) -> list[str]:

@@ -1,8 +1,4 @@
-"""PURE.
-
-The compatibility levels: which versions a new one is compared with, and who must be able to read
-whose data.
-"""
+"""PURE. The compatibility levels: which versions a new one is compared with, and how."""
 
 from __future__ import annotations
 
@@ -13,9 +9,11 @@ from raftlog.registry.formats import ParsedSchema
 
 
 class Level(Enum):
-    """`BACKWARD`: the new schema reads data of the newest version.
+    """A compatibility level.
 
-    `FORWARD`: the newest version reads data of the new schema.
+    `BACKWARD`: the new schema can read data of the newest version.
+    `FORWARD`: the newest version can read data of the new schema.
+    `FULL`: both.
     """
 
     NONE = "NONE"
@@ -28,7 +26,7 @@ class Level(Enum):
 
     @property
     def is_transitive(self) -> bool:
-        """True if all versions count."""
+        """True if a new schema is compared with all versions, not only with the newest."""
         return self.value.endswith("_TRANSITIVE")
 
     @property
@@ -43,10 +41,10 @@ class Level(Enum):
 def problems(
     level: Level, new: ParsedSchema, older: Sequence[tuple[int, Callable[[], ParsedSchema]]]
 ) -> list[str]:
-    """Return why a new schema breaks the level, with the version that it breaks it with.
+    """Return why a new schema violates the level, for the newest version that it conflicts with.
 
-    `older` are the versions with their numbers, the oldest first. They are parsed only if they
-    count.
+    `older` has the number of each version and a function that parses it, the oldest first. A
+    version is parsed only if it is compared.
     """
     if level is Level.NONE:
         return []
@@ -55,16 +53,13 @@ def problems(
         if type(before) is not type(new):
             found = ["the schemas have different formats"]
         else:
-            found = [
-                *(
-                    f"new schema can't read data of the old one: {problem}"
-                    for problem in (new.problems_reading(before) if level.is_backward else ())
-                ),
-                *(
-                    f"old schema can't read data of the new one: {problem}"
-                    for problem in (before.problems_reading(new) if level.is_forward else ())
-                ),
-            ]
+            found = []
+            if level.is_backward:
+                for problem in new.problems_reading(before):
+                    found.append(f"new schema can't read data of the old one: {problem}")
+            if level.is_forward:
+                for problem in before.problems_reading(new):
+                    found.append(f"old schema can't read data of the new one: {problem}")
         if found:
             return [
                 *found,

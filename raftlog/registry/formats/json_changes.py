@@ -1,7 +1,7 @@
 """PURE. Compares two JSON schemas: is everything that the old one allows allowed by the new one?
 
 The answer follows Confluent's registry: a property that becomes required is no problem if it has a
-default, or if the schema does not describe it. The keyword `format` does not count.
+default, or if the schema does not describe it. The keyword `format` is ignored.
 """
 
 from __future__ import annotations
@@ -42,19 +42,20 @@ HIGHEST: Final = (
 ALTERNATIVES: Final = ("anyOf", "oneOf")
 CONDITION: Final = ("if", "then", "else")
 BYTES_PER_STEP: Final = 2000  # Writing this much JSON counts as one step.
-REFERENCES_MAX: Final = 100  # One after the other.
-TYPES_OF_KEYWORDS: Final = {  # For schemas that do not name their type.
+REFERENCES_MAX: Final = 100  # The longest chain of `$ref`.
+TYPES_OF_KEYWORDS: Final = {  # Used to infer the type of a schema that has no `type`.
     "object": (
-        *(
-            "properties",
-            "required",
-            "additionalProperties",
-            "patternProperties",
-            "minProperties",
-            "maxProperties",
-            "propertyNames",
-        ),
-        *("dependencies", "dependentRequired", "dependentSchemas", "unevaluatedProperties"),
+        "properties",
+        "required",
+        "additionalProperties",
+        "patternProperties",
+        "minProperties",
+        "maxProperties",
+        "propertyNames",
+        "dependencies",
+        "dependentRequired",
+        "dependentSchemas",
+        "unevaluatedProperties",
     ),
     "array": (
         "items",
@@ -97,15 +98,16 @@ def problems(old: Schema, new: Schema, work: Work) -> list[str]:
 
 
 class _Comparison:
-    """A question is a pair of schemas, by their `id`: does the second allow all that the first
-    does?
+    """A question (see needs.py) is a pair of schemas: does the new one allow all that the old does?
+
+    Dicts are not hashable, so a pair holds the `id` of each schema.
     """
 
     def __init__(self, work: Work) -> None:
         self._work = work
         self._validator = Validator(max(DRAFTS.values()), work, Indexes())
         self._schemas: dict[int, Schema] = {}
-        # This also keeps the schemas that were made here.
+        # The results of `_split`. They keep its new schemas alive, so that no `id` is reused.
         self._splits: dict[int, tuple[Sequence[Schema], Sequence[Schema]]] = {}
         self._texts: dict[int, int] = {}
         self._by_text: dict[int, dict[int, Schema]] = {}
@@ -113,21 +115,28 @@ class _Comparison:
     def pair(self, old: Schema, new: Schema) -> tuple[int, int]:
         old = self._followed(old)
         new = self._followed(new)
-        self._schemas[id(old)], self._schemas[id(new)] = old, new
+        self._schemas[id(old)] = old
+        self._schemas[id(new)] = new
         return id(old), id(new)
 
     def needs_of(self, pair: tuple[int, int]) -> Iterable[Need]:
-        old = self._schemas[pair[0]]
-        new = self._schemas[pair[1]]
+        old_id, new_id = pair
+        old = self._schemas[old_id]
+        new = self._schemas[new_id]
         if old is False or _allows_all(new):
             return ()
         if isinstance(new, bool):
             return [Need(problem="nothing is allowed any more")]
-        (old_parts, old_choices), (parts, choices) = self._split(old), self._split(new)
+
+        old_parts, old_choices = self._split(old)
+        parts, choices = self._split(new)
+        # Each part of the new schema must allow the old schema's data.
         if parts:
             return (
                 Need("", self._pairs_for_part(old, part, index)) for index, part in enumerate(parts)
             )
+
+        # The new schema must allow each alternative of the old one.
         if old_choices and choices:
             return (
                 Need(
@@ -139,6 +148,8 @@ class _Comparison:
             )
         if old_choices:
             return (Need("", [self.pair(one, new)]) for one in old_choices)
+
+        # It is enough if one old part, or one new alternative, fits.
         by_part = (self.pair(one, new) for one in self._likely_first(old_parts, new, 0))
         if choices:
             by_choice = (self.pair(old, one) for one in self._likely_first(choices, old, 0))
@@ -151,6 +162,7 @@ class _Comparison:
             ]
         if old_parts:
             return [Need("", by_part)]
+
         if isinstance(old, bool) or _allows_all(old):
             return [Need(problem="it allowed everything before")]
         return self._of_keywords(old, new)
@@ -161,7 +173,7 @@ class _Comparison:
             yield Need(place, [self.pair(old, new)], problem)
 
     def _followed(self, schema: Schema) -> Schema:
-        """Return the schema that a `$ref` leads to, if nothing beside it counts."""
+        """Follow `$ref` for as long as no keyword next to it applies."""
         for _ in range(REFERENCES_MAX):
             if isinstance(schema, bool) or "$ref" not in schema:
                 return schema
@@ -174,9 +186,9 @@ class _Comparison:
     # --- Schemas that consist of others -----------------------------------------------------------
 
     def _split(self, schema: Schema) -> tuple[Sequence[Schema], Sequence[Schema]]:
-        """Return parts that all apply, or alternatives, or neither.
+        """Return the parts of a schema, which all apply, and its alternatives.
 
-        Several types are alternatives, too.
+        At most one of the two is not empty. A list in `type` is a list of alternatives, too.
         """
         if isinstance(schema, bool):
             return (), ()
@@ -199,9 +211,8 @@ class _Comparison:
                 else:
                     parts += [{name: schema[name]} for name in groups]
             elif isinstance(schema.get("type"), list):
-                choices = [{**schema, "type": kind} for kind in dict.fromkeys(schema["type"])] or [
-                    False
-                ]
+                kinds = dict.fromkeys(schema["type"])
+                choices = [{**schema, "type": kind} for kind in kinds] or [False]
             self._splits[id(schema)] = parts, choices
         return self._splits[id(schema)]
 
@@ -214,18 +225,17 @@ class _Comparison:
 
     def _pairs_for_choice(self, one: Schema, new: Schema, index: int) -> Iterator[tuple[int, int]]:
         """Yield the ways in which the new alternatives may allow one of the old ones."""
-        yield from (
-            self.pair(one, other) for other in self._likely_first(self._split(new)[1], one, index)
-        )
+        _, choices = self._split(new)
+        yield from (self.pair(one, other) for other in self._likely_first(choices, one, index))
         if any(self._split(self._followed(one))):
             yield self.pair(one, new)
 
     def _likely_first(
         self, schemas: Sequence[Schema], like: Schema, index: int
     ) -> Iterator[Schema]:
-        """Yield first the one with the same text, then the one at the same place.
+        """Yield the schemas, starting with the one equal to `like` and the one at `index`.
 
-        Trying all with all would take quadratic time.
+        One of these two usually fits. Trying all pairs would take quadratic time.
         """
         if len(schemas) > 1:
             if id(schemas) not in self._by_text:
@@ -237,7 +247,7 @@ class _Comparison:
         yield from schemas
 
     def _text(self, schema: Schema) -> int:
-        """Return a hash of the keywords that count."""
+        """Return a hash of the keywords that constrain values."""
         if id(schema) not in self._texts:
             text = json.dumps(
                 schema
@@ -251,6 +261,8 @@ class _Comparison:
     # --- Keywords ---------------------------------------------------------------------------------
 
     def _of_keywords(self, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[Need]:
+        """Compare two schemas that have neither parts nor alternatives."""
+        # If the old schema lists its values, validate each of them against the new one.
         values = _values(old)
         if values is not None:
             lost = (
@@ -265,6 +277,7 @@ class _Comparison:
         if _values(new) is not None:
             yield Need(problem="only some values are allowed now")
             return
+
         kind = _type(old)
         needed = _type(new)
         if needed is not None and kind != needed and (kind, needed) != ("integer", "number"):
@@ -293,12 +306,10 @@ class _Comparison:
             (len(before) + len(after) + len(required) + len(new.get("required", ()))) * ITEM_STEPS
         )
         for name in new.get("required", ()):
-            if (
-                name not in required
-                and name in after
-                and not (isinstance(after[name], dict) and "default" in after[name])
-            ):
+            has_default = isinstance(after.get(name), dict) and "default" in after[name]
+            if name not in required and name in after and not has_default:
                 yield Need("/required", problem=f"{name} was optional, and has no default")
+
         for name in before | after:
             problem = ""
             if name not in before:
@@ -313,6 +324,7 @@ class _Comparison:
                 self._property(new, name),
                 problem,
             )
+
         yield from self._needs("/additionalProperties", _others(old), _others(new))
         for pattern, schema in new.get("patternProperties", {}).items():
             yield from self._needs(
@@ -337,13 +349,9 @@ class _Comparison:
     def _of_dependencies(
         self, before: Mapping[str, Any], after: Mapping[str, Any]
     ) -> Iterator[Need]:
-        self._work.spend(
-            sum(
-                1 + len(one) if isinstance(one, list) else 1
-                for one in (*before.values(), *after.values())
-            )
-            * ITEM_STEPS
-        )
+        dependencies = (*before.values(), *after.values())
+        count = sum(1 + len(one) if isinstance(one, list) else 1 for one in dependencies)
+        self._work.spend(count * ITEM_STEPS)
         for name, needed in after.items():
             known = before.get(name)
             place = f"/dependencies/{name}"
@@ -356,12 +364,11 @@ class _Comparison:
                 yield from self._needs(place, known, needed)
 
     def _of_array(self, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[Need]:
-        (first, rest), (new_first, new_rest) = _items(old), _items(new)
+        first, rest = _items(old)
+        new_first, new_rest = _items(new)
         for index in range(max(len(first), len(new_first))):
-            before, after = (
-                given[index] if index < len(given) else other
-                for given, other in ((first, rest), (new_first, new_rest))
-            )
+            before = first[index] if index < len(first) else rest
+            after = new_first[index] if index < len(new_first) else new_rest
             yield from self._needs(f"/items/{index}", before, after)
         yield from self._needs("/items", rest, new_rest)
         yield from self._needs("/contains", old.get("contains", True), new.get("contains", True))
@@ -372,7 +379,7 @@ def _allows_all(schema: Schema) -> bool:
 
 
 def _is_same_leaf(old: Schema, new: Schema) -> bool:
-    """True if two schemas only name the same type, as most do."""
+    """True if the new schema only names a type, and the old one has it. This is the usual case."""
     if (
         isinstance(old, bool)
         or isinstance(new, bool)
@@ -397,20 +404,15 @@ def _type(schema: Mapping[str, Any]) -> str | None:
 
 
 def _limits(before: Mapping[str, Any], after: Mapping[str, Any], work: Work) -> Iterator[Need]:
-    """Compare the keywords that are numbers or texts."""
+    """Compare the bounds, `pattern`, `uniqueItems` and `multipleOf`."""
     for names, sign in ((LOWEST, 1), (HIGHEST, -1)):
         for name in names:
             limit = after.get(name)
             if limit is not None and (
                 before.get(name) is None or sign * limit > sign * before[name]
             ):
-                yield Need(
-                    f"/{name}",
-                    problem=(
-                        f"it was {shown(before[name]) if name in before else 'not limited'} and "
-                        f"is {shown(limit)}"
-                    ),
-                )
+                was = shown(before[name]) if name in before else "not limited"
+                yield Need(f"/{name}", problem=f"it was {was} and is {shown(limit)}")
     if after.get("pattern") not in (None, before.get("pattern")):
         yield Need("/pattern", problem="it has changed")
     if after.get("uniqueItems") and not before.get("uniqueItems"):

@@ -1,7 +1,6 @@
-"""PURE.
+"""PURE. Loads a JSON schema together with its references.
 
-Loads a JSON schema with its references: finds its draft, checks its keywords, and links each `$ref`
-to its target.
+Loading finds the draft, checks the values of keywords, and links each `$ref` to its target.
 """
 
 from __future__ import annotations
@@ -31,22 +30,25 @@ DRAFTS: Final = {
     "draft/2020-12": 2020,
 }
 DRAFT_DEFAULT: Final = 7
-MODERN: Final = 2019
-BASE: Final = "https://schema.invalid/a/b/c/"  # For a schema without an address. It is never asked.
+MODERN: Final = 2019  # From this draft on, the keywords next to a `$ref` apply, too.
+# The base URL of a schema without `$id`. It is never fetched.
+BASE: Final = "https://schema.invalid/a/b/c/"
 REFERRING: Final = ("$ref", "$dynamicRef", "$recursiveRef")
-# Confluent's registry looks into the other one, too.
+# If a pointer finds nothing under one of these keywords, Confluent's registry tries the other.
 DEFINITIONS: Final = {"definitions": "$defs", "$defs": "definitions"}
 TYPES: Final = ("null", "boolean", "integer", "number", "string", "array", "object")
+# The keywords whose value is one schema, a list of schemas, or an object of schemas.
 WITH_SCHEMA: Final = (
-    *(
-        "additionalProperties",
-        "unevaluatedProperties",
-        "propertyNames",
-        "additionalItems",
-        "unevaluatedItems",
-        "contains",
-    ),
-    *("not", "if", "then", "else"),
+    "additionalProperties",
+    "unevaluatedProperties",
+    "propertyNames",
+    "additionalItems",
+    "unevaluatedItems",
+    "contains",
+    "not",
+    "if",
+    "then",
+    "else",
 )
 WITH_LIST: Final = ("allOf", "anyOf", "oneOf", "prefixItems")
 WITH_NAMES: Final = (
@@ -76,14 +78,16 @@ SINCE: Final = {  # The first draft that has a keyword. Earlier ones ignore it.
         ),
         2019,
     ),
-    **{"$recursiveRef": 2019, "$dynamicRef": 2020, "prefixItems": 2020},
+    "$recursiveRef": 2019,
+    "$dynamicRef": 2020,
+    "prefixItems": 2020,
 }
 
 
 class Ref(str):
-    """The value of a `$ref`.
+    """The value of a `$ref`, with the schema that it points to.
 
-    In drafts before 2019-09 it `stands_alone`: the keywords beside it do not count.
+    In drafts before 2019-09 it `stands_alone`: the keywords next to it are ignored.
     """
 
     target: Schema = True
@@ -91,9 +95,7 @@ class Ref(str):
 
 
 class Document(NamedTuple):
-    """A schema whose keywords have values of the right form, and whose references are of the class
-    `Ref`.
-    """
+    """A loaded schema: its keywords have valid values, and its references are `Ref` objects."""
 
     schema: Schema
     draft: int
@@ -117,6 +119,7 @@ def _object_of(is_right: Callable[[Any], bool]) -> Callable[[Any], bool]:
 
 
 _are_names: Final = _list_of(lambda value: isinstance(value, str))
+# For each keyword, a description of its valid values for error messages, and a test for them.
 FORMS: Final[Mapping[str, tuple[str, Callable[[Any], bool]]]] = {
     **dict.fromkeys(WITH_SCHEMA, ("a schema", _is_schema)),
     **dict.fromkeys(WITH_LIST, ("a list of schemas", _list_of(_is_schema))),
@@ -159,8 +162,8 @@ FORMS: Final[Mapping[str, tuple[str, Callable[[Any], bool]]]] = {
 def load(schema: Any, references: Mapping[str, Any], *, is_strict: bool) -> Document:
     """Link parsed JSON in place. Raises ValueError.
 
-    If not `is_strict`, and in the references, a keyword with a wrong value is dropped, and a `$ref`
-    that leads nowhere allows everything.
+    In the references, and everywhere if not `is_strict`, a keyword with an invalid value is
+    dropped. So a `$ref` without a target allows everything.
     """
     if not _is_schema(schema):
         raise ValueError("a JSON schema is an object, true or false")
@@ -171,15 +174,14 @@ def load(schema: Any, references: Mapping[str, Any], *, is_strict: bool) -> Docu
             "use an address of json-schema.org, or leave it out"
         )
     draft = draft or DRAFT_DEFAULT
-    linker = _Linker(
-        schema, references, _Place(BASE, draft, is_strict=is_strict and draft > DRAFTS["draft-03"])
-    )
+    outermost = _Place(BASE, draft, is_strict=is_strict and draft > DRAFTS["draft-03"])
+    linker = _Linker(schema, references, outermost)
     linker.link(schema)
     return Document(schema, draft, linker.meta_schemas)
 
 
 class _Place(NamedTuple):
-    """What a schema inherits from the one around it."""
+    """What a schema inherits from the schema that contains it."""
 
     base: str
     draft: int
@@ -187,9 +189,11 @@ class _Place(NamedTuple):
 
 
 class _Linker:
+    """Indexes a schema and its references by address, then checks and links their keywords."""
+
     def __init__(self, root: Any, references: Mapping[str, Any], outer: _Place) -> None:
         self._places: dict[int, _Place] = {}  # By the `id` of each schema.
-        # The `id` of a schema that is dropped must not go to another one.
+        # Keeps dropped schemas alive, so that Python does not reuse their `id`.
         self._kept: list[Any] = []
         self._resources: dict[str, Any] = {BASE: root}  # By address, and by address with an anchor.
         self._references = {normpath(name): needed for name, needed in references.items()}
@@ -202,8 +206,9 @@ class _Linker:
             self._add(_joined(self._root.base, name), needed)
 
     def link(self, root: Any) -> None:
-        """As in Confluent's registry, definitions that nothing uses are checked only from draft
-        2019-09 on.
+        """Check and link all schemas that can be reached from the root.
+
+        As in Confluent's registry, unused definitions are checked only from draft 2019-09 on.
         """
         seen = set()
         waiting = [("$", root)]
@@ -214,6 +219,7 @@ class _Linker:
             seen.add(id(schema))
             place = self._places[id(schema)]
             path = path[-NAME_LENGTH_MAX // 5 :]
+            # Iterate over a copy, because keywords may be deleted.
             for keyword in [keyword for keyword in schema if keyword in FORMS]:
                 try:
                     self._check(schema, keyword, place)
@@ -223,6 +229,7 @@ class _Linker:
                     if place.is_strict and place.draft >= SINCE.get(keyword, 0):
                         raise ValueError(f"{path}.{keyword}: {error}") from None
                     del schema[keyword]
+
             waiting += [
                 (schema[keyword], schema[keyword].target)
                 for keyword in REFERRING
@@ -234,8 +241,10 @@ class _Linker:
             ]
 
     def _check(self, schema: dict[str, Any], keyword: str, place: _Place) -> None:
-        value, (form, is_right) = schema[keyword], FORMS[keyword]
-        # Later drafts give the number here.
+        """Check the value of a keyword, and convert it in place. Raises ValueError."""
+        value = schema[keyword]
+        form, is_right = FORMS[keyword]
+        # Up to draft 4, an exclusive bound is a flag. Convert it to the number of later drafts.
         if keyword in BOUNDS and isinstance(value, bool) and place.draft <= DRAFTS["draft-04"]:
             if value and _is_number(schema.get(BOUNDS[keyword])):
                 schema[keyword] = schema[BOUNDS[keyword]]
@@ -255,36 +264,31 @@ class _Linker:
             reference.target = target
             reference.stands_alone = place.draft < MODERN
         elif keyword in ("pattern", "patternProperties") and place.is_strict:
-            for source in (
-                {value} - self._patterns if keyword == "pattern" else value.keys() - self._patterns
-            ):
-                self._patterns.add(source)
-                self._patterns_length += len(source)
-                if self._patterns_length > PATTERNS_LENGTH_MAX:
-                    raise TooLarge(
-                        f"the patterns have more than {PATTERNS_LENGTH_MAX:,} characters"
-                    )
-                Pattern(source)
+            sources = {value} if keyword == "pattern" else value.keys()
+            for source in sources - self._patterns:
+                self._check_pattern(source)
+
+    def _check_pattern(self, source: str) -> None:
+        self._patterns.add(source)
+        self._patterns_length += len(source)
+        if self._patterns_length > PATTERNS_LENGTH_MAX:
+            raise TooLarge(f"the patterns have more than {PATTERNS_LENGTH_MAX:,} characters")
+        Pattern(source)  # Raises ValueError for a syntax error.
 
     def _add(self, address: str, document: Any) -> None:
         self._resources.setdefault(address, document)
-        self._index(
-            document,
-            _Place(
-                address, _draft_of(document, self._root.draft) or DRAFT_DEFAULT, is_strict=False
-            ),
-        )
+        draft = _draft_of(document, self._root.draft) or DRAFT_DEFAULT
+        self._index(document, _Place(address, draft, is_strict=False))
 
     def _index(self, document: Any, outer: _Place) -> None:
-        """Note the place of a schema and of all in it, and their addresses and anchors."""
+        """Record the places, addresses and anchors of a schema and of all schemas in it."""
         waiting = [(document, outer)]
         while waiting:
             schema, place = waiting.pop()
             if not isinstance(schema, dict) or id(schema) in self._places:
                 continue
-            given = schema.get(
-                "id" if place.draft <= DRAFTS["draft-04"] and "id" in schema else "$id"
-            )
+            has_old_id = place.draft <= DRAFTS["draft-04"] and "id" in schema
+            given = schema.get("id" if has_old_id else "$id")
             address, _, anchor = given.partition("#") if isinstance(given, str) else ("", "", "")
             if address and (schema is document or place.draft >= MODERN or "$ref" not in schema):
                 place = place._replace(base=_joined(place.base, address))
@@ -297,7 +301,10 @@ class _Linker:
             waiting += [(inner, place) for _, inner in _inner(schema, with_definitions=True)]
 
     def _target(self, reference: str, place: _Place, *, is_dynamic: bool) -> Any:
-        """Return None if there is none. The only outer scope of a dynamic reference is the root."""
+        """Return the schema that a reference points to, or None.
+
+        For a dynamic reference, the root is the only outer scope that is considered.
+        """
         address, _, fragment = reference.partition("#")
         found = self._resource(address, place) if address else self._resources.get(place.base)
         if not isinstance(found, dict):
@@ -311,14 +318,13 @@ class _Linker:
             f"{self._root.base}#{fragment}" if fragment else self._root.base
         )
         keyword, marker = ("$dynamicAnchor", fragment) if fragment else ("$recursiveAnchor", True)
-        return (
-            outer
-            if is_dynamic
-            and all(isinstance(one, dict) and one.get(keyword) == marker for one in (found, outer))
-            else found
+        both_marked = all(
+            isinstance(one, dict) and one.get(keyword) == marker for one in (found, outer)
         )
+        return outer if is_dynamic and both_marked else found
 
     def _resource(self, address: str, place: _Place) -> Any:
+        """Return the document at an address: a known one, a reference, or a meta-schema."""
         full = _joined(place.base, address)
         for found in (
             self._resources.get(full),
@@ -327,41 +333,34 @@ class _Linker:
         ):
             if found is not None:
                 return found
-        known = next(
-            (
-                name
-                for scheme in ("http:", "https:")
-                if (name := scheme + full.partition(":")[2]) in META_SCHEMAS
-            ),
-            None,
-        )
-        if known is not None:
-            self.meta_schemas += 1
-            self._add(full, copy.deepcopy(META_SCHEMAS.contents(known)))
+
+        _, _, without_scheme = full.partition(":")
+        for url in (f"http:{without_scheme}", f"https:{without_scheme}"):
+            if url in META_SCHEMAS:
+                self.meta_schemas += 1
+                # Linking changes a schema in place, so it needs its own copy.
+                self._add(full, copy.deepcopy(META_SCHEMAS.contents(url)))
+                break
         return self._resources.get(full)
 
     def _pointed(self, found: Any, pointer: str, place: _Place) -> Any:
+        """Follow a JSON pointer from the schema `found`. Return None if it leads nowhere."""
         steps = [step.replace("~1", "/").replace("~0", "~") for step in pointer.split("/")[1:]]
-        if (
-            len(steps) > 1
-            and steps[0] in DEFINITIONS
-            and _member(found.get(steps[0]), steps[1]) is None
-        ):
-            steps[0] = DEFINITIONS[steps[0]]
+        if len(steps) > 1:
+            keyword, name = steps[:2]
+            if keyword in DEFINITIONS and _member(found.get(keyword), name) is None:
+                steps[0] = DEFINITIONS[keyword]
         for step in steps:
             found = _member(found, step)
             place = self._places.get(id(found), place)
-        self._index(found, place)  # It may be below a keyword that is not known.
+        self._index(found, place)  # A target below an unknown keyword is not indexed yet.
         return found
 
 
 def _member(value: Any, name: str) -> Any:
     if isinstance(value, list):
-        return (
-            value[int(name)]
-            if name.isdecimal() and len(name) < 10 and int(name) < len(value)
-            else None
-        )
+        is_index = name.isdecimal() and len(name) < 10 and int(name) < len(value)
+        return value[int(name)] if is_index else None
     return value.get(name) if isinstance(value, dict) else None
 
 
@@ -380,23 +379,21 @@ def _inner(schema: Mapping[str, Any], *, with_definitions: bool) -> Iterator[tup
 
 
 def _draft_of(schema: Any, default: int) -> int | None:
-    """Return None if `$schema` is no address of json-schema.org.
+    """Return the draft that `$schema` names, or None if it is not a URL of json-schema.org.
 
-    One of a draft that is not known means draft 7, as in Confluent's registry.
+    An unknown draft at that site means draft 7, as in Confluent's registry.
     """
     given = schema.get("$schema") if isinstance(schema, dict) else None
     if not given:
         return default
-    found = (
-        DIALECT.fullmatch(given)
-        if isinstance(given, str) and len(given) < NAME_LENGTH_MAX
-        else None
-    )
+    if not isinstance(given, str) or len(given) >= NAME_LENGTH_MAX:
+        return None
+    found = DIALECT.fullmatch(given)
     return None if found is None else DRAFTS.get(found[1], DRAFT_DEFAULT)
 
 
 def _joined(base: str, address: str) -> str:
-    """Raises ValueError."""
+    """Resolve an address against a base URL. Raises ValueError if they are too long."""
     if len(base) + len(address) > 2 * NAME_LENGTH_MAX:
         raise ValueError(
             f"the address {quoted(address)} has more than {NAME_LENGTH_MAX:,} characters"

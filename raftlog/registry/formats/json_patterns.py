@@ -1,10 +1,9 @@
-"""PURE.
+"""PURE. Matches the regular expressions of JSON Schema (ECMA 262) without exponential time.
 
-The regular expressions of JSON Schema, which are those of ECMA 262, without exponential time.
-
-Python's `re` has another syntax and can take for ever. A pattern is translated for RE2. What RE2
-lacks, such as looking ahead, is matched here, with sets of positions. Only a pattern that refers to
-its own groups is not checked. What Java and Python add to the syntax is accepted.
+Python's `re` has another syntax, and its backtracking can take exponential time. So a pattern is
+parsed here and translated for RE2. A pattern that RE2 can't run, such as one with a lookahead, is
+matched here by tracking sets of positions. A few features, such as backreferences, are accepted
+but not checked. The syntax extensions of Java and Python are accepted.
 """
 
 from __future__ import annotations
@@ -19,32 +18,31 @@ import re2
 from raftlog.registry.formats.limits import PATTERN_DEPTH_MAX, PATTERN_LENGTH_MAX, Work, quoted
 
 EVERYTHING: Final = r"\x{0}-\x{10ffff}"
-# As they are written within brackets. The spaces of ECMA 262 are more than those of RE2.
+# Character classes as they are written inside brackets. ECMA 262 has more space characters than
+# RE2.
 CLASSES: Final = {
     **{name: f"\\{name}" for name in "dDwW"},
     "s": r"\t-\r\x{feff}\p{Z}",
-    "S": r"\x{0}-\x{8}\x{e}-\x{1f}!-\x{9f}\x{a1}-\x{167f}\x{1681}-\x{1fff}\x{200b}-\x{2027}\x{202a}-\x{202e}\x{2030}-\x{205e}"
-    r"\x{2060}-\x{2fff}\x{3001}-\x{fefe}\x{ff00}-\x{10ffff}",
+    "S": (
+        r"\x{0}-\x{8}\x{e}-\x{1f}!-\x{9f}\x{a1}-\x{167f}\x{1681}-\x{1fff}\x{200b}-\x{2027}"
+        r"\x{202a}-\x{202e}\x{2030}-\x{205e}\x{2060}-\x{2fff}\x{3001}-\x{fefe}\x{ff00}-\x{10ffff}"
+    ),
 }
-PROPERTIES: Final = {  # Long names, and those of Java, that RE2 knows by others.
-    **{
-        "Letter": "L",
-        "Alphabetic": "L",
-        "Uppercase_Letter": "Lu",
-        "Lowercase_Letter": "Ll",
-        "Number": "N",
-        "Decimal_Number": "Nd",
-        "digit": "Nd",
-    },
-    **{
-        "Mark": "M",
-        "Punctuation": "P",
-        "Symbol": "S",
-        "Separator": "Z",
-        "Space_Separator": "Zs",
-        "Control": "Cc",
-        "Currency_Symbol": "Sc",
-    },
+PROPERTIES: Final = {  # RE2's names for the long names of Unicode properties, and for Java's.
+    "Letter": "L",
+    "Alphabetic": "L",
+    "Uppercase_Letter": "Lu",
+    "Lowercase_Letter": "Ll",
+    "Number": "N",
+    "Decimal_Number": "Nd",
+    "digit": "Nd",
+    "Mark": "M",
+    "Punctuation": "P",
+    "Symbol": "S",
+    "Separator": "Z",
+    "Space_Separator": "Zs",
+    "Control": "Cc",
+    "Currency_Symbol": "Sc",
 }
 POSIX: Final = (
     "Alnum",
@@ -76,36 +74,35 @@ REPEAT: Final = re.compile(r"(?:([*+?])|\{([0-9]{1,10})(,([0-9]{0,10}))?\})[?+]?
 GROUP: Final = re.compile(
     r"\((?:\?(?:(?P<look><?[=!])|P?<[^>]{1,200}>|>|(?P<flags>[a-zA-Z-]{0,20})(?P<end>[:)])))?"
 )
-OWN_GROUP: Final = re.compile(r"\\[1-9]|\\k<[^>]{1,200}>|\(\?P=\w{1,200}\)|\(\?#[^)]*+\)")
+# A backreference, or a comment group.
+BACKREFERENCE: Final = re.compile(r"\\[1-9]|\\k<[^>]{1,200}>|\(\?P=\w{1,200}\)|\(\?#[^)]*+\)")
 CONDITION: Final = re.compile(r"\(\?(?=\()")
 HEXADECIMAL: Final = re.compile(
     r"[ux]\{([0-9a-fA-F]{1,6})\}|u([0-9a-fA-F]{4})|x([0-9a-fA-F]{2})|U([0-9a-fA-F]{8})"
 )
-PAIR: Final = re.compile(r"u([dD][89abAB][0-9a-fA-F]{2})\\u([dD][c-fC-F][0-9a-fA-F]{2})")
+SURROGATE_PAIR: Final = re.compile(r"u([dD][89abAB][0-9a-fA-F]{2})\\u([dD][c-fC-F][0-9a-fA-F]{2})")
 PROPERTY: Final = re.compile(r"([pP])(?:\{(?:\w{1,30}=|Is)?(\w{1,50})\}|([A-Z]))")
 OCTAL: Final = re.compile(r"[0-7]{1,3}")
 CONTROL: Final = re.compile(r"c[A-Za-z]")
 WORD: Final = re.compile(r"\w", re.ASCII)
 MEMORY_BYTES_MAX: Final = 2**20  # RE2 may use this much for one pattern.
-REPEATS_MAX: Final = 1000  # RE2 takes no higher count.
+REPEATS_MAX: Final = 1000  # RE2 accepts no higher count.
 COMPILED_MAX: Final = 64
-# A parsed pattern takes about 150 bytes for each character, so few longer ones are kept.
+# A parsed pattern takes about 150 bytes per character, so only a few longer ones are cached.
 SHORT_LENGTH_MAX: Final = 500
-PROGRAM_SIZE_MAX: Final = (
-    # Instructions of RE2, and two for each character. Repeating large classes makes compiling
-    # slower than matching here.
-    10_000
-)
+# The limit of RE2 instructions; each character of the pattern adds two. With large repeated
+# classes, compiling would be slower than matching here.
+PROGRAM_SIZE_MAX: Final = 10_000
 PROPERTY_SIZE: Final = 1200  # The size that a class such as \p{L} counts as.
-FAILURE_STEPS: Final = 500  # For a pattern that RE2 gives up on.
+FAILURE_STEPS: Final = 500  # The cost of a pattern that RE2 fails to compile.
 
 
 class _Node(NamedTuple):
-    """`kind` is `character`, `anchor`, `sequence`, `choice`, `repeat`, or the sign of looking
-    around.
+    """A node in the syntax tree of a pattern.
 
-    Only characters and anchors have a `text`. `size` is about the number of instructions in RE2,
-    and infinite for what RE2 lacks.
+    `kind` is `character`, `anchor`, `sequence`, `choice`, `repeat`, or a lookaround: `=`, `!`, `<=`
+    or `<!`. Only characters and anchors have a `text`. `size` estimates the number of instructions
+    in RE2, and is infinite if RE2 can't run the node.
     """
 
     kind: str
@@ -117,6 +114,8 @@ class _Node(NamedTuple):
 
 
 class Pattern:
+    """A parsed pattern. `is_known` is False if it uses a feature that can't be checked."""
+
     def __init__(self, source: str) -> None:
         """Raises ValueError."""
         self._source = source
@@ -131,12 +130,10 @@ class Pattern:
 
     @cached_property
     def text(self) -> str | None:
-        """The pattern for RE2, None if it is matched here."""
-        return (
-            _translated(self.root)
-            if self.root.size <= PROGRAM_SIZE_MAX + 2 * len(self._source)
-            else None
-        )
+        """The pattern in RE2's syntax, or None if `Matcher` must match it without RE2."""
+        if self.root.size > PROGRAM_SIZE_MAX + 2 * len(self._source):
+            return None
+        return _translated(self.root)
 
     def _error(self, problem: str) -> ValueError:
         return ValueError(f"{quoted(self._source)} is no regular expression: {problem}")
@@ -169,33 +166,26 @@ class Pattern:
             return node
         sign, first, comma, last = found.groups()
         fewest = int(sign == "+" if sign else first)
-        most = (
-            (1 if sign == "?" else None)
-            if sign
-            else fewest
-            if not comma
-            else int(last)
-            if last
-            else None
-        )
+        most: int | None
+        if sign:  # `*`, `+` or `?`
+            most = 1 if sign == "?" else None
+        elif comma:  # `{2,5}` or `{2,}`
+            most = int(last) if last else None
+        else:  # `{2}`
+            most = fewest
         if most is not None and most < fewest:
             raise self._error(f"the numbers of {found[0]} are out of order")
+
         count = max(1, fewest, most or 0)
-        return _Node(
-            "repeat",
-            "",
-            math.inf if count > REPEATS_MAX else node.size * count,
-            (node,),
-            fewest,
-            most,
-        )
+        size = math.inf if count > REPEATS_MAX else node.size * count
+        return _Node("repeat", size=size, parts=(node,), fewest=fewest, most=most)
 
     def _atom(self, depth: int) -> _Node:
         if self._source[self._at] in "*+?":
             raise self._error("nothing is before a sign of repetition")
         if found := self._take(ANCHOR):
             return _Node("anchor", ANCHORS[found[0]])
-        if self._take(OWN_GROUP):
+        if self._take(BACKREFERENCE):
             self.is_known = False
             return _Node("sequence")
         if self._take(CONDITION):
@@ -221,11 +211,10 @@ class Pattern:
     def _group(self, start: re.Match[str], depth: int) -> _Node:
         before = self._ignores_case, self._dot_is_all
         on, _, off = (start["flags"] or "").partition("-")
-        self._ignores_case, self._dot_is_all = (
-            (was or flag in on) and flag not in off for was, flag in zip(before, "is", strict=True)
-        )
+        self._ignores_case = (self._ignores_case or "i" in on) and "i" not in off
+        self._dot_is_all = (self._dot_is_all or "s" in on) and "s" not in off
         self.is_known &= set(on) <= set("isu")
-        if start["end"] == ")":  # The flags count for the rest of the outer group.
+        if start["end"] == ")":  # As in `(?i)`. The flags apply to the rest of the outer group.
             return _Node("sequence")
         inner = self._rest_of_group(depth)
         self._ignores_case, self._dot_is_all = before
@@ -240,7 +229,7 @@ class Pattern:
     def _class(self) -> str:
         is_negated = self._skip("^")
         parts = []
-        # As in Java and Python.
+        # A leading `]` is a literal character, as in Java and Python.
         if self._source.startswith("]", self._at) and _closes_later(self._source, self._at + 1):
             parts.append(_written(self._member()))
         while not self._skip("]"):
@@ -253,48 +242,47 @@ class Pattern:
                 parts.append(_written(first) + ("-" if is_range else r"\-") + _written(last))
             else:
                 parts.append(_written(first))
-        return (
-            f"[{'^' * is_negated}{''.join(parts)}]"
-            if parts
-            else f"[{'^' * (not is_negated)}{EVERYTHING}]"
-        )
+        if not parts:  # `[]` matches nothing, and `[^]` matches everything.
+            return f"[{EVERYTHING}]" if is_negated else f"[^{EVERYTHING}]"
+        return f"[{'^' * is_negated}{''.join(parts)}]"
 
     def _member(self) -> int | str:
-        """Take one character and return its code, or a class such as `\\d` and return it as it is
-        written within brackets.
+        """Take one character or one class such as `\\d`.
+
+        Return the code point of a character, or a class as it is written inside brackets.
         """
         is_escaped = self._skip("\\")
         if self._at == len(self._source):
             raise self._error("it ends within `[` or after `\\`")
         if is_escaped:
-            if found := self._take(PAIR):
-                return 0x10000 + (int(found[1], 16) - 0xD800 << 10) + int(found[2], 16) - 0xDC00
+            if found := self._take(SURROGATE_PAIR):
+                high, low = (int(half, 16) for half in found.groups())
+                return 0x10000 + ((high - 0xD800) << 10) + low - 0xDC00
             if found := self._take(HEXADECIMAL):
                 return int(found[found.lastindex or 0], 16)
             if found := self._take(OCTAL):
                 return int(found[0], 8)
             if found := self._take(CONTROL):
-                return ord(found[0][1]) % 32
+                letter = found[0].removeprefix("c")
+                return ord(letter) % 32
             if found := self._take(PROPERTY):
-                name = found[2] or found[3]
-                return (
-                    f"[:{'^' * (found[1] == 'P')}{name.lower()}:]"
-                    if name in POSIX
-                    else f"\\{found[1]}{{{PROPERTIES.get(name, name)}}}"
-                )
+                letter, long_name, short_name = found.groups()
+                name = long_name or short_name
+                if name in POSIX:
+                    return f"[:{'^' * (letter == 'P')}{name.lower()}:]"
+                return f"\\{letter}{{{PROPERTIES.get(name, name)}}}"
+
         character = self._source[self._at]
         self._at += 1
-        # Java's quotations, and Python's names of characters.
-        self.is_known &= not (is_escaped and character in "QN")
-        return (
-            CLASSES.get(character) or CONTROLS.get(character, ord(character))
-            if is_escaped
-            else ord(character)
-        )
+        if not is_escaped:
+            return ord(character)
+        # Java's `\Q…\E` and Python's `\N{…}` can't be checked.
+        self.is_known &= character not in "QN"
+        return CLASSES.get(character) or CONTROLS.get(character, ord(character))
 
 
 class Matcher:
-    """Searches with patterns, at the cost of `work`."""
+    """Searches texts for patterns, and charges the cost to `work`."""
 
     def __init__(self, work: Work) -> None:
         self._work = work
@@ -302,15 +290,14 @@ class Matcher:
         self._programs: dict[str, Any] = {}
 
     def search(self, source: str, text: str) -> bool | None:
-        """Return whether a pattern is in a text, or None if that is not known.
+        """Return whether a pattern matches anywhere in a text, or None if it can't be checked.
 
         Raises ValueError if the work is used up.
         """
         if source not in self._patterns:
             self._work.spend(len(source) / 20)
-            self._patterns[source] = (
-                _short_pattern if len(source) <= SHORT_LENGTH_MAX else _long_pattern
-            )(source)
+            parse = _short_pattern if len(source) <= SHORT_LENGTH_MAX else _long_pattern
+            self._patterns[source] = parse(source)
         pattern = self._patterns[source]
         if pattern is None or not pattern.is_known:
             return None
@@ -358,6 +345,7 @@ class Matcher:
                     for at in starts
                     if bool(self._ends(node.parts[0], text, {at})) == (node.kind == "=")
                 }
+        # The remaining kinds are the lookbehinds.
         behind = self._ends(node.parts[0], text, set(range(len(text) + 1)))
         return starts & behind if node.kind == "<=" else starts - behind
 
@@ -366,6 +354,7 @@ class Matcher:
         count = 0
         while starts:
             if count >= node.fewest:
+                # Dropping known positions ends the loop, even if the part matches an empty text.
                 starts = starts - found
                 found |= starts
             if count == node.most:
@@ -402,22 +391,19 @@ def _compiled(text: str) -> Any:
 
 
 def _joined(kind: str, parts: list[_Node]) -> _Node:
-    return (
-        parts[0]
-        if len(parts) == 1
-        else _Node(kind, "", 1 + sum(part.size for part in parts), tuple(parts))
-    )
+    if len(parts) == 1:
+        return parts[0]
+    return _Node(kind, "", 1 + sum(part.size for part in parts), tuple(parts))
 
 
 def _translated(node: _Node) -> str:
     if node.text:
         return node.text
     inner = ("|" if node.kind == "choice" else "").join(list(map(_translated, node.parts)))
-    return (
-        f"(?:{inner}){{{node.fewest},{'' if node.most is None else node.most}}}"
-        if node.kind == "repeat"
-        else f"(?:{inner})"
-    )
+    if node.kind != "repeat":
+        return f"(?:{inner})"
+    most = "" if node.most is None else node.most
+    return f"(?:{inner}){{{node.fewest},{most}}}"
 
 
 def _written(member: int | str) -> str:
@@ -433,6 +419,7 @@ def _closes_later(source: str, start: int) -> bool:
 def _is_at(anchor: str, text: str, at: int) -> bool:
     if anchor in ("^", "$"):
         return at == (0 if anchor == "^" else len(text))
-    return (bool(at and WORD.match(text, at - 1)) != bool(WORD.match(text, at))) == (
-        anchor == r"\b"
-    )
+    is_after_word = bool(at and WORD.match(text, at - 1))
+    is_before_word = bool(WORD.match(text, at))
+    is_boundary = is_after_word != is_before_word
+    return is_boundary == (anchor == r"\b")

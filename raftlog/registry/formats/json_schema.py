@@ -1,7 +1,6 @@
-"""PURE.
+"""PURE. JSON schemas.
 
-JSON Schema. The canonical text is the schema in one line. Nothing is loaded from the addresses in a
-schema.
+The canonical text is the schema in one line. The URLs in a schema are never fetched.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ META_SCHEMA_BYTES: Final = 50_000
 
 
 class JsonSchema:
-    """`root.schema` is the parsed JSON."""
+    """A parsed JSON schema. `root.schema` is its JSON."""
 
     @refusing_deep_nesting()
     def __init__(self, text: str, references: Mapping[str, str], *, is_new: bool = True) -> None:
@@ -60,46 +59,44 @@ class JsonSchema:
         return self.text
 
     def problem_of(self, value: Any) -> str | None:
-        """Return the first thing that is wrong with a value of `json.loads`, with its place.
+        """Return the first validation error of a decoded JSON value with its path, or None.
 
-        Raises ValueError beyond the limits.
+        Raises ValueError if a limit is exceeded.
         """
         return next(map(str, self._problems(value)), None)
 
     def places_of_problems(self, value: Any) -> set[tuple[str | int, ...]]:
-        """Return the names and indexes that lead to each part of a value that is wrong.
+        """Return the path (names and indexes) of each invalid part of a value.
 
         Raises ValueError.
         """
         return {tuple(problem.path) for problem in self._problems(value)}
 
     def problems_by_field(self, value: Any) -> dict[str | None, str]:
-        """Return the first problem of each property of an object, and under None that of the object
-        itself.
+        """Return the first validation error of each property of an object.
 
-        Raises ValueError.
+        The key None has the first error of the object itself. Raises ValueError.
         """
         found: dict[str | None, str] = {}
         for problem in self._problems(value):
-            found.setdefault(
-                str(problem.path[0]) if problem.path else None,
-                str(problem) if len(problem.path) > 1 else problem.reason,
-            )
+            name = str(problem.path[0]) if problem.path else None
+            found.setdefault(name, str(problem) if len(problem.path) > 1 else problem.reason)
         return found
 
     def _problems(self, value: Any) -> Iterator[Problem]:
+        # A larger value gets a larger budget.
         steps = 0
         level = [value]
         while level:
-            steps += len(level) * STEPS_PER_VALUE + sum(
-                len(one) for one in level if isinstance(one, str)
-            )
+            steps += len(level) * STEPS_PER_VALUE
+            steps += sum(len(one) for one in level if isinstance(one, str))
             level = [
                 inner
                 for one in level
                 if isinstance(one, (dict, list))
                 for inner in (one.values() if isinstance(one, dict) else one)
             ]
+
         work = Work("checking the value", self._size_bytes, more_steps=steps)
         try:
             yield from Validator(self.root.draft, work, self._indexes).problems(

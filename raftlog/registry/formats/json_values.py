@@ -1,9 +1,7 @@
-"""PURE.
+"""PURE. Validates values against a JSON schema, within a limit of work.
 
-Checks values against a JSON schema, within a limit of work. The keyword `format` does not count.
-
-The library jsonschema is not used: it searches with Python's regular expressions, and nothing
-bounds its time.
+The keyword `format` is ignored. The library jsonschema is not used, because it matches patterns
+with Python's regular expressions, whose time is unbounded.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from raftlog.registry.formats.json_patterns import Matcher
 from raftlog.registry.formats.limits import Work, quoted
 
 Path: TypeAlias = tuple[str | int, ...]
-# The properties or items that some keyword has described, if that is needed.
+# The properties or items that a keyword has evaluated. None unless `unevaluated…` needs them.
 Seen: TypeAlias = set[str | int] | None
 
 KINDS: Final[Mapping[type, str]] = {
@@ -46,13 +44,14 @@ SIZES: Final = {
 UNEVALUATED: Final = {"array": "unevaluatedItems", "object": "unevaluatedProperties"}
 DEPENDENCIES: Final = ("dependencies", "dependentRequired", "dependentSchemas")
 EXPONENT_MAX: Final = 5000
-ITEM_STEPS: Final = 0.05  # For looking at one name or value.
-NUMBER_BYTES_FREE: Final = 128  # In memory. Converting a longer number takes quadratic time.
+ITEM_STEPS: Final = 0.05  # The cost of looking at one name or value.
+# A number that needs more memory than this costs steps, because converting it takes quadratic time.
+NUMBER_BYTES_FREE: Final = 128
 NUMBER_BYTES_PER_STEP: Final = 40
 DIGITS_PER_STEP: Final = 100  # Dividing this many digits counts as one step.
-ANSWERS_MAX: Final = 50_000  # That are remembered.
-TRIED_MAX: Final = 4  # More alternatives get an index.
-TAGS_MAX: Final = 8  # Values of one alternative in the index.
+ANSWERS_MAX: Final = 50_000  # The number of validation results that are cached.
+TRIED_MAX: Final = 4  # Longer lists of alternatives are indexed instead of tried one by one.
+TAGS_MAX: Final = 8  # An `enum` with more values is not used for that index.
 
 
 class Problem(NamedTuple):
@@ -60,17 +59,15 @@ class Problem(NamedTuple):
     reason: str
 
     def __str__(self) -> str:
-        return (
-            f"${''.join(f'[{step}]' if isinstance(step, int) else f'.{step}' for step in self.path)}: "
-            f"{self.reason}"
-        )
+        steps = (f"[{step}]" if isinstance(step, int) else f".{step}" for step in self.path)
+        return f"${''.join(steps)}: {self.reason}"
 
 
 class _Alternatives(NamedTuple):
-    """Alternatives by the value that they need in the property `name`, or as a whole if that is
-    None.
+    """An index of the alternatives in `anyOf` or `oneOf`, by their discriminator.
 
-    The `others` need none.
+    `by_value` has the alternatives that require a constant in the property `name`, or as the whole
+    value if `name` is None. The `others` require no such constant.
     """
 
     name: str | None
@@ -80,16 +77,16 @@ class _Alternatives(NamedTuple):
 
 @dataclass
 class Indexes:
-    """What is computed once for the lists in a schema, by their `id`."""
+    """The indexes for the lists in a schema, by the `id` of each list. Each is built once."""
 
     enums: dict[int, frozenset[Hashable]] = field(default_factory=dict)
     alternatives: dict[int, _Alternatives] = field(default_factory=dict)
 
 
 class Validator:
-    """Keywords that are newer than `draft` do not count.
+    """Validates values. Keywords that are newer than `draft` are ignored.
 
-    The schemas and values must live as long as the validator.
+    Results are cached by `id`, so the schemas and values must live as long as the validator.
     """
 
     def __init__(self, draft: int, work: Work, indexes: Indexes) -> None:
@@ -102,11 +99,12 @@ class Validator:
         self.matcher = Matcher(work)
 
     def allows(self, schema: Schema, value: Any, seen: Seen = None) -> bool:
-        """Raises ValueError if the work is used up, RecursionError."""
+        """True if a value is valid. Raises ValueError if the work is used up, RecursionError."""
         is_allowed = self._answers.get((id(schema), id(value)))
         if is_allowed is False or (is_allowed and seen is None):
             self._work.spend(ITEM_STEPS)
             return is_allowed
+        # What a failed alternative has evaluated does not count, so collect it separately.
         own: Seen = None if seen is None else set()
         is_allowed = next(self.problems(schema, value, (), own), None) is None
         self._remember(schema, value, is_allowed=is_allowed)
@@ -134,6 +132,7 @@ class Validator:
             schema = {
                 keyword: given for keyword, given in schema.items() if keyword not in self._ignored
             }
+
         kind = KINDS.get(type(value), "number")
         others = schema.get(UNEVALUATED[kind]) if kind in UNEVALUATED else None
         own: Seen = seen if others is None else set()
@@ -144,6 +143,8 @@ class Validator:
         elif kind == "array":
             yield from self._of_array(schema, value, path, own)
         yield from self._of_others(schema, value, path, own)
+
+        # `unevaluated…` comes last, because it applies to what no other keyword has evaluated.
         if others is not None and own is not None:
             names = value if kind == "object" else range(len(value))
             self._work.spend(len(value) * ITEM_STEPS)
@@ -168,7 +169,7 @@ class Validator:
         self._remember(schema, value, is_allowed=is_allowed)
 
     def _possible(self, schemas: Sequence[Schema], value: Any) -> Sequence[Schema]:
-        """Return the alternatives without those that need another constant."""
+        """Return the alternatives that may fit, leaving out those that need another constant."""
         if len(schemas) <= TRIED_MAX:
             return schemas
         if id(schemas) not in self._alternatives:
@@ -181,9 +182,9 @@ class Validator:
 
     def _indexed(self, schemas: Sequence[Schema]) -> _Alternatives:
         tags = [self._tags(schema) for schema in schemas]
-        name = next(
-            (name for name, _ in Counter(name for own in tags for name in own).most_common(1)), None
-        )
+        # The discriminator is the property that has a constant in the most alternatives.
+        counts = Counter(name for own in tags for name in own)
+        name = next((name for name, _ in counts.most_common(1)), None)
         found = _Alternatives(name, {}, [])
         for schema, own in zip(schemas, tags, strict=True):
             for key in {self._key(value) for value in own.get(name, ())}:
@@ -193,8 +194,9 @@ class Validator:
         return found
 
     def _tags(self, schema: Schema) -> dict[str | None, Sequence[Any]]:
-        """Return the few values that a schema allows for each property, and under None those of the
-        whole value.
+        """Return the constants that a schema allows, for each property that allows only a few.
+
+        The key None stands for the whole value.
         """
         own = _own_keywords(schema)
         self._work.spend((1 + len(own.get("properties", ()))) * ITEM_STEPS)
@@ -214,28 +216,24 @@ class Validator:
         return _key(value, self._work)
 
     def _keys(self, values: Sequence[Any]) -> frozenset[Hashable]:
-        """This is done once for each schema, so it costs no work."""
+        """Return the keys of an `enum`. They are computed only once, so they cost no steps."""
         if id(values) not in self._enums:
             self._enums[id(values)] = frozenset(_key(value, None) for value in values)
         return self._enums[id(values)]
 
     def _of_value(self, schema: Mapping[str, Any], value: Any, kind: str) -> Iterator[str]:
-        """Check the keywords that have no schemas in them."""
+        """Check the keywords that contain no schemas."""
         if "type" in schema:
             kinds = [schema["type"]] if isinstance(schema["type"], str) else schema["type"]
-            if kind not in kinds and not (
-                "number" in kinds
-                if kind == "integer"
-                else kind == "number" and "integer" in kinds and _is_whole(value)
-            ):
+            if kind not in kinds and not _is_allowed_number(value, kind, kinds):
                 yield f"{shown(value)} is not of type {', '.join(map(repr, kinds))}"
         if "const" in schema and self._key(value) != self._key(schema["const"]):
             yield f"{shown(schema['const'])} was expected"
         if "enum" in schema and self._key(value) not in self._keys(schema["enum"]):
-            yield (
-                f"{shown(value)} is not one of "
-                f"[{', '.join(map(shown, schema['enum'][:10]))}{', …' * (len(schema['enum']) > 10)}]"
-            )
+            listed = ", ".join(map(shown, schema["enum"][:10]))
+            more = ", …" if len(schema["enum"]) > 10 else ""
+            yield f"{shown(value)} is not one of [{listed}{more}]"
+
         if kind in SIZES:
             name, unit = SIZES[kind]
             if len(value) < schema.get(f"min{name}", 0):
@@ -250,10 +248,10 @@ class Validator:
                 yield f"{shown(value)} does not match {quoted(schema['pattern'])}"
         elif kind in ("integer", "number"):
             for keyword, (is_within, reason) in BOUNDS.items():
-                if keyword in schema and (
-                    (exact := _exact(value, self._work)).is_nan()
-                    or not is_within(exact, _exact(schema[keyword], self._work))
-                ):
+                if keyword not in schema:
+                    continue
+                exact = _exact(value, self._work)
+                if exact.is_nan() or not is_within(exact, _exact(schema[keyword], self._work)):
                     yield f"{shown(value)} is {reason} {shown(schema[keyword])}"
             if "multipleOf" in schema and not is_multiple(value, schema["multipleOf"], self._work):
                 yield f"{shown(value)} is not a multiple of {shown(schema['multipleOf'])}"
@@ -261,19 +259,20 @@ class Validator:
     def _of_object(
         self, schema: Mapping[str, Any], value: Mapping[str, Any], path: Path, seen: Seen
     ) -> Iterator[Problem]:
-        described, patterns, required = (
-            schema.get("properties", {}),
-            schema.get("patternProperties", {}),
-            schema.get("required", ()),
-        )
+        described = schema.get("properties", {})
+        patterns = schema.get("patternProperties", {})
+        required = schema.get("required", ())
         self._work.spend((len(value) * (1 + len(patterns)) + len(required)) * ITEM_STEPS)
         for name in required:
             if name not in value:
                 yield Problem(path, f"{quoted(name)} is a required property")
+
         for name, item in value.items():
             found = [described[name]] if name in described else []
             for pattern, inner in patterns.items():
-                if (matches := self.matcher.search(pattern, name)) is not False:
+                # None means that the pattern can't be checked. The property is then allowed.
+                matches = self.matcher.search(pattern, name)
+                if matches is not False:
                     found.append(inner if matches else True)
             if not found and "additionalProperties" in schema:
                 if schema["additionalProperties"] is False:
@@ -281,6 +280,7 @@ class Validator:
                         path,
                         f"Additional properties are not allowed ({quoted(name)} was unexpected)",
                     )
+                # False is reported above. It becomes True here, so that it is not reported twice.
                 found.append(
                     schema["additionalProperties"] is False or schema["additionalProperties"]
                 )
@@ -290,6 +290,7 @@ class Validator:
                 seen.add(name)
             if "propertyNames" in schema and not self.allows(schema["propertyNames"], name):
                 yield Problem(path, f"{quoted(name)} is not allowed as the name of a property")
+
         for keyword in DEPENDENCIES:
             for name, needed in schema.get(keyword, {}).items():
                 self._work.spend(ITEM_STEPS * (1 + len(needed) if isinstance(needed, list) else 1))
@@ -306,11 +307,13 @@ class Validator:
         self, schema: Mapping[str, Any], value: Sequence[Any], path: Path, seen: Seen
     ) -> Iterator[Problem]:
         items = schema.get("items")
-        first, rest = (
-            (items, schema.get("additionalItems"))
-            if isinstance(items, list)
-            else (schema.get("prefixItems", ()), items)
-        )
+        # Before draft 2020-12, a list in `items` has the role of `prefixItems`.
+        if isinstance(items, list):
+            first = items
+            rest = schema.get("additionalItems")
+        else:
+            first = schema.get("prefixItems", ())
+            rest = items
         described = range(min(len(first), len(value)) if rest is None else len(value))
         for index in described:
             yield from self.problems(
@@ -320,17 +323,16 @@ class Validator:
             )
         if seen is not None:
             seen.update(described)
+
         if schema.get("uniqueItems") and len(set(map(self._key, value))) < len(value):
             yield Problem(path, "the array has the same item twice")
         if "contains" in schema:
             found = [
                 index for index, item in enumerate(value) if self.allows(schema["contains"], item)
             ]
-            if (
-                not schema.get("minContains", 1)
-                <= len(found)
-                <= schema.get("maxContains", len(found))
-            ):
+            fewest = schema.get("minContains", 1)
+            most = schema.get("maxContains", len(found))
+            if not fewest <= len(found) <= most:
                 yield Problem(
                     path, f"the array has {len(found)} items that fit the schema in `contains`"
                 )
@@ -350,6 +352,7 @@ class Validator:
             count = 0
             for inner in self._possible(schema.get(keyword, ()), value):
                 count += self.allows(inner, value, seen)
+                # With `seen`, every alternative that fits must add what it has evaluated.
                 if count and keyword == "anyOf" and seen is None:
                     break
             if keyword in schema and (not count or (count > 1 and keyword == "oneOf")):
@@ -359,16 +362,19 @@ class Validator:
         if "not" in schema and self.allows(schema["not"], value):
             yield Problem(path, f"{shown(value)} fits the schema in `not`")
         if "if" in schema:
-            yield from self.problems(
-                schema.get("then" if self.allows(schema["if"], value, seen) else "else", True),
-                value,
-                path,
-                seen,
-            )
+            branch = "then" if self.allows(schema["if"], value, seen) else "else"
+            yield from self.problems(schema.get(branch, True), value, path, seen)
+
+
+def _is_allowed_number(value: Any, kind: str, kinds: Sequence[str]) -> bool:
+    """True for an integer where "number" is allowed, and for a number like 1.0 as "integer"."""
+    if kind == "integer":
+        return "number" in kinds
+    return kind == "number" and "integer" in kinds and _is_whole(value)
 
 
 def _own_keywords(schema: Schema) -> Mapping[str, Any]:
-    """Return keywords that apply for sure. One `$ref` is followed."""
+    """Return keywords that certainly apply. At most one `$ref` is followed."""
     if (
         not isinstance(schema, bool)
         and "$ref" in schema
@@ -379,25 +385,27 @@ def _own_keywords(schema: Schema) -> Mapping[str, Any]:
 
 
 def is_multiple(value: Any, step: Any, work: Work) -> bool:
-    numbers = _exact(value, work), _exact(step, work)
+    """True if `value` is a multiple of `step`, in exact arithmetic."""
+    exact_value = _exact(value, work)
+    exact_step = _exact(step, work)
     digits = max(
         abs(number.adjusted()) + len(number.as_tuple().digits)
         if number.is_finite()
         else EXPONENT_MAX
-        for number in numbers
+        for number in (exact_value, exact_step)
     )
+    # Such numbers are infinite, or too long to divide.
     if digits >= EXPONENT_MAX:
-        return bool(numbers[0] == numbers[1])
+        return bool(exact_value == exact_step)
+
     work.spend(0.3 + digits / DIGITS_PER_STEP)
-    (numerator, denominator), (step_numerator, step_denominator) = (
-        numbers[0].as_integer_ratio(),
-        numbers[1].as_integer_ratio(),
-    )
+    numerator, denominator = exact_value.as_integer_ratio()
+    step_numerator, step_denominator = exact_step.as_integer_ratio()
     return numerator * step_denominator % (denominator * step_numerator) == 0
 
 
 def _key(value: Any, work: Work | None) -> Hashable:
-    """Return what is equal for equal values: 1 and 1.0 are, 1 and true are not."""
+    """Return a key that is equal for equal JSON values: 1 equals 1.0, but not true."""
     if value is None or isinstance(value, (str, bool)):
         return value
     if isinstance(value, (list, dict)):
@@ -406,22 +414,19 @@ def _key(value: Any, work: Work | None) -> Hashable:
         if isinstance(value, list):
             return ("array", *[_key(item, work) for item in value])
         return frozenset([(name, _key(item, work)) for name, item in value.items()])
-    # Not the number itself, because people could choose numbers with the same hash.
+
+    # The key is not the number itself, because an attacker could choose numbers with equal hashes.
     sign, digits, exponent = _exact(value, work).as_tuple()
     kept = bytes(digits).rstrip(b"\0")
-    return (
-        (
-            sign,
-            kept,
-            str(exponent + len(digits) - len(kept) if isinstance(exponent, int) else exponent),
-        )
-        if kept or exponent == "F"
-        else b"0"
-    )
+    if not kept and exponent != "F":  # "F" is the exponent of infinity.
+        return b"0"
+    if isinstance(exponent, int):
+        exponent += len(digits) - len(kept)
+    return sign, kept, str(exponent)
 
 
 def _exact(number: Any, work: Work | None = None) -> Decimal:
-    """A float means the decimal number that it is written as."""
+    """Return a number as a Decimal. A float becomes the decimal number that it prints as."""
     if work is not None and (size_bytes := sys.getsizeof(number)) > NUMBER_BYTES_FREE:
         work.spend(size_bytes / NUMBER_BYTES_PER_STEP)
     return Decimal(repr(number) if isinstance(number, float) else number)
@@ -433,7 +438,10 @@ def _is_whole(number: Any) -> bool:
 
 
 def shown(value: Any) -> str:
-    """Most problems are only counted, so this takes the same time for any value."""
+    """Describe a value for an error message.
+
+    This takes constant time, because most messages are built and never shown.
+    """
     if isinstance(value, (dict, list)):
         return f"the {KINDS[type(value)]}"
     if sys.getsizeof(value) > NUMBER_BYTES_FREE and not isinstance(value, str):

@@ -10,14 +10,14 @@ from typing import Any, Final
 
 TEXT_BYTES_MAX: Final = 4_000_000
 TOTAL_BYTES_MAX: Final = 8_000_000  # With all references.
-# Values in JSON, or words and signs in Protobuf. Each takes time and memory, however short it is.
+# Values in JSON, or tokens in Protobuf. Each takes time and memory, however short it is.
 PARTS_MAX: Final = 500_000
 # Objects and arrays in a new schema of Avro or JSON Schema. Each takes far longer than a number.
 CONTAINERS_MAX: Final = 100_000
 DEFINITIONS_MAX: Final = 10_000  # Messages and enums in a new Protobuf file.
-# Arrays and objects within each other. A record in a union takes four, so 100 records fit.
+# The nesting of arrays and objects. A record in a union takes four levels, so 100 records fit.
 JSON_DEPTH_MAX: Final = 404
-# Protobuf messages that are defined within each other. protoc allows 31.
+# The nesting of Protobuf message definitions. protoc allows 31.
 MESSAGE_DEPTH_MAX: Final = 40
 # The full name of a type. Each nested type repeats its namespace or package.
 NAME_LENGTH_MAX: Final = 1000
@@ -29,20 +29,20 @@ PATTERN_DEPTH_MAX: Final = 100
 STEPS_BASE: Final = 30_000  # A step is about one pair of types, or 10 to 20 microseconds.
 STEPS_MAX: Final = 50_000  # However large the schemas are.
 BYTES_PER_STEP: Final = 16
-CPU_S_MAX: Final = 0.8  # This ends a check whose steps are much slower than they are counted.
-STEP_CPU_S_MAX: Final = 60e-6  # For each further step that a record may take.
-CALLS_PER_CLOCK: Final = 64
+CPU_S_MAX: Final = 0.8  # Ends a check whose steps take much longer than estimated.
+STEP_CPU_S_MAX: Final = 60e-6  # The extra CPU time for each of `more_steps`.
+CALLS_PER_CLOCK: Final = 64  # `spend` reads the clock once in this many calls.
 QUOTED_MAX: Final = 200
 
 
 class TooLarge(ValueError):
-    """A schema is beyond a limit of size."""
+    """A schema exceeds a size limit."""
 
 
 class Work:
-    """Counts the steps of a check in one thread.
+    """The budget of steps and CPU time for one check, which runs in one thread.
 
-    Larger schemas may take more steps. `more_steps` are those for a record.
+    Larger schemas get more steps. `more_steps` is the extra budget for validating a record.
     """
 
     def __init__(self, task: str, size_bytes: int, *, more_steps: int = 0) -> None:
@@ -54,7 +54,7 @@ class Work:
         self._first_cpu_s = 0.0
 
     def spend(self, steps: float = 1) -> None:
-        """Raises ValueError if there are no steps left."""
+        """Count steps. Raises ValueError if the steps or the CPU time are used up."""
         self._steps += steps
         self._calls += 1
         if self._steps > self._steps_max:
@@ -104,8 +104,10 @@ class JsonReader:
         self._parts = self._containers = 0
 
     def read(self, text: str) -> Any:
-        """NaN and Infinity become strings. Raises ValueError, RecursionError."""
+        """Parse JSON. NaN and Infinity become strings. Raises ValueError, RecursionError."""
         value = json.loads(text, parse_constant=str)
+
+        # Count the values one nesting level at a time, which needs no recursion.
         level = [value]
         depth = 0
         while level := [one for one in level if isinstance(one, (dict, list))]:

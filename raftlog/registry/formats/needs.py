@@ -1,9 +1,12 @@
 """PURE. Answers questions that depend on each other, such as "can this type read that one?".
 
-A question holds if all its needs are met. A need is met if one of its candidates holds, and these
-are questions again. Types may contain themselves, so each question holds until a need of it fails.
-Each is expanded only once, without recursion. That keeps the time in proportion to the number of
-questions.
+A question holds if all its needs are met. A need is met if one of its candidates holds, and each
+candidate is again a question. For example, a record can read another record if each field can be
+read (the needs), and a union can read a type if one of its branches can (the candidates).
+
+Types may be recursive, so a question is assumed to hold until one of its needs fails. The failure
+is then passed on to the needs that relied on it. Each question is expanded only once, without
+recursion, so the time is proportional to the number of questions.
 """
 
 from __future__ import annotations
@@ -15,19 +18,18 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 from raftlog.registry.formats.limits import Work
 
 PROBLEMS_MAX: Final = 10
-FAILURE_STEPS: Final = 2  # A need that fails has cost a message, and is kept.
-PATH_MAX: Final = 500  # Characters in a message.
+FAILURE_STEPS: Final = 2  # A failed need costs more, because its message is built and kept.
+PATH_MAX: Final = 500  # The longest path in a message, in characters.
 
 Question = TypeVar("Question", bound=Hashable)
 
 
 class Need(NamedTuple):
-    """`candidates` are tried in their order, and only as far as necessary.
+    """One condition of a question. It is met if one of the `candidates` holds.
 
-    A need without any is a problem.
-
-    `place` is added to the path. `problem` is reported if all candidates fail; without it, the
-    problems of the first one are.
+    The candidates are tried in order, and only as far as necessary. A need without candidates
+    always fails. `place` is appended to the path in messages. `problem` is reported if all
+    candidates fail. If it is empty, the problems of the first candidate are reported instead.
     """
 
     place: str = ""
@@ -42,7 +44,7 @@ class _Answer:
 
     def __init__(self) -> None:
         self.failed: list[_Attempt] = []
-        self.waiting: list[_Attempt] = []  # They count on this question.
+        self.waiting: list[_Attempt] = []  # The attempts that assume that this question holds.
 
 
 class _Attempt:
@@ -51,12 +53,10 @@ class _Attempt:
     __slots__ = ("first", "owner", "place", "problem", "rest")
 
     def __init__(self, owner: _Answer, need: Need) -> None:
-        self.owner, self.place, self.problem, self.rest = (
-            owner,
-            need.place[-PATH_MAX - 1 :],
-            need.problem[: 4 * PATH_MAX],
-            iter(need.candidates),
-        )
+        self.owner = owner
+        self.place = need.place[-PATH_MAX - 1 :]
+        self.problem = need.problem[: 4 * PATH_MAX]
+        self.rest = iter(need.candidates)
         self.first: _Answer | None = None
 
 
@@ -65,8 +65,8 @@ class _Search(Generic[Question]):
         self._needs_of = needs_of
         self._work = work
         self._answers: dict[Question, _Answer] = {}
-        self._new: deque[tuple[Question, _Answer]] = deque()
-        self._again: list[_Attempt] = []
+        self._new: deque[tuple[Question, _Answer]] = deque()  # Questions that are not expanded yet.
+        self._again: list[_Attempt] = []  # Attempts whose current candidate has failed.
 
     def run(self, question: Question) -> _Answer:
         root = self._answer(question)
@@ -89,9 +89,10 @@ class _Search(Generic[Question]):
         return answer
 
     def _advance(self, attempt: _Attempt) -> None:
-        """Wait for the next candidate that has not failed.
+        """Make an attempt rely on its next candidate that has not failed.
 
-        Without one, the question fails, and those that counted on it go on.
+        If there is none, the attempt's question fails. The attempts that relied on that question
+        are then queued, to try their own next candidates.
         """
         for candidate in attempt.rest:
             self._work.spend()
@@ -123,6 +124,7 @@ def unmet(
 
 
 def _reasons(root: _Answer) -> Iterator[tuple[str, str]]:
+    """Yield the path and the problem of each failed need, the shortest paths first."""
     seen = {root}
     waiting = deque([("", root)])
     while waiting:

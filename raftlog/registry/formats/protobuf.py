@@ -1,7 +1,7 @@
 """PURE. Protobuf schemas.
 
-confluent-kafka registers schemas in compiled form, in base64. The registry stores all as text,
-which people and Java's clients read.
+confluent-kafka registers a schema as a compiled descriptor in base64. The registry stores every
+schema as text, because people and Java's clients read text.
 """
 
 from __future__ import annotations
@@ -34,21 +34,22 @@ from raftlog.registry.formats.protobuf_tokens import check_definitions
 
 MAIN_FILE: Final = "schema.proto"  # The name of the schema among its imports.
 SERIALIZED: Final = "serialized"
-# Per byte of a compiled file. Its names may be much longer than in the text.
+# The memory per byte of a compiled file. Its names may be much longer than in the text.
 MEMORY_PER_BYTE: Final = 4
 MEMORY_PER_WELL_KNOWN_BYTE: Final = 30
 
 
 class Protobuf:
-    """`files` are the descriptors of the imports, each after its own imports, and last that of the
-    schema.
+    """A parsed Protobuf schema.
+
+    `files` has the descriptors of the imports, each after its own imports, and then the schema's.
     """
 
     @refusing_deep_nesting()
     def __init__(self, text: str, references: Mapping[str, str], *, is_new: bool = True) -> None:
         """Raises ValueError.
 
-        A schema that is not new may have mistakes, and imports that are missing.
+        A schema that is not new may have mistakes and missing imports.
         """
         self._size_bytes = checked_size(text, references)
         if is_new:
@@ -58,7 +59,9 @@ class Protobuf:
         self.text = self._linked.written()
         if is_new:
             checked_size(self.text, references)
-        # These can say what a text can't, so the text is read again.
+
+        # A compiled schema or an explicit map entry may change when it is written as text. So parse
+        # the written text again: that is what will be stored.
         if self._linked.is_compiled or "map_entry" in text:
             try:
                 self._linked = _Linked(self.text, references, is_strict=is_new)
@@ -66,6 +69,7 @@ class Protobuf:
             except ValueError:
                 if is_new:
                     raise
+
         self.extra_bytes = sum(
             file.ByteSize()
             * (
@@ -78,27 +82,19 @@ class Protobuf:
 
     @property
     def _record_file(self) -> FileDescriptorProto:
-        """The file with the messages that records name.
+        """The file whose messages the message indexes in records refer to.
 
-        A schema that consists of one `import public` has those of that file.
+        If the schema is only one `import public`, that is the imported file.
         """
         own = self.files[-1]
-        if (
-            own.message_type
-            or own.enum_type
-            or own.service
-            or own.extension
-            or not len(own.dependency) == len(own.public_dependency) == 1
-        ):
+        has_definitions = own.message_type or own.enum_type or own.service or own.extension
+        if has_definitions or not len(own.dependency) == len(own.public_dependency) == 1:
             return own
-        return next(
-            (
-                file
-                for file in self.files
-                if file.name == own.dependency[0] and (file.message_type or file.enum_type)
-            ),
-            own,
-        )
+        (imported,) = own.dependency
+        for file in self.files:
+            if file.name == imported and (file.message_type or file.enum_type):
+                return file
+        return own
 
     def pool(self) -> DescriptorPool:
         """Return the schema and its imports in Protobuf's library, for reading and writing records.
@@ -108,9 +104,7 @@ class Protobuf:
         return pool_of(self.files)
 
     def normalized(self) -> str:
-        """Return the text with fields in the order of their numbers, and sorted imports and enum
-        values.
-        """
+        """Return the text with sorted imports, fields and enum values."""
         return self._linked.written(normalize=True)
 
     def fingerprint(self) -> bytes:
@@ -126,6 +120,7 @@ class Protobuf:
             return self._linked.written(folds_maps=True)
         if name != SERIALIZED:
             return self.text
+
         file = FileDescriptorProto()
         file.CopyFrom(self.files[-1])
         file.name = "default"  # As Confluent's registry calls it.
@@ -133,7 +128,7 @@ class Protobuf:
 
 
 def compiled_protobuf(files: Mapping[str, str]) -> Sequence[FileDescriptorProto]:
-    """Compile stored schemas, the last of which needs the others.
+    """Compile stored schemas. The last one is the main schema, and the others are its references.
 
     Each file comes after those that it imports. Raises ValueError.
     """
@@ -150,11 +145,8 @@ class _Linked:
         self.is_compiled = not any(file is main for file in loader.parsed)
         self._names = loader.names()
         self._maps = loader.maps
-        forgotten = dict.fromkeys(loader.files_defining(list(self._names.unknown(main))))
-        if not forgotten.keys() <= loader.files.keys():
-            main.dependency.extend(name for name in forgotten if name not in loader.files)
-            loader.add(main)
-            self._names = loader.names()
+        self._add_omitted_imports(loader, main)
+
         self.files: Sequence[FileDescriptorProto] = list(loader.files.values())
         self._options = Options(self.files, self._names)
         unchecked = [file for file in self.files if file.name not in loader.linked]
@@ -166,15 +158,29 @@ class _Linked:
             check_maps(file)
         if is_strict:
             check_new(main, self._names)
-        imports = list(main.dependency), list(main.public_dependency)
-        loader.drop_missing_imports()  # Protobuf's library would refuse them.
+
+        # Custom options need Protobuf's library, which refuses files with missing imports.
+        imports = list(main.dependency)
+        public_imports = list(main.public_dependency)
+        loader.drop_missing_imports()
         for file in loader.parsed:
             self._options.interpret(file, custom=True)
+
+        # The written text keeps all imports, including the missing ones.
         self._file = main
-        if main.dependency != imports[0]:
+        if main.dependency != imports:
             self._file = FileDescriptorProto()
             self._file.CopyFrom(main)
-            self._file.dependency[:], self._file.public_dependency[:] = imports
+            self._file.dependency[:] = imports
+            self._file.public_dependency[:] = public_imports
+
+    def _add_omitted_imports(self, loader: _Loader, main: FileDescriptorProto) -> None:
+        """Add the imports that the schema needs but omits, as Confluent's registry allows."""
+        omitted = dict.fromkeys(loader.files_defining(list(self._names.unknown(main))))
+        if not omitted.keys() <= loader.files.keys():
+            main.dependency.extend(name for name in omitted if name not in loader.files)
+            loader.add(main)
+            self._names = loader.names()
 
     @refusing_deep_nesting()
     def written(self, *, normalize: bool = False, folds_maps: bool = False) -> str:
@@ -195,12 +201,12 @@ class _Loader:
         self._references = references
         self._is_strict = is_strict
         self.files: dict[str, FileDescriptorProto] = {}
-        self.parsed: list[FileDescriptorProto] = []  # Those that were text.
+        self.parsed: list[FileDescriptorProto] = []  # The files that were parsed from text.
         self.maps: set[str] = set()  # The messages that stand for a `map<…>` in a text.
-        self.linked: set[str] = set()  # Those that Protobuf's library had.
+        self.linked: set[str] = set()  # The well-known files that came compiled and linked.
 
     def load(self, text: str) -> FileDescriptorProto:
-        """Raises ValueError."""
+        """Read a schema and its imports, and return the schema's file. Raises ValueError."""
         name = MAIN_FILE
         while name in self._references:
             name = f"_{name}"
@@ -214,6 +220,7 @@ class _Loader:
         Raises ValueError.
         """
         self.files.pop(main.name, None)
+        # A depth-first search. `path` has the open files, each with its remaining imports.
         path: dict[str, tuple[FileDescriptorProto, Iterator[str]]] = {
             main.name: (main, iter(main.dependency))
         }
@@ -221,7 +228,8 @@ class _Loader:
             file, imports = path[next(reversed(path))]
             needed = next((one for one in imports if one not in self.files), None)
             if needed is None:
-                self.files[path.popitem()[0]] = file
+                name, _ = path.popitem()
+                self.files[name] = file
             elif needed in path:
                 raise ValueError(f"{quoted(needed)} imports itself")
             elif (found := self._imported(needed)) is not None:
@@ -235,7 +243,7 @@ class _Loader:
     def files_defining(self, unknown: Sequence[tuple[str, str]]) -> Iterator[str]:
         """Yield the files that define these names in their scopes.
 
-        Confluent's registry needs no import of them.
+        Confluent's registry finds these files even without an import.
         """
         files_by_type = self._types_not_imported() if unknown else {}
         for name, scope in unknown:
@@ -279,6 +287,7 @@ class _Loader:
         return None if source is None else self._read(source, name)
 
     def _read(self, text: str, name: str) -> FileDescriptorProto:
+        """Read a file that is either a descriptor in base64, or text."""
         try:
             file = FileDescriptorProto.FromString(base64.b64decode(text, validate=True))
         except (DecodeError, ValueError):

@@ -1,7 +1,6 @@
-"""PURE.
+"""PURE. Compares two compiled Protobuf schemas by Confluent's rules.
 
-Compares two compiled Protobuf schemas, by Confluent's rules: fields with the same number must keep
-a type of the same encoding.
+The main rule is that a field number must keep a type with the same wire encoding.
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ ENCODINGS: Final[Mapping[int, str]] = {  # Types with the same encoding can repl
     Field.TYPE_DOUBLE: "double",
     **dict.fromkeys((Field.TYPE_MESSAGE, Field.TYPE_GROUP), "message"),
 }
-WHOLE_FILES: Final = ("", "")
+WHOLE_FILES: Final = ("", "")  # The first question, which compares the two files.
 FIELD_STEPS: Final = 0.2
 
 
@@ -68,7 +67,7 @@ def problems(
 
 
 class _Comparison:
-    """A question is a pair of messages, by their full names with a dot before them."""
+    """A question (see needs.py) is a pair of messages, by their full names with a leading dot."""
 
     def __init__(
         self,
@@ -76,15 +75,17 @@ class _Comparison:
         new_files: Sequence[FileDescriptorProto],
         work: Work,
     ) -> None:
-        self._old_file, self._new_file, self._work = old_files[-1], new_files[-1], work
-        self._old, self._new = _by_name(old_files), _by_name(new_files)
+        self._old_file = old_files[-1]
+        self._new_file = new_files[-1]
+        self._work = work
+        self._old = _by_name(old_files)
+        self._new = _by_name(new_files)
 
     def needs_of(self, pair: tuple[str, str]) -> Iterator[Need]:
-        return (
-            self._of_files()
-            if pair == WHOLE_FILES
-            else self._of_fields(self._old[pair[0]].descriptor, self._new[pair[1]].descriptor)
-        )
+        if pair == WHOLE_FILES:
+            return self._of_files()
+        old_name, new_name = pair
+        return self._of_fields(self._old[old_name].descriptor, self._new[new_name].descriptor)
 
     def _of_files(self) -> Iterator[Need]:
         old = self._old_file
@@ -100,31 +101,27 @@ class _Comparison:
             if name in kept:
                 yield Need(name, [(_full_name(old, name), _full_name(new, name))])
             elif "." not in name or name.rpartition(".")[0] in kept:
+                # The messages inside a removed message are not reported again.
                 yield Need(problem=f"message {name} was removed")
 
     def _of_fields(self, old: DescriptorProto, new: DescriptorProto) -> Iterator[Need]:
         self._work.spend((len(old.field) + len(new.field)) * FIELD_STEPS)
-        before, after = ({field.number: field for field in message.field} for message in (old, new))
-        yield from (Need(problem=problem) for problem in _choices(old, new))
+        before = {field.number: field for field in old.field}
+        after = {field.number: field for field in new.field}
+        yield from (Need(problem=problem) for problem in _oneof_problems(old, new))
         for number, field in (before | after).items():
             if number in before and number in after:
                 yield from self._of_field(before[number], field)
             elif field.label == Field.LABEL_REQUIRED:
-                yield Need(
-                    problem=(
-                        f"the required field {field.name} = {number} was "
-                        f"{'added' if number in after else 'removed'}"
-                    )
-                )
+                change = "added" if number in after else "removed"
+                yield Need(problem=f"the required field {field.name} = {number} was {change}")
 
     def _of_field(self, old: FieldDescriptorProto, new: FieldDescriptorProto) -> Iterator[Need]:
         place = f"field {new.name} = {new.number}"
         before = self._old.get(old.type_name)
         after = self._new.get(new.type_name)
-        was_map, is_map = (
-            message is not None and message.descriptor.options.map_entry
-            for message in (before, after)
-        )
+        was_map = before is not None and before.descriptor.options.map_entry
+        is_map = after is not None and after.descriptor.options.map_entry
         encoding = ENCODINGS[old.type]
         if encoding != ENCODINGS[new.type] or was_map != is_map:
             yield Need(
@@ -159,10 +156,10 @@ class _Comparison:
             yield Need(problem=f"{place} had the type {old.type_name} and has {new.type_name}")
 
 
-def _choices(old: DescriptorProto, new: DescriptorProto) -> Iterator[str]:
-    """Compare the members of `oneof`, of which data has only one."""
-    before = _groups(old)
-    after = _groups(new)
+def _oneof_problems(old: DescriptorProto, new: DescriptorProto) -> Iterator[str]:
+    """Compare the oneofs of two messages. A value has at most one field of each oneof."""
+    before = _oneofs(old)
+    after = _oneofs(new)
     kept = {field.number for field in new.field}
     former: dict[int, str] = {
         number: name for name, numbers in before.items() for number in numbers
@@ -177,7 +174,8 @@ def _choices(old: DescriptorProto, new: DescriptorProto) -> Iterator[str]:
             yield f"fields of oneof {name} could be set together before"
 
 
-def _groups(message: DescriptorProto) -> dict[str, list[int]]:
+def _oneofs(message: DescriptorProto) -> dict[str, list[int]]:
+    """Return the field numbers of each oneof, without the synthetic ones of proto3's `optional`."""
     found: dict[str, list[int]] = {}
     for field in message.field:
         if field.HasField("oneof_index") and not field.proto3_optional:
@@ -186,11 +184,10 @@ def _groups(message: DescriptorProto) -> dict[str, list[int]]:
 
 
 def _name(field: FieldDescriptorProto, *, is_map: bool) -> str:
-    return (
-        "map"
-        if is_map
-        else field.type_name or Field.Type.Name(field.type).removeprefix("TYPE_").lower()
-    )
+    if is_map:
+        return "map"
+    name: str = field.type_name or Field.Type.Name(field.type).removeprefix("TYPE_").lower()
+    return name
 
 
 def _by_name(files: Iterable[FileDescriptorProto]) -> dict[str, Message]:
@@ -208,7 +205,7 @@ def _full_name(file: FileDescriptorProto, name: str) -> str:
 def _messages(
     scope: str, messages: Iterable[DescriptorProto]
 ) -> Iterator[tuple[str, DescriptorProto]]:
-    """Yield messages and those in them, with their names in the file."""
+    """Yield messages and their nested messages, with their names without the package."""
     for message in messages:
         yield f"{scope}{message.name}", message
         yield from _messages(f"{scope}{message.name}.", message.nested_type)

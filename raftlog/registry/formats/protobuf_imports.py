@@ -28,7 +28,10 @@ FEATURES: Final = {
 CONFLUENT: Final = {  # As Kafka Connect's converter imports them.
     "confluent/meta.proto": """
         syntax = "proto3"; package confluent; import "google/protobuf/descriptor.proto";
-        message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; repeated Rule rules = 4; }
+        message Meta {
+            string doc = 1; map<string, string> params = 2;
+            repeated string tags = 3; repeated Rule rules = 4;
+        }
         message Rule { string name = 1; string doc = 2; string expr = 3; string sql = 4; }
         extend google.protobuf.FileOptions { Meta file_meta = 1088; }
         extend google.protobuf.MessageOptions { Meta message_meta = 1088; }
@@ -48,33 +51,28 @@ CONFLUENT: Final = {  # As Kafka Connect's converter imports them.
 
 
 def well_known(name: str) -> str | bytes | None:
-    """Return a well-known file as text or as a serialized descriptor, or None if there is none of
-    this name.
-    """
+    """Return a well-known file as text or as a serialized descriptor, or None if it is unknown."""
     if name in FEATURES:
         file = resources.files("raftlog.registry.formats").joinpath(FEATURES[name])
         return file.read_text(encoding="utf-8")
     module = _modules().get(name) if name.startswith("google/") else None
-    return (
-        CONFLUENT.get(name)
-        if module is None
-        else bytes(import_module(module).DESCRIPTOR.serialized_pb)
-    )
+    if module is None:
+        return CONFLUENT.get(name)
+    return bytes(import_module(module).DESCRIPTOR.serialized_pb)
 
 
 def file_defining(type_name: str) -> str | None:
-    """Return the well-known file with a type.
+    """Return the name of the well-known file that defines a type, or None.
 
     Confluent's registry knows these types without an import.
     """
     name = type_name.removeprefix(".")
     if name in ("confluent.type.Decimal", "confluent.type.Variant"):
         return f"{name.lower().replace('.', '/')}.proto"
-    return (
-        _google_types().get(".".join(name.split(".")[:3]))
-        if name.startswith(("google.protobuf.", "google.type."))
-        else None
-    )
+    if not name.startswith(("google.protobuf.", "google.type.")):
+        return None
+    # The first three parts are the package and the top-level type.
+    return _google_types().get(".".join(name.split(".")[:3]))
 
 
 @cache
@@ -94,11 +92,11 @@ def _google_types() -> dict[str, str]:
 @cache
 def _modules() -> dict[str, str]:
     """Return the generated module of each of Google's files."""
-    return {
-        (
-            f"{package.replace('.', '/')}/{module.name.removesuffix('_pb2')}.proto"
-        ): f"{package}.{module.name}"
-        for package in GOOGLE_PACKAGES
-        for module in pkgutil.iter_modules(import_module(package).__path__)
-        if module.name.endswith("_pb2")
-    }
+    found = {}
+    for package in GOOGLE_PACKAGES:
+        folder = package.replace(".", "/")
+        for module in pkgutil.iter_modules(import_module(package).__path__):
+            if module.name.endswith("_pb2"):
+                file_name = f"{folder}/{module.name.removesuffix('_pb2')}.proto"
+                found[file_name] = f"{package}.{module.name}"
+    return found

@@ -1,8 +1,4 @@
-"""PURE.
-
-The names in Protobuf files: finds the type that each name means, and refuses files that no program
-could use.
-"""
+"""PURE. Resolves the type names in Protobuf files, and refuses files that no program could use."""
 
 from __future__ import annotations
 
@@ -37,7 +33,8 @@ from raftlog.registry.formats.protobuf_tokens import NAME, WORD
 
 Field = FieldDescriptorProto
 
-TAGS_OF_PROTOBUF: Final = range(19_000, 20_000)
+TAGS_OF_PROTOBUF: Final = range(19_000, 20_000)  # The field numbers that Protobuf reserves.
+# The types that the key of a map can't have.
 NO_KEYS: Final = (Field.TYPE_FLOAT, Field.TYPE_DOUBLE, Field.TYPE_BYTES, *NAMED)
 
 
@@ -62,10 +59,10 @@ def scopes_of(file: FileDescriptorProto) -> Iterator[tuple[str, Any]]:
 
 
 def resolve(name: str, scope: str, known: Container[str]) -> str | None:
-    """Return the full name that a name means in a scope.
+    """Return the full name that a name refers to in a scope, or None.
 
-    Like Confluent's registry, this goes on to the outer scope if only the first part of the name is
-    in the inner one. protoc stops there.
+    If only the first part of the name exists in an inner scope, the search continues in the outer
+    scope, as in Confluent's registry. protoc stops there.
     """
     if name.startswith("."):
         return name[1:] if name[1:] in known else None
@@ -81,11 +78,12 @@ class Names:
 
     def __init__(self) -> None:
         self.types: dict[str, DescriptorProto | EnumDescriptorProto] = {}
-        self.extensions: dict[str, str] = {}  # With the name of the file.
+        self.extensions: dict[str, str] = {}  # The value is the name of the defining file.
         self.packages: set[str] = set()
         self._bytes = 0
 
     def define(self, file: FileDescriptorProto) -> None:
+        """Add the package, types and extensions of a file."""
         if file.package and (
             not _is_name(file.package)
             or file.package.startswith(".")
@@ -94,16 +92,14 @@ class Names:
             raise ValueError(f"{quoted(file.package)} is no valid name of a package")
         self.packages.update(accumulate(file.package.split("."), joined))
         for scope, owner in scopes_of(file):
-            for one in (
-                *(owner.message_type if owner is file else owner.nested_type),
-                *owner.enum_type,
-            ):
+            messages = owner.message_type if owner is file else owner.nested_type
+            for one in (*messages, *owner.enum_type):
                 self.types[self._new_name(scope, one.name)] = one
             for one in owner.extension:
                 self.extensions[self._new_name(scope, one.name)] = file.name
 
     def unknown(self, file: FileDescriptorProto) -> Iterator[tuple[str, str]]:
-        """Yield the names that a file uses and that mean no type, each with its scope."""
+        """Yield the type names that a file uses but that are not defined, each with its scope."""
         for name, scope in _used_names(file):
             if resolve(self._counted(name), scope, self.types) is None:
                 yield name, scope
@@ -111,10 +107,10 @@ class Names:
     def link(self, file: FileDescriptorProto, *, is_strict: bool) -> None:
         """Replace the names of types by their full names.
 
-        If not `is_strict`, an unknown name is taken for a message.
+        If not `is_strict`, an unknown name is assumed to be a message.
         """
         for scope, owner in scopes_of(file):
-            for field in (*(() if owner is file else owner.field), *owner.extension):
+            for field in _fields_and_extensions(owner, file):
                 if field.extendee:
                     field.extendee = self._full(field.extendee, scope, is_strict=is_strict)
                 if field.type_name:
@@ -148,6 +144,7 @@ class Names:
         return f".{self._counted(found or name.removeprefix('.'))}"
 
     def _counted(self, name: str) -> str:
+        """Count a name towards the size limits, and return it."""
         self._bytes += len(name)
         if len(name) > NAME_LENGTH_MAX:
             raise ValueError(
@@ -161,10 +158,16 @@ class Names:
         return name
 
 
+def _fields_and_extensions(owner: Any, file: FileDescriptorProto) -> tuple[Any, ...]:
+    """Return the fields and extensions of a message, or the extensions of the file itself."""
+    fields = () if owner is file else owner.field
+    return (*fields, *owner.extension)
+
+
 def _used_names(file: FileDescriptorProto) -> Iterator[tuple[str, str]]:
     """Yield each name of a type in a file, with its scope."""
     for scope, owner in scopes_of(file):
-        for field in (*(() if owner is file else owner.field), *owner.extension):
+        for field in _fields_and_extensions(owner, file):
             yield from ((name, scope) for name in (field.type_name, field.extendee) if name)
     for service in file.service:
         for method in service.method:
@@ -173,33 +176,27 @@ def _used_names(file: FileDescriptorProto) -> Iterator[tuple[str, str]]:
 
 
 def check_compiled(file: FileDescriptorProto) -> None:
-    """Raise ValueError if a file that came compiled has what the parser can't produce, and the
-    other modules rely on.
+    """Raise ValueError if a file that was sent compiled is one that the parser could not produce.
+
+    The other modules rely on the form of the parser's output.
     """
     if file.syntax not in ("", PROTO2, PROTO3, EDITIONS) or (
         file.syntax == EDITIONS and file.edition not in KNOWN_EDITIONS.values()
     ):
         raise ValueError("the syntax or edition of the compiled schema is not known")
-    if not all(0 <= index < len(file.dependency) for index in file.public_dependency) or not all(
-        isinstance(one, str) for one in file.dependency
-    ):
+    has_valid_indexes = all(0 <= index < len(file.dependency) for index in file.public_dependency)
+    if not has_valid_indexes or not all(isinstance(one, str) for one in file.dependency):
         raise ValueError("the imports of the compiled schema are damaged")
     # The library returns bytes for strings that are not UTF-8.
     if not isinstance(file.package, str):
         raise ValueError("the package of the compiled schema is damaged")
+
     words = [one.name for service in file.service for one in (service, *service.method)]
     for _, owner in scopes_of(file):
         fields, oneofs = ((), ()) if owner is file else (owner.field, owner.oneof_decl)
         enums = owner.enum_type
-        words += [
-            one.name
-            for one in (
-                *fields,
-                *owner.extension,
-                *oneofs,
-                *(value for enum in enums for value in enum.value),
-            )
-        ]
+        values = [value for enum in enums for value in enum.value]
+        words += [one.name for one in (*fields, *owner.extension, *oneofs, *values)]
         texts = [
             name
             for one in (*enums, *(() if owner is file else [owner]))
@@ -218,22 +215,23 @@ def check_compiled(file: FileDescriptorProto) -> None:
                 raise ValueError(
                     f"the field {quoted(field.name)} of the compiled schema is damaged"
                 )
-        if not all(isinstance(text, str) for text in texts) or not all(
-            field.extendee for field in owner.extension
-        ):
+        has_extendees = all(field.extendee for field in owner.extension)
+        if not has_extendees or not all(isinstance(text, str) for text in texts):
             raise ValueError(f"{quoted(owner.name)} in the compiled schema is damaged")
+
     for word in words:
         if not _is_word(word):
             raise ValueError(f"{quoted(word)} is no valid name")
 
 
 def check_maps(file: FileDescriptorProto) -> None:
-    """Raise ValueError if the entry of a map has another form than Protobuf's library relies on."""
+    """Raise ValueError if a map entry lacks the form that Protobuf's library relies on."""
     for name, owner in scopes_of(file):
         if owner is not file and owner.options.map_entry:
             fields = {
                 field.number: field for field in owner.field if field.label == Field.LABEL_OPTIONAL
             }
+            # The key is field 1, and the value is field 2.
             if len(owner.field) != 2 or fields.keys() != {1, 2} or fields[1].type in NO_KEYS:
                 raise ValueError(
                     f"the map {name} needs a key that is an integer, a bool or a string, "
@@ -244,9 +242,9 @@ def check_maps(file: FileDescriptorProto) -> None:
 def check_new(file: FileDescriptorProto, names: Names) -> None:
     """Raise ValueError for mistakes in a linked file.
 
-    Converters write schemas that only Java can load, and Confluent's registry takes them. So these
-    are no mistakes: enums with the same value in one scope, an enum that does not begin with 0,
-    fields with the same name in JSON, and the use of what is reserved.
+    Converters write schemas that only Java can load, and Confluent's registry accepts them. So
+    these are allowed: enums with the same value in one scope, an enum that does not begin with 0,
+    fields with the same JSON name, and the use of reserved names and numbers.
     """
     values = cache(lambda enum: frozenset(value.name for value in names.types[enum].value))
     for scope, owner in scopes_of(file):
@@ -257,7 +255,7 @@ def check_new(file: FileDescriptorProto, names: Names) -> None:
             _check_members(enum.value, place, has_aliases=enum.options.allow_alias)
         if owner is not file:
             _check_message(owner, scope)
-        for field in (*(() if owner is file else owner.field), *owner.extension):
+        for field in _fields_and_extensions(owner, file):
             place = joined(scope, field.name)
             if (
                 field.number in TAGS_OF_PROTOBUF
@@ -273,29 +271,17 @@ def check_new(file: FileDescriptorProto, names: Names) -> None:
                 or field.type in (Field.TYPE_MESSAGE, Field.TYPE_GROUP)
             ):
                 raise ValueError(f"{place} can't have a default")
-            if field.type == Field.TYPE_ENUM and field.default_value not in values(
-                field.type_name[1:]
-            ):
-                raise ValueError(f"the default of {place} is no value of {field.type_name[1:]}")
+            type_name = field.type_name[1:]
+            if field.type == Field.TYPE_ENUM and field.default_value not in values(type_name):
+                raise ValueError(f"the default of {place} is no value of {type_name}")
 
 
 def _check_message(message: DescriptorProto, place: str) -> None:
     _check_members(message.field, place, has_aliases=False)
-    _check_unique(
-        (
-            one.name
-            for one in (
-                *message.field,
-                *message.oneof_decl,
-                *message.nested_type,
-                *message.enum_type,
-            )
-        ),
-        place,
-    )
-    if len({field.oneof_index for field in message.field if field.HasField("oneof_index")}) < len(
-        message.oneof_decl
-    ):
+    members = (*message.field, *message.oneof_decl, *message.nested_type, *message.enum_type)
+    _check_unique((one.name for one in members), place)
+    used_oneofs = {field.oneof_index for field in message.field if field.HasField("oneof_index")}
+    if len(used_oneofs) < len(message.oneof_decl):
         raise ValueError(f"a oneof of {place} has no fields")
 
 

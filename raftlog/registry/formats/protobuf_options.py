@@ -1,7 +1,7 @@
-"""PURE. The options of Protobuf files: gives them their values, and writes them as text.
+"""PURE. Interprets the options of Protobuf files, and writes them as text.
 
-An option that is defined, by Protobuf or in an import, is written in one way however it was sent.
-Any other stays as it was written, because Confluent's registry does not look for the definition.
+An option that Protobuf or an import defines is written in one canonical way. Any other option
+stays as it was written, because Confluent's registry does not require a definition.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from raftlog.registry.formats.protobuf_parser import shortest
 from raftlog.registry.formats.protobuf_tokens import NAME, STRING
 
 UNINTERPRETED: Final = "uninterpreted_option"
-# As the name of a field in a value, outside of strings.
+# Matches `[ name ]` as a field name in a value (group 1). Strings are matched only to skip them.
 EXTENSION: Final = re.compile(rf"{STRING.pattern}|(?<!: )\[ ({NAME.pattern}) \]")
-# What the library raises for a wrong one.
+# The exceptions that Protobuf's library raises for an invalid value.
 NO_VALUE: Final = (text_format.Error, DecodeError, ValueError, TypeError, KeyError, OverflowError)
 
 
@@ -50,9 +50,9 @@ class Options:
         self._names = names
 
     def interpret(self, file: FileDescriptorProto, *, custom: bool) -> None:
-        """Give values to Protobuf's own options, or to the `custom` ones.
+        """Interpret either Protobuf's built-in options or the `custom` ones.
 
-        Those need the former in all files.
+        Interpret the built-in options of all files first, because the custom ones need them.
         """
         for scope, options in _options_in(file):
             left = [
@@ -81,14 +81,18 @@ class Options:
             raise ValueError(
                 f"an option in {scope or 'the file'} does not fit its definition"
             ) from None
+
         found = []
         for field, value in known.ListFields():
             name = field.name
             if field.is_extension:
-                # Some module of this process knows it, but the schema does not.
+                # A module that this process has imported defines it, but the schema does not.
                 if known is options:
                     continue
-                name = f"({'' if resolve(field.full_name, scope, self._names.extensions) == field.full_name else '.'}{field.full_name})"
+                # The leading dot is needed if the name would mean another extension in this scope.
+                resolved = resolve(field.full_name, scope, self._names.extensions)
+                dot = "" if resolved == field.full_name else "."
+                name = f"({dot}{field.full_name})"
             if name != UNINTERPRETED:
                 found += [f"{name} = {one}" for one in _values(field, value)]
         return found + [
@@ -111,18 +115,18 @@ class Options:
     def _with_extensions(self, options: Message) -> Any:
         """Return empty options of the same type that know the extensions, or None."""
         try:
-            return (
-                None
-                if self._pool is None
-                else GetMessageClass(
-                    self._pool.FindMessageTypeByName(options.DESCRIPTOR.full_name)
-                )()
-            )
+            if self._pool is None:
+                return None
+            descriptor = self._pool.FindMessageTypeByName(options.DESCRIPTOR.full_name)
+            return GetMessageClass(descriptor)()
         except (KeyError, TypeError):
             return None
 
     def _set(self, options: Message, option: Any, scope: str) -> bool:
-        """Return False if the option is not defined, or if the value does not fit."""
+        """Merge one uninterpreted option into `options`.
+
+        Return False if the option is not defined, or if its value does not fit.
+        """
         path = []
         for part in option.name:
             name = (
@@ -138,17 +142,19 @@ class Options:
             return False
 
         def with_full_name(found: re.Match[str]) -> str:
-            return (
-                f"[{resolve(found[1], scope, self._names.extensions) or found[1]}]"
-                if found[1]
-                else found[0]
-            )
+            name = found.group(1)
+            if not name:
+                return found.group()
+            return f"[{resolve(name, scope, self._names.extensions) or name}]"
 
         try:
-            text = f"{' { '.join(path)}: {EXTENSION.sub(with_full_name, _value_as_written(option))}{' }' * (len(path) - 1)}"
+            # In Protobuf's text format, `a.b = 1` is written as `a { b: 1 }`.
+            given = EXTENSION.sub(with_full_name, _value_as_written(option))
+            text = " { ".join(path) + f": {given}" + " }" * (len(path) - 1)
             text_format.Merge(text, value, descriptor_pool=value.DESCRIPTOR.file.pool)
             data = value.SerializePartialToString()
-            type(options).FromString(data)  # A merge that fails would leave a part behind.
+            # Parse the data separately first, because a failed merge leaves partial changes.
+            type(options).FromString(data)
             options.MergeFromString(data)
         except NO_VALUE:
             return False
@@ -156,19 +162,15 @@ class Options:
 
 
 def _options_in(file: FileDescriptorProto) -> Iterator[tuple[str, Any]]:
-    """Yield all options that have uninterpreted ones, with the scope of their names."""
+    """Yield each options message that has uninterpreted options, with the scope of its names."""
     for scope, owner in scopes_of(file):
         inner = (
             (one for service in file.service for one in (service, *service.method))
             if owner is file
             else (*owner.field, *owner.oneof_decl, *owner.extension_range)
         )
-        for one in (
-            owner,
-            *inner,
-            *owner.extension,
-            *(one for enum in owner.enum_type for one in (enum, *enum.value)),
-        ):
+        enums_and_values = (one for enum in owner.enum_type for one in (enum, *enum.value))
+        for one in (owner, *inner, *owner.extension, *enums_and_values):
             if one.HasField("options") and one.options.uninterpreted_option:
                 yield scope, one.options
 
@@ -197,13 +199,12 @@ def _value(field: Any, value: Any) -> str:
     if isinstance(value, Message):
         parts = []
         for inner, given in value.ListFields():
-            name = (
-                f"[{inner.full_name}]"
-                if inner.is_extension
-                else inner.message_type.name
-                if inner.type == inner.TYPE_GROUP
-                else inner.name
-            )
+            if inner.is_extension:
+                name = f"[{inner.full_name}]"
+            elif inner.type == inner.TYPE_GROUP:
+                name = inner.message_type.name
+            else:
+                name = inner.name
             values = ", ".join(_values(inner, given))
             parts.append(f"{name}: [{values}]" if _is_list(given) else f"{name}: {values}")
         return f"{{ {', '.join(parts)} }}" if parts else "{}"
@@ -227,7 +228,7 @@ def _name_as_written(option: Any) -> str:
 
 
 def _value_as_written(option: Any) -> str:
-    # The library returns bytes then.
+    # The library returns bytes for strings that are not UTF-8.
     if not all(isinstance(text, str) for text in (option.aggregate_value, option.identifier_value)):
         raise ValueError("an option of the compiled schema is not UTF-8")
     if option.HasField("string_value"):

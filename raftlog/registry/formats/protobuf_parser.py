@@ -2,7 +2,7 @@
 
 Names of types stay as they are written, for `protobuf_names.py`. Options stay uninterpreted, for
 `protobuf_options.py`. protoc itself is not used: it needs a process for each schema, reads files,
-and refuses schemas that Confluent's registry takes.
+and refuses schemas that Confluent's registry accepts.
 """
 
 from __future__ import annotations
@@ -74,6 +74,8 @@ def json_name_of(name: str) -> str:
 
 
 class _Parser:
+    """A recursive descent parser. Each method takes one construct, and adds it to a descriptor."""
+
     def __init__(self, tokens: Tokens) -> None:
         self._tokens = tokens
         self._syntax = PROTO2
@@ -111,6 +113,7 @@ class _Parser:
         return file
 
     def _heading(self, file: FileDescriptorProto) -> None:
+        """Take the `syntax` or `edition` statement, if there is one."""
         tokens = self._tokens
         if tokens.next not in ("syntax", "edition"):
             return
@@ -135,7 +138,7 @@ class _Parser:
                 yield
 
     def _definition(self, owner: Any, messages: Any) -> bool:
-        """Take what both files and messages can define. Return False if something else is next."""
+        """Take a message, an enum or an `extend` block. Return False if something else is next."""
         tokens = self._tokens
         more = {}
         if (
@@ -183,13 +186,14 @@ class _Parser:
             ):
                 self._field(message.field.add(), message.nested_type)
         self._path.pop()
-        optional = (
-            [field for field in message.field if field.proto3_optional]
-            if self._syntax == PROTO3
-            else []
-        )
+        if self._syntax == PROTO3:
+            self._add_synthetic_oneofs(message)
+
+    def _add_synthetic_oneofs(self, message: DescriptorProto) -> None:
+        """Put each `optional` field of proto3 into a oneof of its own, as protoc does."""
+        optional = [field for field in message.field if field.proto3_optional]
         names = {one.name for one in (*message.field, *message.oneof_decl)} if optional else set()
-        for field in optional:  # Each is the only member of a oneof of its own.
+        for field in optional:
             name = field.name if field.name.startswith("_") else f"_{field.name}"
             while name in names:
                 name = f"X{name}"
@@ -198,17 +202,11 @@ class _Parser:
             message.oneof_decl.add(name=name)
 
     def _field(self, field: FieldDescriptorProto, messages: Any) -> None:
-        """A map or a group adds its type to `messages`."""
+        """Take a field. A map or a group also adds its message type to `messages`."""
         tokens = self._tokens
         is_member = field.HasField("oneof_index")
-        label = tokens.take() if tokens.next in LABELS else ""
-        field.label = LABELS.get(label, Field.LABEL_OPTIONAL)
-        if label == "optional" and self._syntax == PROTO3 and not is_member:
-            field.proto3_optional = True
-        if is_member and label not in ("", "optional"):  # Earlier releases stored `optional` there.
-            raise tokens.error(f"a field in a oneof can't be {label}")
-        if label == "required" and self._syntax != PROTO2:
-            raise tokens.error("only proto2 has required fields")
+        label = self._label(field, is_member=is_member)
+
         group = None
         if tokens.next == "map" and tokens.peek(1) == "<":
             if label or is_member or field.extendee:
@@ -218,14 +216,13 @@ class _Parser:
             raise tokens.expected("`required`, `optional` or `repeated`")
         elif self._syntax == PROTO2 and tokens.skip("group"):
             group = messages.add(name=tokens.word())
-            field.type, field.type_name, field.name = (
-                Field.TYPE_GROUP,
-                group.name,
-                group.name.lower(),
-            )
+            field.type = Field.TYPE_GROUP
+            field.type_name = group.name
+            field.name = group.name.lower()
         else:
             self._type(field)
             field.name = tokens.word()
+
         field.json_name = json_name_of(field.name)
         tokens.expect("=")
         field.number = tokens.integer(1, INT32_MAX if field.extendee else TAG_MAX)
@@ -234,6 +231,19 @@ class _Parser:
             tokens.expect(";")
         else:
             self._message(group)
+
+    def _label(self, field: FieldDescriptorProto, *, is_member: bool) -> str:
+        """Take the label of a field, and return it, or "". `is_member` is True inside a oneof."""
+        tokens = self._tokens
+        label = tokens.take() if tokens.next in LABELS else ""
+        field.label = LABELS.get(label, Field.LABEL_OPTIONAL)
+        if label == "optional" and self._syntax == PROTO3 and not is_member:
+            field.proto3_optional = True
+        if is_member and label not in ("", "optional"):  # Earlier releases stored `optional` there.
+            raise tokens.error(f"a field in a oneof can't be {label}")
+        if label == "required" and self._syntax != PROTO2:
+            raise tokens.error("only proto2 has required fields")
+        return label
 
     def _type(self, field: FieldDescriptorProto) -> None:
         if self._tokens.next in SCALARS:
@@ -261,6 +271,7 @@ class _Parser:
     def _enum(self, enum: Any) -> None:
         tokens = self._tokens
         for _ in self._block():
+            # A value may be named `reserved` or `option`. Then a `=` follows it.
             if tokens.peek(1) != "=" and tokens.skip("reserved"):
                 self._reserved(enum, -INT32_MAX - 1, INT32_MAX, end_offset=0)
             elif tokens.peek(1) == "=" or not self._option_statement(enum):
@@ -309,6 +320,10 @@ class _Parser:
                 return
 
     def _reserved(self, owner: Any, lowest: int, highest: int, *, end_offset: int) -> None:
+        """Take reserved names or ranges.
+
+        `end_offset` is 1 for a message, whose ranges exclude their end, and 0 for an enum.
+        """
         tokens = self._tokens
         if tokens.is_at_string() or WORD.fullmatch(tokens.next):
             while True:
@@ -329,11 +344,13 @@ class _Parser:
             message.extension_range.add(start=first, end=last + 1)
             for first, last in self._ranges(1, TAG_MAX)
         ]
-        self._options_in_brackets(added[0])
-        if added[0].HasField("options"):
-            self._tokens.count(len(added[1:]) * added[0].options.ByteSize())
-            for other in added[1:]:
-                other.options.CopyFrom(added[0].options)
+        # The options apply to all ranges. Their copies count towards the size limit.
+        first_range, *others = added
+        self._options_in_brackets(first_range)
+        if first_range.HasField("options"):
+            self._tokens.count(len(others) * first_range.options.ByteSize())
+            for other in others:
+                other.options.CopyFrom(first_range.options)
         self._tokens.expect(";")
 
     # --- Options ----------------------------------------------------------------------------------
@@ -350,6 +367,7 @@ class _Parser:
         if not tokens.skip("["):
             return
         while True:
+            # These two look like options, but a descriptor stores them in the field itself.
             if (
                 isinstance(owner, Field)
                 and tokens.next in ("default", "json_name")
@@ -368,9 +386,10 @@ class _Parser:
         tokens.expect("]")
 
     def _option(self, owner: Any) -> None:
-        """A string goes to `string_value`, and the inside of braces to `aggregate_value`.
+        """Take `name = value`, and store it as an uninterpreted option.
 
-        All else goes to `identifier_value`, as written.
+        A string goes to `string_value`, and the inside of braces to `aggregate_value`. Any other
+        value goes to `identifier_value`, as it is written.
         """
         tokens = self._tokens
         option = owner.options.uninterpreted_option.add()
@@ -382,26 +401,26 @@ class _Parser:
                 option.name.add(name_part=tokens.name(), is_extension=True)
                 tokens.expect(")")
             else:
-                parts = (
-                    [tokens.word()]
-                    if "." not in tokens.next or not NAME.fullmatch(tokens.next)
-                    else tokens.take().lstrip(".").split(".")
-                )
+                if "." in tokens.next and NAME.fullmatch(tokens.next):
+                    parts = tokens.take().lstrip(".").split(".")
+                else:
+                    parts = [tokens.word()]
                 for part in parts[: MESSAGE_DEPTH_MAX + 1]:
                     option.name.add(name_part=part, is_extension=False)
             if len(option.name) > MESSAGE_DEPTH_MAX:
                 raise tokens.error(
                     f"the name of the option has more than {MESSAGE_DEPTH_MAX} parts"
                 )
+
         tokens.take()
         if tokens.is_at_string():
             option.string_value = tokens.data()
         elif tokens.next == "{":
             option.aggregate_value = " ".join(self._in_brackets()[1:-1])
+        elif tokens.next == "[":
+            option.identifier_value = " ".join(self._in_brackets())
         else:
-            option.identifier_value = (
-                " ".join(self._in_brackets()) if tokens.next == "[" else tokens.scalar()
-            )
+            option.identifier_value = tokens.scalar()
 
     def _in_brackets(self) -> list[str]:
         """Take all tokens up to the bracket that closes the next one."""
@@ -432,11 +451,9 @@ class _Parser:
         if field.type == Field.TYPE_STRING:
             return tokens.string() if tokens.is_at_string() else tokens.scalar()
         if field.type == Field.TYPE_BYTES:
-            return (
-                str(CEscape(tokens.data(), as_utf8=False))
-                if tokens.is_at_string()
-                else tokens.scalar()
-            )
+            if tokens.is_at_string():
+                return str(CEscape(tokens.data(), as_utf8=False))
+            return tokens.scalar()
         if field.type == Field.TYPE_BOOL:
             if tokens.next not in ("true", "false"):
                 raise tokens.expected("`true` or `false`")
@@ -444,18 +461,16 @@ class _Parser:
         if field.type not in (Field.TYPE_FLOAT, Field.TYPE_DOUBLE):
             name = Field.Type.Name(field.type)
             bits = int(name[-2:])
-            return str(
-                tokens.integer(0, 2**bits - 1)
-                if name.startswith(("TYPE_U", "TYPE_F"))
-                else tokens.integer(-(2 ** (bits - 1)), 2 ** (bits - 1) - 1)
-            )
+            is_unsigned = name.startswith(("TYPE_U", "TYPE_F"))  # uint and fixed
+            if is_unsigned:
+                return str(tokens.integer(0, 2**bits - 1))
+            return str(tokens.integer(-(2 ** (bits - 1)), 2 ** (bits - 1) - 1))
+
         sign = -1.0 if tokens.skip("-") else 1.0
         try:
-            value = float(
-                tokens.integer(0, 2**64)
-                if INTEGER.fullmatch(tokens.next) and tokens.next.startswith("0")
-                else tokens.scalar()
-            )
+            # `float` can't read hexadecimal and octal numbers, which both start with 0.
+            has_other_base = INTEGER.fullmatch(tokens.next) and tokens.next.startswith("0")
+            value = float(tokens.integer(0, 2**64) if has_other_base else tokens.scalar())
         except ValueError:
             raise tokens.error("the default must be a number") from None
         return shortest(sign * value, is_single=field.type == Field.TYPE_FLOAT)
@@ -471,5 +486,6 @@ def shortest(value: float, *, is_single: bool) -> str:
             return math.copysign(math.inf, number)
 
     value = stored(value)
+    # Use the short form only if it is read back as the same number.
     short, long = (f"{value:.{digits}g}" for digits in ((6, 9) if is_single else (15, 17)))
     return short if stored(float(short)) == value else long

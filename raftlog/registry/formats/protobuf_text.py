@@ -1,7 +1,6 @@
-"""PURE.
+"""PURE. Writes a linked Protobuf file as text, in the layout of Confluent's registry.
 
-Writes a linked Protobuf file as text, in the layout of Confluent's registry. Comments are not in
-descriptors.
+Comments are lost, because descriptors do not contain them.
 """
 
 from __future__ import annotations
@@ -58,15 +57,18 @@ KEYWORDS: Final = frozenset(
 
 
 class Writer:
-    """`normalize` sorts imports, fields, values and ranges.
+    """Writes one file as text.
 
-    The order of messages always stays, because records name their type by its place.
+    The order of messages is always kept, because a record names its type by its index.
 
-    The type of a map or a group has a place among them, too. To keep it, a message may have to be
-    written before a field. Java counts the entry of a map only if it is written out as a message.
-    So an entry that was sent as one stays one if other messages follow it. `maps` are the full
-    names of those that were sent as `map<…>`. `folds_maps` writes all maps so, and before the
-    messages.
+    The implicit message of a map or a group has an index, too. To keep that index, a nested message
+    may have to be written before a field. Java counts the entry of a map only if it is an explicit
+    message. So an entry that was sent as a message remains one if other messages follow it.
+
+    Args:
+        maps: The full names of the entries that were sent as `map<…>`.
+        normalize: Sort imports, fields, values and ranges.
+        folds_maps: Write all maps as `map<…>`, before the nested messages.
     """
 
     def __init__(
@@ -88,7 +90,7 @@ class Writer:
         self._syntax = file.syntax or PROTO2
 
     def text(self) -> str:
-        """Raises ValueError."""
+        """Return the file as text. Raises ValueError."""
         file = self._file
         public = dict.fromkeys(file.dependency[index] for index in file.public_dependency)
         editions = [
@@ -97,6 +99,7 @@ class Writer:
             if self._syntax == EDITIONS and file.edition == number
         ]
         nested = _Nested(self, file.package, file.message_type, file.extension)
+        # An extension that is a group defines a message, so it must be written among the messages.
         early = self._extensions(file.extension, file.package, nested) if nested.implied else []
         blocks = [
             [
@@ -121,17 +124,20 @@ class Writer:
         return "\n\n".join("\n".join(block) for block in blocks if block) + "\n"
 
     def message(self, message: DescriptorProto, scope: str, heading: str = "") -> list[str]:
+        """Return the lines of a message. A group passes its own `heading`."""
         inner = joined(scope, message.name)
         nested = _Nested(self, inner, message.nested_type, (*message.field, *message.extension))
         members: dict[int, list[FieldDescriptorProto]] = (
             {} if self._normalize else {index: [] for index in range(len(message.oneof_decl))}
         )
+
         fields: list[str] = []
         for field in self._sorted(message.field, _number):
             if field.HasField("oneof_index") and not field.proto3_optional:
                 members.setdefault(field.oneof_index, []).append(field)
             else:
                 fields += nested.before([field]) + self._field(field, inner, nested)
+
         oneofs: list[str] = []
         for index, own in members.items():
             if own:
@@ -139,18 +145,19 @@ class Writer:
                 oneofs += nested.before(own)
                 lines = [line for field in own for line in self._field(field, inner, nested)]
                 oneofs += _braces(f"oneof {oneof.name}", [self._statements(oneof, inner), lines])
+
+        extension_ranges = []
+        for one in self._sorted(message.extension_range, _start):
+            numbers = _range(one.start, one.end - 1, TAG_MAX)
+            options = _in_brackets(self._options.written(one, inner))
+            extension_ranges.append(f"extensions {numbers}{options};")
+
         blocks = [
             self._reserved(message, end_offset=1),
             self._statements(message, inner),
             fields,
             oneofs,
-            [
-                (
-                    "extensions "
-                    f"{_range(one.start, one.end - 1, TAG_MAX)}{_in_brackets(self._options.written(one, inner))};"
-                )
-                for one in self._sorted(message.extension_range, _start)
-            ],
+            extension_ranges,
             self._extensions(message.extension, inner, nested),
             nested.rest(),
             [line for enum in message.enum_type for line in self._enum(enum, inner)],
@@ -158,7 +165,7 @@ class Writer:
         return _braces(heading or f"{_visibility(message)}message {message.name}", blocks)
 
     def _enum(self, enum: EnumDescriptorProto, scope: str) -> list[str]:
-        is_open = self._syntax != PROTO2  # Then 0 must be the first.
+        is_open = self._syntax != PROTO2  # The first value of an open enum must be 0.
         ordered = self._sorted(
             enum.value, lambda value: (is_open and value.number != 0, value.number, value.name)
         )
@@ -174,17 +181,15 @@ class Writer:
     def _service(self, service: ServiceDescriptorProto, scope: str) -> list[str]:
         calls = []
         for method in service.method:
-            asked, answered = (
+            request, response = (
                 ("stream " if streams else "") + self._name(name, scope)
                 for streams, name in (
                     (method.client_streaming, method.input_type),
                     (method.server_streaming, method.output_type),
                 )
             )
-            heading, options = (
-                f"rpc {method.name} ({asked}) returns ({answered})",
-                self._statements(method, scope),
-            )
+            heading = f"rpc {method.name} ({request}) returns ({response})"
+            options = self._statements(method, scope)
             calls += _braces(heading, [options]) if options else [f"{heading};"]
         return _braces(f"service {service.name}", [self._statements(service, scope), calls])
 
@@ -197,25 +202,16 @@ class Writer:
         found: list[str] = []
         for name, own in by_message.items():
             found += nested.before(own)
-            found += _braces(
-                f"extend {self._name(name, scope)}",
-                [
-                    [
-                        line
-                        for one in self._sorted(own, _number)
-                        for line in self._field(one, scope, nested)
-                    ]
-                ],
-            )
+            heading = f"extend {self._name(name, scope)}"
+            ordered = self._sorted(own, _number)
+            lines = [line for one in ordered for line in self._field(one, scope, nested)]
+            found += _braces(heading, [lines])
         return found
 
     def _field(self, field: FieldDescriptorProto, scope: str, nested: _Nested) -> list[str]:
         options = self._options.written(field, scope)
         if field.HasField("default_value"):
-            value = field.default_value  # The default of a bytes field is escaped already.
-            options.append(
-                f"""default = {_string(value) if field.type == Field.TYPE_STRING else f'"{value}"' if field.type == Field.TYPE_BYTES else value}"""
-            )
+            options.append(f"default = {_default(field)}")
         if field.json_name and field.json_name != json_name_of(field.name):
             options.append(f"json_name = {_string(field.json_name)}")
         ending = f" = {field.number}{_in_brackets(options)}"
@@ -225,6 +221,7 @@ class Writer:
             or (self._syntax == PROTO2 and not field.HasField("oneof_index"))
         )
         label = f"{LABEL_NAMES[field.label]} " if has_label else ""
+
         implied = nested.implied_by(field)
         if implied is None:
             return [f"{label}{self._type(field, scope)} {field.name}{ending};"]
@@ -237,15 +234,14 @@ class Writer:
         return self._name(field.type_name, scope) if field.type_name else SCALAR_NAMES[field.type]
 
     def _name(self, full: str, scope: str) -> str:
-        """Return a name as short as it can be in a scope, without meaning something else there,
-        even to protoc.
-        """
+        """Return the shortest form of a name that is unambiguous in a scope, even for protoc."""
         name = full.removeprefix(".")
         outer = scope
         hiding = []
         while outer and not name.startswith(f"{outer}."):
             hiding.append(outer)
             outer = outer.rpartition(".")[0]
+
         short = name[len(outer) + 1 :] if outer else name
         first, has_parts, _ = short.partition(".")
         others = (f"{place}.{first}" for place in hiding)
@@ -279,7 +275,7 @@ class Writer:
 class _Nested:
     """The messages of one scope that are not written yet.
 
-    Those of maps and groups are `implied` by their fields.
+    The messages of maps and groups are `implied`: writing their fields defines them.
     """
 
     def __init__(
@@ -291,6 +287,7 @@ class _Nested:
     ) -> None:
         self._writer = writer
         self._scope = scope
+        # An explicit map entry before the last ordinary message must stay explicit. See `Writer`.
         last = max(
             (index for index, message in enumerate(messages) if not message.options.map_entry),
             default=0,
@@ -303,6 +300,7 @@ class _Nested:
             or not message.options.map_entry
             or joined(scope, message.name) in writer.maps
         }
+
         self.implied: dict[str, DescriptorProto] = {}  # By the name of the field.
         for field in fields if by_name else ():
             message = by_name.get(field.type_name)
@@ -313,6 +311,7 @@ class _Nested:
                 self.implied[field.name] = message
                 if field.type == Field.TYPE_GROUP:
                     del by_name[field.type_name]  # It is written only once.
+
         self._implied_names = {message.name for message in self.implied.values()}
         self._waiting = deque(
             one
@@ -326,20 +325,19 @@ class _Nested:
     def before(self, fields: Iterable[FieldDescriptorProto]) -> list[str]:
         """Return the messages that must be written before these fields."""
         lines: list[str] = []
-        for field in (
-            one
-            for one in fields
-            if self.implied and (one.type == Field.TYPE_GROUP or not self._writer.folds_maps)
-        ):
-            while (
-                field.name in self.implied
-                and self._waiting
-                and (message := self._waiting.popleft()).name not in self._implied_names
-            ):
+        for field in fields:
+            # A folded map does not keep its index among the messages.
+            if self._writer.folds_maps and field.type != Field.TYPE_GROUP:
+                continue
+            while field.name in self.implied and self._waiting:
+                message = self._waiting.popleft()
+                if message.name in self._implied_names:
+                    break
                 lines += self._writer.message(message, self._scope)
         return lines
 
     def rest(self) -> list[str]:
+        """Return the lines of the remaining messages that are not implied."""
         return [
             line
             for message in self._waiting
@@ -357,6 +355,15 @@ def _is_map(field: FieldDescriptorProto, entry: DescriptorProto) -> bool:
     return bool(is_list and entry.options.map_entry and len(entry.field) == 2)
 
 
+def _default(field: FieldDescriptorProto) -> str:
+    """Return the default of a field as it is written in a .proto file."""
+    if field.type == Field.TYPE_STRING:
+        return _string(field.default_value)
+    if field.type == Field.TYPE_BYTES:
+        return f'"{field.default_value}"'  # A descriptor has it in escaped form.
+    return str(field.default_value)
+
+
 def _braces(heading: str, blocks: Sequence[Sequence[str]]) -> list[str]:
     """Return a heading with its blocks in braces, and an empty line between them."""
     lines: list[str] = []
@@ -370,7 +377,9 @@ def _in_brackets(options: Sequence[str]) -> str:
 
 
 def _range(first: int, last: int, highest: int) -> str:
-    return str(first) if first == last else f"{first} to {'max' if last == highest else last}"
+    if first == last:
+        return str(first)
+    return f"{first} to {'max' if last == highest else last}"
 
 
 def _visibility(definition: Any) -> str:

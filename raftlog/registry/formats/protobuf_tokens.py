@@ -1,4 +1,4 @@
-"""PURE. The words, numbers and strings of a .proto file."""
+"""PURE. The tokenizer for .proto files."""
 
 from __future__ import annotations
 
@@ -9,8 +9,18 @@ from typing import Final
 from raftlog.registry.formats.limits import DEFINITIONS_MAX, PARTS_MAX, TooLarge, quoted
 
 TOKEN: Final = re.compile(
-    r"""(?: [\s\ufeff]++ | //[^\n]*+ | /\*.*?\*/ )*+
-    ( \.?[A-Za-z_]\w*+(?:\.[A-Za-z_]\w*+)*+ | \.?\d(?:[eE][+-]|[\w.])*+ | "(?:[^"\\\n]++|\\.)*+"? | '(?:[^'\\\n]++|\\.)*+'? | /\*.* | . | \Z )""",
+    r"""
+    (?: [\s\ufeff]++ | //[^\n]*+ | /\*.*?\*/ )*+    # Whitespace and comments are skipped.
+    (
+        \.?[A-Za-z_]\w*+(?:\.[A-Za-z_]\w*+)*+       # A name.
+        | \.?\d(?:[eE][+-]|[\w.])*+                 # A number.
+        | "(?:[^"\\\n]++|\\.)*+"?                   # A string, which may lack its end.
+        | '(?:[^'\\\n]++|\\.)*+'?
+        | /\*.*                                     # A comment that lacks its end.
+        | .
+        | \Z
+    )
+    """,
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
 WORD: Final = re.compile(r"[A-Za-z_]\w*", re.ASCII)
@@ -21,7 +31,8 @@ NUMBER: Final = re.compile(
 )
 STRING: Final = re.compile(r""""(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\.)*+'""")
 ESCAPE: Final = re.compile(
-    rb"\\(?:([0-7]{1,3})|[xX]([0-9a-fA-F]{1,2})|(u[0-9a-fA-F]{4}(?:\\u[0-9a-fA-F]{4})*+|U[0-9a-fA-F]{8})|(.))"
+    rb"\\(?:([0-7]{1,3})|[xX]([0-9a-fA-F]{1,2})"
+    rb"|(u[0-9a-fA-F]{4}(?:\\u[0-9a-fA-F]{4})*+|U[0-9a-fA-F]{8})|(.))"
 )
 ESCAPED: Final = dict(zip(b"abfnrtv\\?'\"", b"\a\b\f\n\r\t\v\\?'\"", strict=True))
 QUOTES: Final = ('"', "'")
@@ -35,20 +46,19 @@ def check_definitions(text: str, file_name: str) -> None:
     """
     if text.count("{") > DEFINITIONS_MAX:
         tokens = [found[1] for found in islice(TOKEN.finditer(text), PARTS_MAX)]
-        if (
-            sum(
-                word in ("message", "enum") and sign == "{"
-                for word, sign in zip(tokens, tokens[2:], strict=False)
-            )
-            > DEFINITIONS_MAX
-        ):
+        # A definition is the keyword, a name and a brace.
+        count = sum(
+            word in ("message", "enum") and sign == "{"
+            for word, sign in zip(tokens, tokens[2:], strict=False)
+        )
+        if count > DEFINITIONS_MAX:
             raise TooLarge(f"{file_name} has more than {DEFINITIONS_MAX:,} messages and enums")
 
 
 class Tokens:
     """The tokens of one file, from left to right.
 
-    `next` is the first that is not taken. The methods raise ValueError.
+    `next` is the first token that is not taken yet. The methods raise ValueError.
     """
 
     def __init__(self, text: str, file_name: str) -> None:
@@ -57,7 +67,7 @@ class Tokens:
         self._all = [found[1] for found in islice(TOKEN.finditer(text), PARTS_MAX + 1)]
         self._parts = 0
         self.count(len(self._all))
-        self._all += [END] * 3
+        self._all += [END] * 3  # This lets `peek` look beyond the last token.
         self._index = 0
         self.next: str = self._all[0]
 
@@ -73,10 +83,8 @@ class Tokens:
             (found.start(1) for found in islice(TOKEN.finditer(self._text), self._index, None)),
             len(self._text),
         )
-        line, column = (
-            self._text.count("\n", 0, start) + 1,
-            start - self._text.rfind("\n", 0, start),
-        )
+        line = self._text.count("\n", 0, start) + 1
+        column = start - self._text.rfind("\n", 0, start)
         return ValueError(f"{self._file_name}:{line}:{column}: {problem}")
 
     def expected(self, what: str) -> ValueError:
@@ -120,23 +128,27 @@ class Tokens:
         return name
 
     def integer(self, lowest: int, highest: int) -> int:
+        """Take a decimal, hexadecimal or octal integer from `lowest` to `highest`, inclusive."""
         sign = -1 if self.skip("-") else 1
         found = INTEGER.fullmatch(self.next)
-        if (
-            found is None
-            or not lowest
-            <= (value := sign * int(self.next, 16 if found[1] else 8 if found[2] else 10))
-            <= highest
-        ):
-            raise self.expected(f"a whole number from {lowest} to {highest}")
-        self.take()
-        return value
+        if found is not None:
+            hexadecimal, octal = found.groups()
+            base = 10
+            if hexadecimal:
+                base = 16
+            elif octal:
+                base = 8
+            value = sign * int(self.next, base)
+            if lowest <= value <= highest:
+                self.take()
+                return value
+        raise self.expected(f"a whole number from {lowest} to {highest}")
 
     def is_at_string(self) -> bool:
         return self.next.startswith(QUOTES)
 
     def data(self) -> bytes:
-        """Take a string. Several in a row are one."""
+        """Take a string, and return its bytes. Adjacent strings are concatenated."""
         parts: list[bytes] = []
         while self.is_at_string() or not parts:
             if not STRING.fullmatch(self.next):
@@ -165,19 +177,11 @@ class Tokens:
 def _unescaped(found: re.Match[bytes]) -> bytes:
     octal, hexadecimal, unicode, other = found.groups()
     if unicode:
-        return (
-            found[0]
-            .decode("unicode_escape")
-            .encode("utf-16", "surrogatepass")
-            .decode("utf-16")
-            .encode()
-        )
-    return bytes(
-        [
-            int(octal, 8) & 0xFF
-            if octal
-            else int(hexadecimal, 16)
-            if hexadecimal
-            else ESCAPED[other[0]]
-        ]
-    )
+        # The round trip through UTF-16 joins surrogate pairs.
+        text = found[0].decode("unicode_escape")
+        return text.encode("utf-16", "surrogatepass").decode("utf-16").encode()
+    if octal:
+        return bytes([int(octal, 8) & 0xFF])
+    if hexadecimal:
+        return bytes([int(hexadecimal, 16)])
+    return bytes([ESCAPED[ord(other)]])
