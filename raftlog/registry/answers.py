@@ -1,6 +1,6 @@
 """The REST API of the registry, as Confluent's clients use it.
 
-`Answer.answer` lists all requests, with the right that each needs.
+`Answer.answer` lists all endpoints, with the right that each needs.
 """
 
 from __future__ import annotations
@@ -63,7 +63,10 @@ class Answer:
         self._permissions = permissions
 
     async def answer(self) -> Any:
-        """Return bytes, what becomes JSON, or None for no content. Raises RegistryError."""
+        """Route the request, and return bytes, a value to encode as JSON, or None for no content.
+
+        This is the table of all endpoints, so it stays in one piece. Raises RegistryError.
+        """
         registry = self._registry
         request = self._request
         match request.method, *request.path:
@@ -82,6 +85,7 @@ class Answer:
             case ["GET", "subjects", subject, "versions"]:
                 return self._versions(await self._subject(subject, Right.READ))
             case ["POST", "subjects", subject, "versions"]:
+                # `_register` checks the right to write. Only a new version needs it.
                 return await self._register(await self._subject(subject, Right.READ))
             case ["GET", "subjects", subject, "versions", version, *part] if part in (
                 [],
@@ -147,6 +151,7 @@ class Answer:
                 return {"attributes": []}
             case ["GET", "v1", "metadata", "version"]:
                 return {"version": API_VERSION, "commitId": "raftlog"}
+
         is_known = any(
             part in ("subjects", "schemas", "compatibility", "contexts", "config", "mode")
             for part in request.path[:1]
@@ -155,9 +160,9 @@ class Answer:
         raise RegistryError(code, f"there is no {request.method} /{'/'.join(request.path)}")
 
     async def _subject(self, text: str, right: Right) -> str:
-        """Return the subject that a path means, if the user has a right to it.
+        """Resolve the subject in a path, and check the user's right to it.
 
-        The state is the newest afterwards.
+        This also catches up with the log, so the caller can use `registry.state` afterwards.
         """
         state = await self._registry.newest()
         subject = behind_alias(state, self._request.subject(text) or "")
@@ -165,9 +170,7 @@ class Answer:
         return subject
 
     async def _scope(self, path: Sequence[str], right: Right) -> str | None:
-        """Return the subject or context whose settings a path means, if the user has a right to
-        them.
-        """
+        """Resolve the subject or context in a path, and check the user's right to its settings."""
         scope = self._request.subject(closed("".join(path)))
         await self._permissions.require(await self._registry.newest(), right, scope, is_scope=True)
         return scope
@@ -175,12 +178,13 @@ class Answer:
     async def _new(self, subject: str) -> NewSchema:
         """Return the schema in the request.
 
-        The user must be able to read what it refers to, because its readers may then do so.
+        The user must be allowed to read its references, because every reader of the new schema
+        may read them, too.
         """
         new = await self._request.schema()
-        await self._permissions.require(
-            self._registry.state, Right.READ, *(referred(subject, one)[0] for one in new.references)
-        )
+        targets = (referred(subject, one) for one in new.references)
+        names = [name for name, _ in targets]
+        await self._permissions.require(self._registry.state, Right.READ, *names)
         return new
 
     async def _readable(self, schemas: Iterable[StoredSchema]) -> list[StoredSchema]:
@@ -193,9 +197,7 @@ class Answer:
     # --- Subjects ---------------------------------------------------------------------------------
 
     async def _with_prefix(self, default: str, *, deleted: bool) -> list[str]:
-        """Return the subjects that the parameter `subjectPrefix` asks for, and that the user may
-        read.
-        """
+        """Return the readable subjects that match the parameter `subjectPrefix`."""
         state = await self._registry.newest()
         request = self._request
         prefix = request.text("subjectPrefix", default if request.context is None else "")
@@ -218,11 +220,9 @@ class Answer:
         found = await self._with_prefix(
             ALL_CONTEXTS, deleted=request.flag("deleted") or request.flag("deletedOnly")
         )
-        return request.page(
-            [one for one in found if self._registry.state.latest(one) is None]
-            if request.flag("deletedOnly")
-            else found
-        )
+        if request.flag("deletedOnly"):
+            found = [one for one in found if self._registry.state.latest(one) is None]
+        return request.page(found)
 
     async def _contexts(self) -> list[str]:
         state = await self._registry.newest()
@@ -250,7 +250,7 @@ class Answer:
         found = self._registry.version(
             state, subject, version, deleted=deleted or part == "referencedby"
         )
-        # It may be in another context.
+        # The version may be in another context, so check the subject that was found.
         await self._permissions.require(state, Right.READ, found.subject)
         if part == "referencedby":
             users = await self._readable(
@@ -266,29 +266,21 @@ class Answer:
         request = self._request
         wanted = dict(zip(request.texts("key"), request.texts("value"), strict=False))
         versions = self._registry.state.versions(subject, deleted=request.flag("deleted"))
-        found = next(
-            (
-                one
-                for one in reversed(versions)
-                if one.metadata and wanted.items() <= contract_of(one).properties.items()
-            ),
-            None,
-        )
-        if found is None:
-            raise errors.schema_not_found() if versions else errors.subject_not_found(subject)
-        return await self._shown(found)
+        for one in reversed(versions):
+            if one.metadata and wanted.items() <= contract_of(one).properties.items():
+                return await self._shown(one)
+        raise errors.schema_not_found() if versions else errors.subject_not_found(subject)
 
     async def _register(self, subject: str) -> dict[str, Any]:
-        """A user who may only read gets the id of a schema that is registered already."""
+        """Register a schema. A user who may only read still gets the id of an existing one."""
         if not subject or not is_valid(subject) or context_of(subject) == context_of(GLOBAL):
             raise errors.invalid_subject(subject)
-        new = (await self._new(subject))._replace(
-            may_add=await self._permissions.has(Right.WRITE, subject)
+        new = await self._new(subject)
+        new = new._replace(may_add=await self._permissions.has(Right.WRITE, subject))
+        stored = await self._registry.register(
+            subject, new, normalize=self._request.flag("normalize")
         )
-        return await self._shown(
-            await self._registry.register(subject, new, normalize=self._request.flag("normalize")),
-            without=("subject",),
-        )
+        return await self._shown(stored, without=("subject",))
 
     async def _look_up(self, subject: str) -> dict[str, Any]:
         request = self._request
@@ -298,7 +290,7 @@ class Answer:
             normalize=request.flag("normalize"),
             deleted=request.flag("deleted"),
         )
-        # It may be in another context.
+        # The version may be in another context, so check the subject that was found.
         await self._permissions.require(self._registry.state, Right.READ, found.subject)
         return await self._shown(found)
 
@@ -313,9 +305,10 @@ class Answer:
             if error.code != errors.INVALID_SCHEMA or not is_verbose:
                 raise
             found = [str(error)]
-        return {"is_compatible": not found} | (
-            {"messages": [errors.short(one) for one in found]} if is_verbose else {}
-        )
+        answer: dict[str, Any] = {"is_compatible": not found}
+        if is_verbose:
+            answer["messages"] = [errors.short(one) for one in found]
+        return answer
 
     # --- Schemas ----------------------------------------------------------------------------------
 
@@ -330,16 +323,12 @@ class Answer:
         ]
         if kind := request.text("ruleType"):
             found = [one for one in found if contract_of(one).has_rule(kind)]
+
         aliases = defaultdict(list)
-        names = (
-            [
-                name
-                for name in state.with_settings(CONFIG)
-                if name and behind_alias(state, name) != name
-            ]
-            if request.flag("aliases")
-            else []
-        )
+        names = []
+        if request.flag("aliases"):
+            configured = state.with_settings(CONFIG)
+            names = [name for name in configured if name and behind_alias(state, name) != name]
         for name in await self._permissions.readable(state, names):
             aliases[behind_alias(state, name)].append(name)
         return await in_slices(_all_described(state, request.page(found), aliases))
@@ -351,19 +340,21 @@ class Answer:
         if schema_id is None:
             raise RegistryError(errors.NOT_FOUND, f"{text!r} is no id of a schema")
         subject = request.subject(request.text("subject")) or ""
+        # The schema of an id never changes, but the list of its versions does.
         if part in ("subjects", "versions"):
             await registry.newest()
-        found = await self._allowed(
-            await registry.find(
-                lambda state: _places(state, behind_alias(state, subject), schema_id) or None
-            ),
-            text,
+        places = await registry.find(
+            lambda state: _places(state, behind_alias(state, subject), schema_id) or None
         )
+        found = await self._allowed(places, text)
+
         if part in ("subjects", "versions"):
             shown = [one for one in found if request.flag("deleted") or not one.deleted]
             if part == "subjects":
                 return request.page(list(dict.fromkeys(one.subject for one in shown)))
             return request.page([{"subject": one.subject, "version": one.version} for one in shown])
+
+        # Prefer a version of the requested subject, then one that is not deleted.
         name = unqualified(behind_alias(registry.state, subject))
         best = min(found, key=lambda one: (unqualified(one.subject) != name, one.deleted))
         answer = await self._shown(best, without=("id",))
@@ -378,28 +369,23 @@ class Answer:
             raise errors.schema_not_found(text) from None
 
         def search(state: State) -> list[StoredSchema] | None:
-            ids = ((context, state.id_of(context, guid)) for context in sorted(state.contexts))
-            return [
-                one
-                for context, number in ids
-                if number is not None
-                for one in state.places(context, number)
-            ] or None
+            versions = []
+            for context in sorted(state.contexts):
+                schema_id = state.id_of(context, guid)
+                if schema_id is not None:
+                    versions += state.places(context, schema_id)
+            return versions or None
 
         found = await self._allowed(await self._registry.find(search), text)
         if part:
-            return [
-                {"context": context, "id": number}
-                for context, number in dict.fromkeys(
-                    (context_of(one.subject), one.id) for one in found
-                )
-            ]
+            ids = dict.fromkeys((context_of(one.subject), one.id) for one in found)
+            return [{"context": context, "id": number} for context, number in ids]
         return await self._shown(found[0], without=("subject", "version", "id", "deleted"))
 
     async def _allowed(
         self, places: Sequence[StoredSchema] | None, name: str
     ) -> list[StoredSchema]:
-        """Return the versions with a schema that the user may read. There is at least one."""
+        """Return the versions that the user may read. Raises RegistryError if there are none."""
         if not places:
             raise errors.schema_not_found(name)
         found = await self._readable(places)
@@ -415,9 +401,8 @@ class Answer:
 
     async def _shown(self, schema: StoredSchema, *, without: Sequence[str] = ()) -> dict[str, Any]:
         """Return a version in the format that the request asks for."""
-        shown = _described(self._registry.state, schema) | {
-            "schema": await self._registry.formatted(schema, self._request.text("format"))
-        }
+        shown = _described(self._registry.state, schema)
+        shown["schema"] = await self._registry.formatted(schema, self._request.text("format"))
         if schema.needs and self._request.text("referenceFormat") == "qualified":
             shown["references"] = [
                 msgspec.structs.replace(
@@ -473,7 +458,8 @@ class Answer:
             raise RegistryError(
                 errors.INVALID_MODE, f"Invalid mode {mode!r}. Valid values are {', '.join(MODES)}"
             )
-        if mode.upper() == IMPORT:  # It removes deleted versions, and lets others be replaced.
+        # IMPORT removes soft-deleted versions, and allows other versions to be replaced.
+        if mode.upper() == IMPORT:
             await self._permissions.require(
                 self._registry.state, Right.DELETE, scope, is_scope=True
             )
@@ -519,16 +505,15 @@ def _described(state: State, schema: StoredSchema) -> dict[str, Any]:
 def _all_described(
     state: State, schemas: Sequence[StoredSchema], aliases: Mapping[str, list[str]]
 ) -> Generator[None, None, bytes]:
+    """Encode versions as a JSON array. Yield regularly, so that other requests are served."""
     found = bytearray(b"[")
     paused_bytes = 0
     for count, one in enumerate(schemas):
         found += b"," if count else b""
-        msgspec.json.Encoder().encode_into(
-            _described(state, one)
-            | ({"aliases": aliases[one.subject]} if one.subject in aliases else {}),
-            found,
-            -1,
-        )
+        described = _described(state, one)
+        if one.subject in aliases:
+            described["aliases"] = aliases[one.subject]
+        msgspec.json.Encoder().encode_into(described, found, -1)
         if count % SLICE_SCHEMAS == 0 or len(found) > paused_bytes + SLICE_BYTES:
             paused_bytes = len(found)
             yield

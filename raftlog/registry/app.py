@@ -1,4 +1,4 @@
-"""The registry as an ASGI application: who may ask, and how answers and errors are sent."""
+"""The registry as an ASGI application: checks origin and login, and sends responses and errors."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class App:
     ) -> None:
         """`admit` checks the login of a request, and returns what its user may do.
 
-        `is_local`: only this machine reaches the registry.
+        `is_local` is True if the registry listens on a loopback address.
         """
         self._registry = registry
         self._admit = admit
@@ -84,19 +84,18 @@ def _error_response(error: RegistryError) -> Response:
 
 
 def _content_type(accepted: str) -> str:
-    """Return the type of an answer. Some clients accept only plain JSON."""
+    """Return the content type of a response. Some clients accept only plain JSON."""
     return JSON if JSON in accepted and CONTENT_TYPE not in accepted else CONTENT_TYPE
 
 
 def _check_origin(request: Request, *, is_local: bool) -> None:
-    """Refuse what a web page from elsewhere sends through the browser of somebody who reaches the
-    registry.
-
-    Raises RegistryError.
-    """
+    """Raise RegistryError for a cross-site request from a browser, or for DNS rebinding."""
     if (origin := foreign_origin(request.headers)) is not None:
         raise RegistryError(errors.DENIED, f"requests of the web page {origin} are refused")
-    if is_local and not is_loopback(name := host_name(request.headers)):
+    if not is_local:
+        return
+    name = host_name(request.headers)
+    if not is_loopback(name):
         raise RegistryError(
             errors.DENIED,
             (

@@ -1,8 +1,8 @@
-"""A schema that a client has sent, beside the versions of a subject: which of them it is, whether
-it may follow them, and how it is stored.
+"""Compares a schema that a client has sent with the versions of a subject.
 
-The methods parse, so they are called in threads. Source: Confluent's `KafkaSchemaRegistry.register`
-and `lookUpSchemaUnderSubject`.
+A `Candidate` finds the version that already has the schema, checks whether the schema may become
+the next version, and builds the record to store. Its methods parse schemas, so call them in a
+thread. Source: Confluent's `KafkaSchemaRegistry.register` and `lookUpSchemaUnderSubject`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ PROTOBUF: Final = "PROTOBUF"
 class NewSchema(NamedTuple):
     """A schema as a client sends it.
 
-    `id` is only for the mode IMPORT. With the `version` -1, it must be the newest version.
+    `id` is allowed only in the mode IMPORT. With `version` -1, only the newest version can match.
     """
 
     text: str
@@ -45,9 +45,10 @@ class NewSchema(NamedTuple):
 
 
 class Candidate:
-    """Create it in the event loop: it keeps the subject as it is at that time.
+    """A new schema, with a snapshot of its subject's versions and settings.
 
-    The methods raise RegistryError.
+    Create it in the event loop, so that the snapshot is consistent. `everything` has all versions,
+    and `living` those that are not soft-deleted. The methods raise RegistryError.
     """
 
     def __init__(
@@ -56,29 +57,26 @@ class Candidate:
         self._parser = parser
         self._state = state
         self._subject = subject
-        self.config, self.mode = config_of(state, subject), mode_of(state, subject)
+        self.config = config_of(state, subject)
+        self.mode = mode_of(state, subject)
         self.everything = state.versions(subject, deleted=True)
         self.living = [one for one in self.everything if not one.deleted]
         self.next_version = self.everything[-1].version + 1 if self.everything else 1
         self._normalize = (normalize or self.config.get("normalize", False)) and self.mode != IMPORT
         self._given = Contract(new.metadata, new.rule_set)
         self._has_text = bool(new.text) and not new.text.isspace()
-        # Only the contract changes.
-        if (
-            not self._has_text
-            and self.living
-            and (new.metadata is not None or new.rule_set is not None)
-        ):
-            new = new._replace(
-                text=self.living[-1].schema,
-                kind=self.living[-1].kind,
-                references=self.living[-1].needs,
-            )
+
+        has_contract = new.metadata is not None or new.rule_set is not None
+        if not self._has_text and self.living and has_contract:
+            # The request changes only the contract, and keeps the newest version's schema.
+            newest = self.living[-1]
+            new = new._replace(text=newest.schema, kind=newest.kind, references=newest.needs)
         elif not self._has_text:
             raise RegistryError(errors.INVALID_SCHEMA, "Empty schema")
         self.new = new
-        # Java's serializer writes the entries of maps out. If it asks for normalization, its
-        # records do not count them among the messages.
+
+        # Java's serializer sends the entry of a map as an explicit message. If it asks for
+        # normalization, the message indexes in its records do not count these entries.
         self._folds_maps = (
             normalize and self._normalize and new.kind == PROTOBUF and MAP_ENTRY in new.text
         )
@@ -86,9 +84,7 @@ class Candidate:
 
     @property
     def size_chars(self) -> int:
-        """The length of the schema, of those that it names as references, and of the largest
-        version.
-        """
+        """The total length of the schema, its direct references, and the largest version."""
         return (
             len(self.new.text)
             + sum(len(one.schema) for one in self._needed)
@@ -96,19 +92,17 @@ class Candidate:
         )
 
     def is_like(self, other: Candidate) -> bool:
-        """True if nothing has changed between the two that an answer depends on."""
-        return (self.config, self.mode, self.everything, self._needed) == (
-            other.config,
-            other.mode,
-            other.everything,
-            other._needed,
+        """True if both candidates saw the same settings, versions and references."""
+        return (
+            self.config == other.config
+            and self.mode == other.mode
+            and self.everything == other.everything
+            and self._needed == other._needed
         )
 
     @cached_property
     def sent(self) -> StoredSchema:
-        """The schema with the text that was sent, and with the numbers of the versions that it
-        refers to.
-        """
+        """The schema as it was sent, with "latest" in its references resolved to a number."""
         references = tuple(
             structs.replace(one, version=needed.version)
             for one, needed in zip(self.new.references, self._needed, strict=True)
@@ -161,7 +155,7 @@ class Candidate:
         )
 
     def registered(self) -> StoredSchema | None:
-        """Return the version that makes a new one needless."""
+        """Return the existing version that a registration should return, or None."""
         new = self.new
         if new.id is None and new.version not in (None, LATEST):
             # The client asks for a new version with this number. Only an import may be repeated.
@@ -174,10 +168,10 @@ class Candidate:
         ]
         is_as_given = self._has_text and not any(self.config.get(name) for name in DEFAULTS)
         contracts = [self._given.canonical(), self._inherited] if is_as_given else [self._inherited]
-        if self.mode != IMPORT and self._given.properties.get(VERSION_PROPERTY) != str(
-            self.next_version
-        ):
-            # A wrong number is corrected, so each repetition would add a version.
+        named_version = self._given.properties.get(VERSION_PROPERTY)
+        if self.mode != IMPORT and named_version != str(self.next_version):
+            # A wrong version property is corrected when the schema is stored. Ignore it here, or
+            # each retry of the request would add a version.
             contracts.append(self._inherited.without_version())
         return self._found(
             versions,
@@ -188,8 +182,10 @@ class Candidate:
     def _found(
         self, versions: Sequence[StoredSchema], contracts: Sequence[Contract], *, may_fold: bool
     ) -> StoredSchema | None:
-        """`may_fold`: at last, a Protobuf schema also finds a version that has its maps as `map<…>`
-        at other places among the messages.
+        """Return the best of the versions that have the schema and one of the contracts.
+
+        With `may_fold`, a Protobuf schema also matches a version whose `map<…>` fields are at other
+        positions among the messages. That is tried last.
         """
         may_fold = (
             may_fold
@@ -221,10 +217,10 @@ class Candidate:
         for number, contract in enumerate(contracts):
             if contract in contracts[:number]:
                 continue
-            alike = [one for one in versions if contract.finds(contract_of(one), one.version)]
+            alike = [one for one in versions if contract.matches(contract_of(one), one.version)]
             if self.new.rule_set is None and contract != self._inherited:
-                # An empty rule set is not the same as none. The client gets the inherited rules
-                # first.
+                # An empty rule set is not the same as a missing one. If the request has none,
+                # prefer a version with the inherited rules.
                 last_resort += [one for one in alike if _has_empty_rules(one)]
                 alike = [one for one in alike if not _has_empty_rules(one)]
             is_numbered = VERSION_PROPERTY in contract.properties
@@ -238,9 +234,9 @@ class Candidate:
     def _same(
         self, versions: Sequence[StoredSchema], *, folded: bool = False
     ) -> StoredSchema | None:
-        """Prefer the version with the very same text.
+        """Return the version with the same schema, preferably with exactly the same text.
 
-        Others may have another layout, or refer to what this schema writes out.
+        Other matches may have another layout, or refer to a type that this schema defines inline.
         """
         if not versions:
             return None
@@ -249,21 +245,14 @@ class Candidate:
         found = None if self._normalize else exact.get(self.new.text)
         found = found or exact.get(self._parser.text(source, normalize=self._normalize))
         for normalize in (False, True) if self._normalize else (False,):
-            if found is None:
-                digest = self._parser.digest(source, normalize=normalize)
-                alike = (
-                    one
-                    for one in versions
-                    if not normalize or self._places(one) == self._places(self.sent)
-                )
-                found = next(
-                    (
-                        one
-                        for one in alike
-                        if self._digest(one, normalize=normalize, folded=folded) == digest
-                    ),
-                    None,
-                )
+            if found is not None:
+                break
+            digest = self._parser.digest(source, normalize=normalize)
+            for one in versions:
+                if normalize and self._places(one) != self._places(self.sent):
+                    continue
+                if self._digest(one, normalize=normalize, folded=folded) == digest:
+                    return one
         return found
 
     def _digest(self, stored: StoredSchema, *, normalize: bool, folded: bool) -> bytes | None:
@@ -272,10 +261,10 @@ class Candidate:
             return self._parser.digest(
                 self._parser.folded(source) if folded else source, normalize=normalize
             )
-        except RegistryError:  # Another registry has stored what this one can't read.
+        except RegistryError:  # Another registry has stored a schema that this one can't parse.
             return None
 
-    # --- Following --------------------------------------------------------------------------------
+    # --- Adding a version -------------------------------------------------------------------------
 
     @property
     def _is_validated(self) -> bool:
@@ -308,7 +297,7 @@ class Candidate:
         return self.living[-1:] if self.new.metadata is None else []
 
     def problems(self, versions: Sequence[StoredSchema]) -> list[str]:
-        """Return why the schema may not follow these versions."""
+        """Return the reasons why the schema is incompatible with these versions."""
         for needed in self._needed if self._is_validated else ():
             if needed.deleted:
                 message = (
@@ -316,8 +305,11 @@ class Candidate:
                     f"version {needed.version} is deleted"
                 )
                 raise RegistryError(errors.INVALID_SCHEMA, message)
+
         parsed = self._parser.parse(self._source, is_new=self._is_validated)
         found = self._reserved_fields(parsed, versions) if self.config.get("validateFields") else []
+
+        # With a compatibility group, compare only with versions that have the same value for it.
         group = self.config.get("compatibilityGroup")
         if group is not None:
             own = self._inherited.properties.get(group)
@@ -340,6 +332,7 @@ class Candidate:
             ) from None
 
     def _reserved_fields(self, parsed: ParsedSchema, versions: Sequence[StoredSchema]) -> list[str]:
+        """Return the problems with field names that the metadata reserves."""
         reserved = self._inherited.reserved_fields
         removed = contract_of(versions[-1]).reserved_fields - reserved if versions else set()
         used = (
@@ -370,7 +363,7 @@ def _is_numbered(schema: StoredSchema) -> bool:
 
 
 def _field_names(kind: str, parsed: ParsedSchema) -> set[str]:
-    """Return the names of the fields at the top of a schema."""
+    """Return the names of the top-level fields of a schema."""
     if kind == PROTOBUF:
         from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
@@ -379,8 +372,6 @@ def _field_names(kind: str, parsed: ParsedSchema) -> set[str]:
     root = json.loads(parsed.text)
     if not isinstance(root, dict):
         return set()
-    return (
-        {field["name"] for field in root.get("fields", ())}
-        if kind == AVRO
-        else set(root.get("properties", ()))
-    )
+    if kind == AVRO:
+        return {field["name"] for field in root.get("fields", ())}
+    return set(root.get("properties", ()))

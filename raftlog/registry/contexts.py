@@ -1,7 +1,7 @@
-"""PURE.
+"""PURE. Subject names and contexts. A context is a namespace with its own subjects and ids.
 
-Contexts: registries within the registry. The subject `:.shop:orders-value` is the subject
-`orders-value` of the context `.shop`.
+`:.shop:orders-value` is the subject `orders-value` in the context `.shop`. A "scope" is anything
+that can have settings: a subject, or a whole context such as `:.shop:`.
 """
 
 from __future__ import annotations
@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import Final
 
 DEFAULT_CONTEXT: Final = "."
-ALL_CONTEXTS: Final = ":*:"  # As the prefix of a subject.
+ALL_CONTEXTS: Final = ":*:"  # The subject prefix that matches every context.
 PREFIX: Final = ":."
-GLOBAL: Final = ":.__GLOBAL:"  # Has no subjects, but settings for all contexts.
-NAME_CHARS_MAX: Final = 255  # The longest name of a topic, and "-value".
+GLOBAL: Final = ":.__GLOBAL:"  # This context has no subjects. Its settings apply to all contexts.
+NAME_CHARS_MAX: Final = 255  # The longest topic name plus "-value".
 RESERVED: Final = ("__GLOBAL", "__EMPTY")
 # The suffixes of the subjects that serializers create for a topic.
 ENDS: Final = ("-value", "-key")
@@ -26,16 +26,14 @@ def context_of(subject: str | None) -> str:
 
 
 def qualified(context: str, subject: str) -> str:
-    """Return the subject with its context. A subject that names one keeps it."""
-    return (
-        subject
-        if context == DEFAULT_CONTEXT or subject.startswith(PREFIX)
-        else f":{context}:{subject}"
-    )
+    """Prefix a subject with a context, unless it already has one."""
+    if context == DEFAULT_CONTEXT or subject.startswith(PREFIX):
+        return subject
+    return f":{context}:{subject}"
 
 
 def normal(subject: str) -> str | None:
-    """Return the subject without the name of the default context, None for this context itself."""
+    """Remove the prefix of the default context. Return None for the default context itself."""
     prefix = f":{DEFAULT_CONTEXT}:"
     return (subject[len(prefix) :] if subject.startswith(prefix) else subject) or None
 
@@ -50,7 +48,10 @@ def closed(scope: str) -> str:
 
 def unqualified(subject: str) -> str:
     """Return the subject without its context."""
-    return subject[1:].partition(":")[2] if subject.startswith(PREFIX) else subject
+    if not subject.startswith(PREFIX):
+        return subject
+    _, _, name = subject[1:].partition(":")
+    return name
 
 
 def is_context(scope: str | None) -> bool:
@@ -74,20 +75,21 @@ def has_prefix(subject: str, prefix: str) -> bool:
 
 
 def topic_of(subject: str) -> str:
-    """Return the topic whose ACLs count for a subject.
+    """Return the topic whose ACLs apply to a subject.
 
-    If the subject is not named after a topic, that is its own name.
+    That is the subject's own name if it does not end in "-value" or "-key".
     """
     name = unqualified(subject)
-    return next(
-        (name.removesuffix(end) for end in ENDS if name.endswith(end) and name != end), name
-    )
+    for end in ENDS:
+        if name.endswith(end) and name != end:
+            return name.removesuffix(end)
+    return name
 
 
 def scopes(subject: str | None) -> tuple[str | None, ...]:
-    """Return where the settings of a subject are looked for, in this order.
+    """Return the scopes whose settings apply to a subject, the innermost first.
 
-    The default context, None, counts for the others at last.
+    For subjects of other contexts, the default context (None) is the last fallback.
     """
     context = context_of(subject)
     outer = (None, GLOBAL) if context == DEFAULT_CONTEXT else (f":{context}:", GLOBAL, None)

@@ -1,10 +1,8 @@
-"""PURE.
+"""PURE. Data contracts: Confluent's term for the metadata and the rules of a version.
 
-The metadata and the rules of a version, which Confluent calls its data contract. A new version
-inherits them from the one before.
-
-The registry stores rules for serializers, and does not run them. Other registries may have stored
-any JSON here, so only `check_…` is strict.
+A new version inherits them from the previous one. The registry stores rules for serializers, and
+does not run them. Other registries may have stored any JSON here, so only the `check_…` functions
+are strict.
 """
 
 from __future__ import annotations
@@ -16,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 VERSION_PROPERTY: Final = "confluent:version"
-RESERVED_PROPERTY: Final = "confluent:reserved"  # Names of fields, with commas.
+RESERVED_PROPERTY: Final = "confluent:reserved"  # A comma-separated list of field names.
 RULE_LISTS: Final = ("migrationRules", "domainRules", "encodingRules")
 DEPTH_MAX: Final = 20
 
@@ -34,15 +32,16 @@ class _RuleSet(Struct, rename="camel"):
 
 
 class Contract(NamedTuple):
-    """In a request, None means "as in the version before", and an empty object means "none"."""
+    """The metadata and the rule set of a version.
+
+    In a request, None means "as in the previous version", and an empty object means "none".
+    """
 
     metadata: Any = None
     rule_set: Any = None
 
     def inherited(self, before: Contract, config: Mapping[str, Any]) -> Contract:
-        """Return the contract with what the version before has, and with the defaults and overrides
-        of the subject.
-        """
+        """Inherit from the previous version, then apply the subject's defaults and overrides."""
         metadata = before.metadata if self.metadata is None else self.metadata
         rule_set = before.rule_set if self.rule_set is None else self.rule_set
         return Contract(
@@ -65,9 +64,8 @@ class Contract(NamedTuple):
 
     @property
     def reserved_fields(self) -> set[str]:
-        return {name.strip() for name in self.properties.get(RESERVED_PROPERTY, "").split(",")} - {
-            ""
-        }
+        names = self.properties.get(RESERVED_PROPERTY, "").split(",")
+        return {name.strip() for name in names} - {""}
 
     def with_version(self, version: int) -> Contract:
         return Contract(
@@ -83,17 +81,16 @@ class Contract(NamedTuple):
             _merged_metadata({**_object(self.metadata), "properties": properties}), self.rule_set
         )
 
-    def finds(self, stored: Contract, version: int) -> bool:
-        """True if this canonical contract means that of a stored version.
+    def matches(self, stored: Contract, version: int) -> bool:
+        """True if this canonical contract is equivalent to the contract of a stored version.
 
-        It need not name the version.
+        The version property is compared only if this contract has it.
         """
         named = self.properties.get(VERSION_PROPERTY)
         if named is not None and named != stored.properties.get(VERSION_PROPERTY, str(version)):
             return False
-        return (
-            self if named is None else self.without_version()
-        ) == stored.canonical().without_version()
+        own = self if named is None else self.without_version()
+        return own == stored.canonical().without_version()
 
     def has_rule(self, kind: str) -> bool:
         return any(
@@ -104,19 +101,18 @@ class Contract(NamedTuple):
 
 
 def check_metadata(value: Any) -> None:
-    """Raises ValueError."""
+    """Raise ValueError if the value is not valid metadata."""
     _check_depth(value)
     msgspec.convert(value, _Metadata)
 
 
 def check_rules(value: Any) -> None:
-    """Raises ValueError."""
+    """Raise ValueError if the value is not a valid rule set."""
     _check_depth(value)
     for rules in msgspec.structs.astuple(msgspec.convert(value, _RuleSet)):
         names = [rule.get("name") for rule in rules or ()]
-        if not all(name and isinstance(name, str) for name in names) or len(set(names)) < len(
-            names
-        ):
+        all_named = all(name and isinstance(name, str) for name in names)
+        if not all_named or len(set(names)) < len(names):
             raise ValueError("each rule needs a name of its own")
 
 
@@ -133,7 +129,10 @@ def _check_depth(value: Any) -> None:
 
 
 def _merged_metadata(*layers: Any) -> dict[str, Any] | None:
-    """Later layers override earlier ones. The result is sorted, and has no empty parts."""
+    """Merge metadata; later layers override earlier ones.
+
+    The result is sorted, and has no empty parts.
+    """
     parts = [_object(layer) for layer in layers if layer]
     if not parts:
         return None
@@ -158,7 +157,7 @@ def _merged_metadata(*layers: Any) -> dict[str, Any] | None:
 
 
 def _merged_rules(*layers: Any) -> dict[str, Any] | None:
-    """A rule replaces an earlier one with its name."""
+    """Merge rule sets. A rule replaces an earlier one with the same name."""
     merged: dict[str, Any] = {}
     for layer in layers:
         for name, value in _object(layer).items():
@@ -168,9 +167,9 @@ def _merged_rules(*layers: Any) -> dict[str, Any] | None:
                     for rule in _list(value)
                 ]
                 replaced = {_text(rule.get("name")) for rule in rules}
-                value = [
-                    rule for rule in merged.get(name, ()) if _text(rule.get("name")) not in replaced
-                ] + rules
+                earlier = merged.get(name, ())
+                kept = [rule for rule in earlier if _text(rule.get("name")) not in replaced]
+                value = kept + rules
             if value:
                 merged[name] = value
     return merged or None

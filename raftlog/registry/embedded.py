@@ -1,6 +1,6 @@
 """A registry in a thread of this process, for programs that need one while they run.
 
-Importing this module loads none of its packages.
+Importing this module does not load the packages of the extra `registry`.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class EmbeddedRegistry:
         self._thread.join(STOP_S_MAX)
 
 
-# By bootstrap servers and file of client properties.
+# The running registries, by bootstrap servers and client properties file.
 _shared: Final[dict[tuple[str, Path | None], EmbeddedRegistry]] = {}
 _lock: Final = threading.Lock()
 
@@ -77,9 +77,8 @@ _lock: Final = threading.Lock()
 def start_registry(session: Session, *, port: int = 0) -> str:
     """Return the URL of this process's registry for a cluster, and start it if there is none.
 
+    It runs until the enclosing `stopping_registries` ends, or else until the process ends.
     Raises ClientError, RaftlogError.
-
-    It runs until the end of the enclosing `stopping_registries`, or of the process.
     """
     key = session.bootstrap_servers, session.config
     with _lock:
@@ -90,7 +89,7 @@ def start_registry(session: Session, *, port: int = 0) -> str:
 
 @contextmanager
 def stopping_registries() -> Iterator[None]:
-    """At the end, stop the registries that `start_registry` has started in this context."""
+    """On exit, stop the registries that `start_registry` started inside the `with` block."""
     before = set(_shared)
     try:
         yield

@@ -11,7 +11,7 @@ from raftlog.errors import RaftlogError
 from raftlog.registry.contexts import topic_of
 
 MESSAGE_CHARS_MAX: Final = 4000
-MAY_NOT: Final = "The user may not"  # Begins the message of each error FORBIDDEN.
+MAY_NOT: Final = "The user may not"  # The start of every message with the code FORBIDDEN.
 
 BAD_REQUEST: Final = 400
 UNAUTHORIZED: Final = 401
@@ -87,9 +87,9 @@ def forbidden(action: str, subject: str, operation: str) -> RegistryError:
 
 
 def short(message: str) -> str:
-    """Return a message that can be sent, although it may quote any part of a request.
+    """Return a message that is safe to send, even if it quotes any part of a request.
 
-    Of a long one, the middle is left out.
+    The middle of a long message is left out, and lone surrogates are escaped.
     """
     if len(message) > MESSAGE_CHARS_MAX:
         message = f"{message[: MESSAGE_CHARS_MAX - 500]} … {message[-500:]}"

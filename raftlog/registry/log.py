@@ -1,14 +1,20 @@
-"""The log of the registry, the topic `_schemas`, which all instances read and any may write to.
+"""The log of the registry: the topic `_schemas`, which all instances read and write.
 
-Instances agree by a compare-and-set. All write as the same idempotent producer, with a number that
-no cluster gives to others. A batch has the sequence that follows the last one in the log. The
-broker appends it only if no other instance has written since this one read, because then the
-sequence is taken. So a decision is made on the newest state or not at all, and ids are unique,
-without a leader among the instances. The records of a decision are one batch: an instance that dies
-has written all of them or none, and nobody waits for it.
+Invariant: a decision is written only if it was made on the newest state. So ids are unique,
+although the instances have no leader.
 
-The broker answers a batch as a repeated one if its sequence was written lately. So the instance
-looks into the log whose batch it was.
+The instances use the broker's sequence check as a compare-and-set. All of them write as the same
+idempotent producer, with an id that no cluster assigns. A write has these steps:
+
+1. `catch_up` reads the log to its end, and returns the next sequence number (the "turn").
+2. The caller decides on that state.
+3. `append` sends the records with that sequence number. If another instance has written in the
+   meantime, the number is taken, and the broker does not append them.
+4. `append` reads the batch with that number back, and compares it with its own. The response is not
+   enough, because the broker acknowledges a recently used sequence number as a duplicate.
+
+The records of a decision are one batch. An instance that crashes has written all of them or none,
+and no other instance waits for it.
 """
 
 from __future__ import annotations
@@ -46,13 +52,13 @@ from raftlog.registry.state import State
 from raftlog.registry.topic import Topic
 from raftlog.slices import in_slices
 
-PRODUCER_ID: Final = int.from_bytes(b"REGISTRY", "big")  # Clusters count up from 0.
-RECENT_MAX: Final = 64  # Batches whose digests are kept to compare them.
-# Per compressed batch. No registry writes that much at once.
+PRODUCER_ID: Final = int.from_bytes(b"REGISTRY", "big")  # Clusters assign ids upwards from 0.
+RECENT_MAX: Final = 64  # The number of batches whose digests are kept for `append`.
+# The limit for one batch after decompression. No registry writes that much at once.
 UNPACKED_BYTES_MAX: Final = 32 * 1024 * 1024
 TIMEOUT_S: Final = 30.0
 RETRY_PAUSE_S: Final = 0.05
-OTHERS_WAIT_S: Final = 5.0  # For the batch of another instance to be committed.
+OTHERS_WAIT_S: Final = 5.0  # How long to wait for another instance's batch to be committed.
 SLICE_RECORDS: Final = 100
 
 Records: TypeAlias = Sequence[tuple[bytes, bytes | None]]
@@ -62,25 +68,27 @@ _log = logging.getLogger(__name__)
 
 
 class Turn(NamedTuple):
-    """The place of a batch in the order of all writes."""
+    """The producer epoch and sequence number of a batch, which order all writes."""
 
     epoch: int
     sequence: int
 
 
 class SchemaLog:
+    """Replays the topic into `state` in the background, and appends decisions to it."""
+
     def __init__(self, topic: Topic) -> None:
         self.topic = topic
         self.state = State()
         self._position: Offset = 0
-        self._beginnings = 0  # How often the log was deleted or cut off, so that it was read anew.
+        self._resets = 0  # How often the log was read again after a deletion or truncation.
         self._next = Turn(0, 0)
-        self._recent: dict[Turn, bytes] = {}
+        self._recent_digests: dict[Turn, bytes] = {}
         self._advanced = asyncio.Event()
         self._reader: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        """Make the topic if it is missing, and read it. Raises RaftlogError."""
+        """Create the topic if it is missing, and read it. Raises RaftlogError."""
         await self._retried(self.topic.prepare)
         await self._retried(self.topic.check_policy)
         self._reader = asyncio.create_task(lasting(self._read, "reading the schemas"))
@@ -93,29 +101,29 @@ class SchemaLog:
         self.topic.close()
 
     async def catch_up(self) -> Turn:
-        """Wait until everything is read that any instance has written before this call.
+        """Wait until all earlier writes of all instances are replayed.
 
-        Return the turn of the next write.
-
-        Raises RaftlogError.
+        Return the turn of the next write. Raises RaftlogError.
         """
         while True:
-            beginnings = self._beginnings
+            resets = self._resets
             position = self._position
             end = await self._retried(self.topic.end)
             if end >= position:
                 await self._wait(lambda end=end: self._position >= end, TIMEOUT_S)  # type: ignore[misc]
                 return self._next
-            await self._wait(lambda before=beginnings: self._beginnings > before, TIMEOUT_S)  # type: ignore[misc]
+            # The log is shorter than what was read. Wait until the reader has reset the state.
+            await self._wait(lambda before=resets: self._resets > before, TIMEOUT_S)  # type: ignore[misc]
 
     async def append(self, records: Records, turn: Turn) -> bool:
         """Append the records of a decision, and wait until they are read back.
 
-        `turn` is from before the decision.
+        `turn` is the result of the `catch_up` before the decision.
 
         Return False if another instance was faster. Then nothing is written, and the decision must
         be made again. Raises RaftlogError.
         """
+        # These errors usually mean that another instance has taken the turn. The log will show it.
         with contextlib.suppress(OutOfOrderSequenceNumber, InvalidProducerEpoch):
             await self._retried(
                 lambda: self.topic.write(
@@ -125,18 +133,19 @@ class SchemaLog:
         try:
             await self._wait(lambda: self._next > turn, OTHERS_WAIT_S)
         except RaftlogError:
+            # No batch has appeared at this turn, so the broker must expect another sequence.
             await self._begin_epoch(turn.epoch + 1)
             return False
-        return (
-            self._recent.get(turn)
-            == hashlib.sha256(b"".join(_digest(key, value) for key, value in records)).digest()
-        )
+
+        own = hashlib.sha256(b"".join(_digest(key, value) for key, value in records))
+        return self._recent_digests.get(turn) == own.digest()
 
     async def _begin_epoch(self, epoch: int) -> None:
-        """Count the sequences anew, because the broker has forgotten the last one, for example with
-        the end of the log.
+        """Start a new producer epoch, in which sequence numbers begin at 0.
 
-        The first record says nothing. What was written before it is read before the next decision.
+        This is needed if the broker has forgotten the last sequence number, for example because the
+        end of the log was lost. The first record is a NOOP, because a new epoch bypasses the
+        compare-and-set. All records before it are replayed before the next decision.
         """
         _log.warning(
             "topic %s: the broker expects another sequence; epoch %d begins", self.topic.name, epoch
@@ -148,7 +157,7 @@ class SchemaLog:
         await self._wait(lambda: self._next.epoch >= epoch, TIMEOUT_S)
 
     async def _wait(self, condition: Callable[[], bool], timeout_s: float) -> None:
-        """Raises RaftlogError."""
+        """Wait until the reader has made a condition true. Raises RaftlogError on a timeout."""
         try:
             async with asyncio.timeout(timeout_s):
                 while not condition():
@@ -182,30 +191,36 @@ class SchemaLog:
             ) from None
 
     async def _read(self) -> None:
-        """Follow the log. Begin anew if it was deleted, or cut off behind this instance."""
+        """Follow the log. Start again if it was deleted, or if the position is out of range."""
         while True:
             try:
                 batches = await self.topic.read(self._position)
             except UnknownTopicOrPartition:
                 await self._retried(self.topic.prepare)
-                self._forget(0)
+                self._reset(0)
             except OffsetOutOfRange:
-                self._forget(await self._retried(self.topic.start))
+                self._reset(await self._retried(self.topic.start))
             except (ApiError, PeerUnreachable) as error:
                 _log.debug("reading again: %s", error)
                 await asyncio.sleep(RETRY_PAUSE_S)
             else:
                 await in_slices(self._apply(batches))
 
-    def _forget(self, position: Offset) -> None:
-        self.state, self._position, self._next = State(), position, Turn(0, 0)
-        self._recent.clear()
-        self._beginnings += 1
+    def _reset(self, position: Offset) -> None:
+        """Discard the state, and continue reading at `position`."""
+        self.state = State()
+        self._position = position
+        self._next = Turn(0, 0)
+        self._recent_digests.clear()
+        self._resets += 1
+        self._wake_waiters()
+
+    def _wake_waiters(self) -> None:
         self._advanced.set()
         self._advanced.clear()
 
     def _apply(self, batches: memoryview) -> Generator[None, None, None]:
-        """Replay batches. Let others run after each hundred records."""
+        """Replay batches. Yield to the event loop after every SLICE_RECORDS records."""
         count = 0
         for header, batch in iterate_batches(batches):
             if header.end_offset <= self._position:
@@ -218,17 +233,19 @@ class SchemaLog:
                 count += 1
                 if count % SLICE_RECORDS == 0:
                     yield
+            # The turn advances only after the whole batch is replayed. A decision that was made on
+            # a part of the batch therefore has an old turn, and is not written.
             if header.producer_id == PRODUCER_ID:
-                self._note(header, digest.digest())
+                self._advance_turn(header, digest.digest())
             self._position = header.end_offset
-            self._advanced.set()
-            self._advanced.clear()
+            self._wake_waiters()
 
     def _records(self, header: BatchHeader, batch: memoryview) -> Iterator[Record]:
         if header.is_control or not header.record_count:
             return
         try:
             if header.compression:
+                # This only checks the size, before `iterate_records` decompresses the batch.
                 decompress_bounded(
                     batch[HEADER_BYTES:], header.compression, size_bytes_max=UNPACKED_BYTES_MAX
                 )
@@ -253,10 +270,11 @@ class SchemaLog:
                 error,
             )
 
-    def _note(self, header: BatchHeader, digest: bytes) -> None:
-        self._recent[Turn(header.producer_epoch, header.base_sequence)] = digest
-        while len(self._recent) > RECENT_MAX:
-            del self._recent[next(iter(self._recent))]
+    def _advance_turn(self, header: BatchHeader, digest: bytes) -> None:
+        """Remember the digest of a batch that an instance wrote, and compute the next turn."""
+        self._recent_digests[Turn(header.producer_epoch, header.base_sequence)] = digest
+        while len(self._recent_digests) > RECENT_MAX:
+            del self._recent_digests[next(iter(self._recent_digests))]
         self._next = Turn(header.producer_epoch, (header.last_sequence + 1) % SEQUENCE_END)
 
 

@@ -1,6 +1,7 @@
-"""HTTP logins: clients have the names and passwords of the cluster's users.
+"""HTTP Basic authentication with the names and passwords of the cluster's users.
 
-The cluster checks them, and tells what a user may do.
+The registry checks a password by logging in to the cluster with it. It then uses that connection to
+ask what the user may do.
 """
 
 from __future__ import annotations
@@ -25,26 +26,27 @@ from raftlog.registry.errors import RegistryError
 from raftlog.registry.permissions import Permissions
 from raftlog.registry.topic import CLIENT_ID, TIMEOUT_MS, Topic, operations_on
 
-REMEMBERED_S: Final = 60.0  # A changed password counts after this time at the latest.
+REMEMBERED_S: Final = 60.0  # A password change takes effect after this time at the latest.
 REMEMBERED_MAX: Final = 1000
 CONNECTIONS_MAX: Final = 100  # The connections with which users' permissions are checked.
-AT_ONCE_MAX: Final = 4  # Each check costs the cluster some milliseconds.
-SETTING_S: Final = 1.0  # A change of the cluster's setting counts after this time.
-# The same if the cluster does not tell it, because the cluster may log each refusal.
-UNTOLD_S: Final = 30.0
-# The login of the registry itself.
-OWN: Final = ("sasl.jaas.config", "sasl.username", "sasl.password")
+AT_ONCE_MAX: Final = 4  # Concurrent logins. Each costs the cluster some milliseconds.
+SETTING_S: Final = 1.0  # How long the cluster's setting REGISTRY_ACLS is cached.
+# How long to wait if the cluster does not return that setting. It may log each refusal.
+SETTING_MISSING_S: Final = 30.0
+# The properties with the registry's own credentials.
+OWN_CREDENTIALS: Final = ("sasl.jaas.config", "sasl.username", "sasl.password")
 
 
 class Logins:
+    """Authenticates requests, and caches successful logins."""
+
     def __init__(
         self, servers: str, properties: Mapping[str, str], topic: Topic, *, acls: bool = False
     ) -> None:
-        """`properties` are those with which the registry connects.
+        """Raise ConfigError if users can't log in with the mechanism in `properties`.
 
-        With `acls`, the ACLs count whatever the cluster's setting is.
-
-        Raises ConfigError if users can't log in like this.
+        `properties` are the registry's own client properties. With `acls`, the ACLs are enforced
+        regardless of the cluster's setting.
         """
         if (properties.get("sasl.mechanism") or properties.get("sasl.mechanisms")) == OAUTHBEARER:
             raise ConfigError(
@@ -52,18 +54,22 @@ class Logins:
                 "not OAUTHBEARER"
             )
         self._servers = servers
-        self._properties = {name: value for name, value in properties.items() if name not in OWN}
+        self._properties = {
+            name: value for name, value in properties.items() if name not in OWN_CREDENTIALS
+        }
         self._topic = topic
         self._salt = secrets.token_bytes(16)
-        self._known: dict[bytes, float] = {}  # Until when a login needs no check.
+        # The key of both dicts is the salted digest of a user name and password.
+        self._valid_until_s: dict[bytes, float] = {}
         self._connections: dict[bytes, PeerConnection] = {}
-        self._turns = asyncio.Semaphore(AT_ONCE_MAX)
-        self._uses_acls = True  # Until the cluster has answered.
+        self._login_slots = asyncio.Semaphore(AT_ONCE_MAX)
+        self._uses_acls = True  # The safe choice until the cluster has answered.
         self._setting_ends_s = float("inf") if acls else 0.0
 
     def close(self) -> None:
         while self._connections:
-            self._connections.popitem()[1].close()
+            _, connection = self._connections.popitem()
+            connection.close()
 
     async def admit(self, request: Request) -> Permissions:
         """Return what the user of a request may do.
@@ -78,7 +84,7 @@ class Logins:
         if kind.lower() != "basic" or not user or not password:
             raise RegistryError(errors.UNAUTHORIZED, "Unauthorized")
         digest = hashlib.sha256(self._salt + f"{user}:{password}".encode()).digest()
-        if self._known.get(digest, 0.0) <= asyncio.get_running_loop().time():
+        if self._valid_until_s.get(digest, 0.0) <= asyncio.get_running_loop().time():
             await self._log_in(digest, user, password)
         await self._read_setting()
         return Permissions(
@@ -87,23 +93,23 @@ class Logins:
         )
 
     async def _read_setting(self) -> None:
-        """While the cluster does not answer, the last value counts."""
+        """Refresh whether ACLs are enforced. Keep the last value if the cluster does not answer."""
         now_s = asyncio.get_running_loop().time
         if self._setting_ends_s > now_s():
             return
         try:
+            # The first read has no short timeout, because there is no earlier value to use.
             async with asyncio.timeout(SETTING_S if self._setting_ends_s else None):
                 value = await self._topic.broker_setting(REGISTRY_ACLS)
         except (RaftlogError, TimeoutError):
             self._setting_ends_s = now_s() + SETTING_S
         else:
-            self._uses_acls, self._setting_ends_s = (
-                (value or "").lower() == "true",
-                now_s() + (UNTOLD_S if value is None else SETTING_S),
-            )
+            self._uses_acls = (value or "").lower() == "true"
+            self._setting_ends_s = now_s() + (SETTING_MISSING_S if value is None else SETTING_S)
 
     async def _log_in(self, digest: bytes, user: str, password: str) -> PeerConnection:
-        async with self._turns:
+        """Check a password with a new connection, and return an open connection of the user."""
+        async with self._login_slots:
             try:
                 login = ClientLogin(
                     {**self._properties, "sasl.username": user, "sasl.password": password}
@@ -112,16 +118,19 @@ class Logins:
                     self._servers, client_id=CLIENT_ID, timeout_ms=TIMEOUT_MS, login=login
                 )
             except (PeerRefused, ConfigError):
-                self._known.pop(digest, None)
+                self._valid_until_s.pop(digest, None)
                 raise RegistryError(errors.UNAUTHORIZED, "Unauthorized") from None
             except RaftlogError as error:
                 raise RegistryError(
                     errors.STORE_FAILED, f"The login can't be checked: {error}"
                 ) from None
-        self._known[digest] = asyncio.get_running_loop().time() + REMEMBERED_S
-        while len(self._known) > REMEMBERED_MAX:
-            del self._known[next(iter(self._known))]
-        kept = self._connections.pop(digest, opened)  # Other requests may be using it.
+
+        self._valid_until_s[digest] = asyncio.get_running_loop().time() + REMEMBERED_S
+        while len(self._valid_until_s) > REMEMBERED_MAX:
+            del self._valid_until_s[next(iter(self._valid_until_s))]
+
+        # Prefer the user's existing connection, because other requests may be using it.
+        kept = self._connections.pop(digest, opened)
         if kept.closed:
             kept = opened
         if kept is not opened:
@@ -134,8 +143,9 @@ class Logins:
     async def _operations(
         self, digest: bytes, user: str, password: str, topics: Sequence[str]
     ) -> Mapping[str, int]:
-        """Ask with the user's own login, for each request anew: a change of the ACLs counts at
-        once.
+        """Ask the cluster which operations the user may do on topics.
+
+        The result is not cached, so a change of the ACLs takes effect at once.
         """
         try:
             known = self._connections.get(digest)

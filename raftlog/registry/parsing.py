@@ -1,5 +1,6 @@
-"""Parses and compares schemas in threads, so that other requests are served meanwhile, and keeps
-the results within a limit of memory.
+"""Parses schemas in threads, resolves their references, and caches the results.
+
+The threads keep the event loop free for other requests. The caches have a memory limit.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ PARSED_BYTES_MAX: Final = 64 * 1024 * 1024
 PARSED_BYTES_PER_CHAR: Final = 30
 PARSED_BYTES_MIN: Final = 4096
 DIGESTS_BYTES_MAX: Final = 16 * 1024 * 1024
-DIGEST_BYTES: Final = 256  # With its key and its place in the cache.
+DIGEST_BYTES: Final = 256  # Includes the key and the overhead of the cache.
 REFERENCES_MAX: Final = 1000  # Per schema, including indirect references.
 REFERENCES_DEPTH_MAX: Final = 100
 THREADS_MAX: Final = 4
@@ -40,7 +41,7 @@ _log = logging.getLogger(__name__)
 
 
 class Cache(Generic[Result]):
-    """Forgets what was not used for the longest time. Threads may share it."""
+    """A thread-safe LRU cache with a limit in bytes."""
 
     def __init__(self, size_bytes_max: int) -> None:
         self._entries: LRUCache[bytes, tuple[Result, int]] = LRUCache(
@@ -55,9 +56,11 @@ class Cache(Generic[Result]):
     def get(
         self, key: bytes, make: Callable[[], Result], size_of: Callable[[Result], int]
     ) -> Result:
+        """Return the cached value, or call `make` and cache its result."""
         with self._lock, suppress(KeyError):
             found, _ = self._entries[key]
             return found
+        # `make` is slow, so it runs without the lock. Two threads may compute the same value.
         made = make()
         size_bytes = size_of(made)
         with self._lock:
@@ -67,13 +70,13 @@ class Cache(Generic[Result]):
 
 
 class Source(NamedTuple):
-    """All that is needed to parse a schema. `key` is a digest of it."""
+    """Everything that is needed to parse a schema. `key` is a digest of it."""
 
     kind: str
     text: str
     references: dict[str, str]
     key: bytes
-    # By `is_new`. A request keeps its own schema even if the cache has no room.
+    # The results by `is_new`. They let a request keep its schema even if the cache has no room.
     parsed: dict[bool, ParsedSchema]
 
     @property
@@ -82,9 +85,10 @@ class Source(NamedTuple):
 
 
 class Parser:
-    """All methods but `run` are for the functions that `run` calls.
+    """Parses schemas in a limited number of threads, and caches the results.
 
-    These read the state while the event loop may change it.
+    Call the other methods only from a function that was passed to `run`. Such a function reads the
+    state while the event loop may change it.
     """
 
     def __init__(self) -> None:
@@ -96,24 +100,21 @@ class Parser:
     async def run(self, work: Callable[[], Result], *, size_chars: int) -> Result:
         """Call a function in a thread.
 
-        `size_chars` is about the length of the schemas that it has in memory at once.
+        `size_chars` estimates the total length of the schemas that it holds in memory at once.
         """
         async with self._large if size_chars > SMALL_CHARS_MAX else nullcontext(), self._threads:
             return await asyncio.to_thread(work)
 
     def source(self, state: State, schema: StoredSchema) -> Source:
-        """Raises RegistryError."""
+        """Collect a schema and the texts of all its references. Raises RegistryError."""
         if schema.kind not in KINDS:
             raise RegistryError(
                 errors.INVALID_SCHEMA,
                 f"Invalid schema type {schema.kind}; known are {', '.join(KINDS)}",
             )
         needed = needed_by(state, schema.subject, schema.needs)
-        digest = hashlib.sha256(
-            repr(
-                (schema.kind, [(name, state.guid(one).int) for name, one in needed.items()])
-            ).encode()
-        )
+        guids = [(name, state.guid(one).int) for name, one in needed.items()]
+        digest = hashlib.sha256(repr((schema.kind, guids)).encode())
         digest.update(schema.schema.encode())
         return Source(
             schema.kind,
@@ -124,7 +125,7 @@ class Parser:
         )
 
     def parse(self, source: Source, *, is_new: bool = False) -> ParsedSchema:
-        """Raises RegistryError."""
+        """Return the parsed schema, from the cache if possible. Raises RegistryError."""
         work = partial(
             guarded,
             f"Invalid schema of type {source.kind}, details",
@@ -167,9 +168,9 @@ class Parser:
         return text
 
     def digest(self, source: Source, *, normalize: bool) -> bytes:
-        """Return what is equal for the same schema in any layout.
+        """Return a digest that is equal for all layouts of the same schema.
 
-        It is kept longer than the parsed schema. Raises RegistryError.
+        Digests have their own cache, so they outlive the parsed schemas. Raises RegistryError.
         """
 
         def make() -> bytes:
@@ -181,9 +182,9 @@ class Parser:
 
 
 def guarded(what: str, work: Callable[..., Result], *arguments: Any, **options: Any) -> Result:
-    """Call a function of a format.
+    """Call a function of a schema format, and turn any exception into a RegistryError.
 
-    Whatever it fails with, the schema is refused with a RegistryError that begins with `what`.
+    The message of the error begins with `what`.
     """
     try:
         return work(*arguments, **options)
@@ -201,11 +202,10 @@ def guarded(what: str, work: Callable[..., Result], *arguments: Any, **options: 
 def needed_by(
     state: State, subject: str, references: Sequence[Reference]
 ) -> dict[str, StoredSchema]:
-    """Return the schemas that a schema needs, by their names.
+    """Return the direct and indirect references of a schema, by their names.
 
-    Each comes after those that it needs itself. Raises RegistryError.
-
-    If references give one name to several schemas, the first counts, as in Confluent's registry.
+    Each schema comes after those that it refers to. If references give one name to several schemas,
+    the first is used, as in Confluent's registry. Raises RegistryError.
     """
     found: dict[str, StoredSchema] = {}
     # The longest chain of references that begins at a name. Each name is visited once.
@@ -216,6 +216,7 @@ def needed_by(
         for reference in references:
             if reference.name not in depths and depth < REFERENCES_DEPTH_MAX:
                 needed = referred_schema(state, subject, reference)
+                # Mark the name before the recursion, so that a cycle of references ends.
                 depths[reference.name] = 0
                 depths[reference.name] = visit(needed.subject, needed.needs, depth + 1)
                 found[reference.name] = needed
@@ -237,7 +238,7 @@ def needed_by(
 
 
 def referred_schema(state: State, subject: str, reference: Reference) -> StoredSchema:
-    """Return the schema that a reference of a subject means. Raises RegistryError."""
+    """Return the schema that a reference in `subject` points to. Raises RegistryError."""
     name, version = referred(subject, reference)
     found = state.latest(name) if version == LATEST else state.version(name, version)
     if found is None:

@@ -1,4 +1,4 @@
-"""What a user may do with a subject: the same as with its topic.
+"""Authorization: a user has the same rights to a subject as to its topic.
 
 The cluster's ACLs decide, so the registry keeps none of its own.
 """
@@ -15,7 +15,10 @@ from raftlog.registry.state import State, referred
 
 
 class Right(enum.Enum):
-    """What the user wants to do, and the operations on the topic of which one is needed."""
+    """An action on a subject: its words for error messages, and the ACL operations that allow it.
+
+    One of the operations on the subject's topic is enough.
+    """
 
     READ = "read", (Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER_CONFIGS)
     WRITE = "register schemas of", (Operation.WRITE,)
@@ -32,7 +35,7 @@ class Permissions:
         *,
         own_topic: str = "",
     ) -> None:
-        """`ask` returns the operations that the user may do on topics, a bit for each.
+        """`ask` returns the operations that the user may do, as a bit set for each topic.
 
         `own_topic` is the topic of the schemas.
         """
@@ -41,15 +44,15 @@ class Permissions:
         self._operations: dict[str, int] = {}
 
     async def has(self, right: Right, subject: str) -> bool:
-        return bool(await self._with(right, [subject]))
+        return bool(await self._with_right(right, [subject]))
 
     async def require(
         self, state: State, right: Right, *subjects: str | None, is_scope: bool = False
     ) -> None:
         """Raise RegistryError unless the user has a right to all subjects.
 
-        With `is_scope`, they may be contexts. Everybody may read their settings, and changes need
-        the right on the topic of the schemas.
+        With `is_scope`, the subjects may be contexts. Every user may read the settings of a
+        context. A change needs the right on the topic of the schemas.
         """
         if self._ask is None:
             return
@@ -63,38 +66,42 @@ class Permissions:
                 )
             return
         names = {subject or "" for subject in subjects}
-        allowed = (
-            await self.readable(state, names)
-            if right is Right.READ
-            else await self._with(right, names)
-        )
+        if right is Right.READ:
+            allowed = await self.readable(state, names)
+        else:
+            allowed = await self._with_right(right, names)
         for subject in sorted(names.difference(allowed)):
             raise errors.forbidden(what, subject, operations[0].name)
 
     async def readable(self, state: State, subjects: Iterable[str]) -> list[str]:
-        """Return the subjects that the user may read: by their own topics, or because such a
-        subject refers to them.
+        """Return those of the subjects that the user may read.
+
+        A subject is readable if the ACLs of its topic allow it, or if a readable subject refers to
+        it.
         """
         names = list(subjects)
         if self._ask is None:
             return names
-        found = set(await self._with(Right.READ, names))
+        found = set(await self._with_right(Right.READ, names))
+
+        # Find the readable subjects that refer to the remaining ones. Then follow their references.
         users = _with_users(state, (name for name in names if name not in found))
-        waiting = await self._with(Right.READ, users)
+        waiting = await self._with_right(Right.READ, users)
         found.update(waiting)
         while waiting:
             subject = waiting.pop()
-            needed = {
-                referred(subject, reference)[0]
+            targets = (
+                referred(subject, reference)
                 for one in state.versions(subject, deleted=True)
                 for reference in one.needs
-            }
+            )
+            needed = {name for name, _ in targets}
             waiting += (needed & users) - found
             found |= needed & users
         return [name for name in names if name in found]
 
     async def contexts(self, state: State) -> set[str]:
-        """Return the contexts that the user may know of."""
+        """Return the contexts that the user may see."""
         if await self.has(Right.READ, self._own_topic):
             return set(state.contexts)
         inner = [
@@ -104,19 +111,21 @@ class Permissions:
         ]
         return {DEFAULT_CONTEXT, *map(context_of, await self.readable(state, inner))}
 
-    async def _with(self, right: Right, subjects: Iterable[str]) -> list[str]:
+    async def _with_right(self, right: Right, subjects: Iterable[str]) -> list[str]:
+        """Return the subjects whose own topics grant a right. Each topic is asked about once."""
         if self._ask is None:
             return list(subjects)
         topics = {subject: topic_of(subject) or self._own_topic for subject in subjects}
         missing = sorted(set(topics.values()) - self._operations.keys())
         if missing:
             self._operations |= dict.fromkeys(missing, 0) | dict(await self._ask(missing))
-        wanted = sum(1 << operation for operation in right.value[1])
+        _, operations = right.value
+        wanted = sum(1 << operation for operation in operations)
         return [subject for subject, topic in topics.items() if self._operations[topic] & wanted]
 
 
 def _with_users(state: State, subjects: Iterable[str]) -> set[str]:
-    """Return the subjects with all that refer to them, also through others."""
+    """Return the subjects, and all subjects that refer to them directly or indirectly."""
     found = set(subjects)
     waiting = list(found)
     while waiting:

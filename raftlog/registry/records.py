@@ -1,9 +1,7 @@
-"""PURE.
+"""PURE. The records of the topic `_schemas`, in Confluent's format.
 
-The records of the topic `_schemas`, in Confluent's format: keys and values are JSON in one line,
-with their fields in a fixed order.
-
-A record with the key of an older one replaces it. Without a value, it deletes it.
+Keys and values are JSON in one line, with their fields in a fixed order. A record replaces an older
+one with the same key. A record without a value (a tombstone) deletes it.
 """
 
 from __future__ import annotations
@@ -17,9 +15,9 @@ from msgspec import UNSET, Struct, UnsetType
 SCHEMA: Final = "SCHEMA"
 CONFIG: Final = "CONFIG"
 MODE: Final = "MODE"
-# Soft: the versions up to the one in the value are deleted.
+# A soft deletion of all versions up to the one in the value.
 DELETE_SUBJECT: Final = "DELETE_SUBJECT"
-CLEAR_SUBJECT: Final = "CLEAR_SUBJECT"  # All versions are gone.
+CLEAR_SUBJECT: Final = "CLEAR_SUBJECT"  # A permanent deletion of all versions.
 CONTEXT: Final = "CONTEXT"
 NOOP: Final = "NOOP"
 
@@ -30,7 +28,7 @@ NUMBER_MAX: Final = 2**31 - 1  # The highest id and version.
 
 
 class Reference(Struct, frozen=True):
-    """Another schema that a schema needs, and the name by which it calls it."""
+    """A version of another subject that a schema imports, and the name that it uses for it."""
 
     name: str
     subject: str
@@ -61,7 +59,7 @@ class StoredSchema(Struct, frozen=True, rename="camel"):
 
 
 class Key(NamedTuple):
-    """What a record is about. `subject` is None for the settings of all subjects."""
+    """The key of a record. `subject` is None for the settings of all subjects."""
 
     kind: str
     subject: str | None = None
@@ -99,7 +97,7 @@ def encode_value(value: Value) -> bytes | None:
 
 
 def decode_key(data: bytes) -> Key:
-    """Raises ValueError if it is no key of a registry."""
+    """Decode the key of a record. Raises ValueError if it is not a registry's key."""
     fields = _KEY_DECODER.decode(data)
     return Key(
         fields.keytype, fields.subject or None, fields.version or None, fields.context or None
@@ -107,7 +105,7 @@ def decode_key(data: bytes) -> Key:
 
 
 def decode_value(key: Key, data: bytes | None) -> Value:
-    """Raises ValueError."""
+    """Decode the value of a record, or return None for a tombstone. Raises ValueError."""
     if not data:  # Karapace deletes with an empty value.
         return None
     if key.kind == SCHEMA:

@@ -1,6 +1,17 @@
-"""The registry itself: answers requests from the state, and writes decisions to the log.
+"""The operations of the registry: look up, register and delete schemas, and change settings.
 
-`answers.py` gives it an HTTP interface.
+Every change goes through `_write`, in this order:
+
+1. Take the lock of this instance, and replay the log to its end.
+2. Call a `decide` function. It reads the state, changes nothing, and returns records and a reply.
+3. Append the records as one batch. If another instance wrote first, replay and decide again.
+4. Return the reply once the records are read back. Only that replay changes the state.
+
+A deletion has two steps. A soft deletion hides a version, but its id still resolves. Only a
+soft-deleted version can be deleted permanently. A version can't be deleted while another schema
+refers to it.
+
+`answers.py` maps the HTTP endpoints to these operations.
 """
 
 from __future__ import annotations
@@ -44,7 +55,7 @@ from raftlog.registry.state import LATEST, State, content_of
 
 ATTEMPTS_MAX: Final = 50
 WRITE_S: Final = 30.0
-PAUSE_S: Final = 0.01  # At most, after another instance was faster.
+PAUSE_S: Final = 0.01  # The longest random pause before a retry, after another instance was faster.
 
 Reply = TypeVar("Reply")
 
@@ -57,12 +68,15 @@ class Decision(NamedTuple):
 
 
 class SchemaRegistry:
-    """Raises RegistryError for a request that is refused, and for a cluster that does not answer."""
+    """One instance of the registry.
+
+    The methods raise RegistryError if a request is refused, or if the cluster does not answer.
+    """
 
     def __init__(self, log: SchemaLog) -> None:
         self._log = log
         self._parser = Parser()
-        self._turn = asyncio.Lock()  # This instance makes one decision at a time.
+        self._write_lock = asyncio.Lock()  # This instance makes one decision at a time.
 
     @property
     def state(self) -> State:
@@ -73,9 +87,9 @@ class SchemaRegistry:
         return self._log.topic.cluster_id
 
     async def newest(self) -> State:
-        """Return the state with all that any instance has written until now.
+        """Return the state after all earlier writes of all instances.
 
-        While the cluster does not answer, it is the last known one.
+        If the cluster does not answer within a second, return the last known state.
         """
         with contextlib.suppress(RaftlogError, TimeoutError):
             async with asyncio.timeout(1):
@@ -83,9 +97,9 @@ class SchemaRegistry:
         return self.state
 
     async def find(self, search: Callable[[State], Reply | None]) -> Reply | None:
-        """Search for something that never changes.
+        """Search for something that never changes, such as the schema of an id.
 
-        Only if it is missing, another instance may just have written it.
+        Catch up with the log only if it is missing: another instance may just have written it.
         """
         found = search(self.state)
         return found if found is not None else search(await self.newest())
@@ -93,23 +107,25 @@ class SchemaRegistry:
     # --- Schemas ----------------------------------------------------------------------------------
 
     async def register(self, subject: str, new: NewSchema, *, normalize: bool) -> StoredSchema:
-        """Add a version to a subject, unless one has the schema."""
+        """Add a schema as a new version of a subject, or return the version that already has it."""
         await self._check_size(new)
+
+        # The slow checks run before the lock is taken, so that they do not delay other writes.
         first = Candidate(self._parser, await self.newest(), subject, new, normalize=normalize)
-        # Others write meanwhile.
-        judged = await self._parser.run(
-            lambda: _judged(first, subject), size_chars=first.size_chars
+        checked = await self._parser.run(
+            lambda: _find_or_prepare(first, subject), size_chars=first.size_chars
         )
-        if judged.id:
-            return judged
+        if checked.id:
+            return checked
 
         async def decide(state: State) -> Decision:
+            # Repeat the checks only if the subject has changed in the meantime.
             now = Candidate(self._parser, state, subject, new, normalize=normalize)
-            wanted = (
-                judged
-                if now.is_like(first)
-                else await self._parser.run(lambda: _judged(now, subject), size_chars=0)
-            )
+            wanted = checked
+            if not now.is_like(first):
+                wanted = await self._parser.run(
+                    lambda: _find_or_prepare(now, subject), size_chars=0
+                )
             return Decision((), wanted) if wanted.id else _decide_add(state, wanted, now)
 
         reply: StoredSchema = await self._write(decide)
@@ -120,7 +136,7 @@ class SchemaRegistry:
     ) -> StoredSchema:
         """Return the version of a subject that has a schema.
 
-        A subject without a context is looked for in all.
+        A subject without a context is searched for in all contexts.
         """
         await self._check_size(new)
         if not new.text or new.text.isspace():
@@ -135,11 +151,9 @@ class SchemaRegistry:
                 continue  # Its references are not in this context.
             if found is not None:
                 return found
-        raise (
-            errors.schema_not_found()
-            if state.versions(subject, deleted=deleted)
-            else errors.subject_not_found(subject)
-        )
+        if state.versions(subject, deleted=deleted):
+            raise errors.schema_not_found()
+        raise errors.subject_not_found(subject)
 
     async def _look_up(
         self, state: State, subject: str, new: NewSchema, *, normalize: bool, deleted: bool
@@ -154,19 +168,18 @@ class SchemaRegistry:
     async def check(
         self, subject: str, new: NewSchema, version: int | None, *, normalize: bool
     ) -> list[str]:
-        """Return why a schema is incompatible with a version of a subject, or with all that count
-        if it is None.
+        """Return the reasons why a schema is incompatible with a version of a subject.
+
+        If `version` is None, compare with all versions that the compatibility level covers.
         """
         await self._check_size(new)
         state = await self.newest()
         versions = state.versions(subject)
-        if version is not None:
-            versions = (
-                [one for one in versions if one.version == version]
-                if version != LATEST
-                else versions[-1:]
-            )
-            if not versions and version != LATEST:
+        if version == LATEST:
+            versions = versions[-1:]
+        elif version is not None:
+            versions = [one for one in versions if one.version == version]
+            if not versions:
                 raise errors.version_not_found(version)
         candidate = Candidate(self._parser, state, subject, new, normalize=normalize)
         return await self._parser.run(
@@ -176,7 +189,7 @@ class SchemaRegistry:
     def version(
         self, state: State, subject: str, version: int, *, deleted: bool = False
     ) -> StoredSchema:
-        """Return a version of a subject. A subject without a context is looked for in all."""
+        """Return a version. A subject without a context is searched for in all contexts."""
         for name in _in_all_contexts(state, subject):
             found = _version(state, name, version, deleted=deleted)
             if found is not None:
@@ -201,16 +214,14 @@ class SchemaRegistry:
         return await parser.run(work, size_chars=len(schema.schema))
 
     async def _check_size(self, new: NewSchema) -> None:
-        """Refuse a schema that the topic would not take even without its layout, before it is
-        parsed.
-        """
+        """Refuse a schema before it is parsed, if it is too large even without whitespace."""
         topic = self._log.topic
         text = new.text
         if topic.batch_bytes_max is None or len(text) * 2 < topic.batch_bytes_max:
             return
-        size_bytes = (
-            len(text) + text.count('"') - text.count(" ") - text.count("\n") - text.count("\t")
-        )
+        # The stored text is a JSON string, in which each quote needs a backslash.
+        whitespace = text.count(" ") + text.count("\n") + text.count("\t")
+        size_bytes = len(text) + text.count('"') - whitespace
         if size_bytes > topic.batch_bytes_max:
             with contextlib.suppress(RaftlogError):
                 await topic.read_configs()  # The limit may have been raised.
@@ -228,6 +239,8 @@ class SchemaRegistry:
     # --- Deletion ---------------------------------------------------------------------------------
 
     async def delete_version(self, subject: str, version: int, *, permanent: bool) -> int:
+        """Delete one version softly or permanently, and return its number."""
+
         def decide(state: State) -> Decision:
             found = _version(state, subject, version, deleted=version != LATEST)
             if found is None:
@@ -246,24 +259,22 @@ class SchemaRegistry:
                 )
                 raise RegistryError(errors.VERSION_SOFT_DELETED, message)
             _check_unused(state, found, permanent=permanent)
-            records: list[tuple[Key, Value]] = [
-                (
-                    Key(SCHEMA, subject, found.version),
-                    None if permanent else structs.replace(found, deleted=True),
-                )
-            ]
-            is_last = permanent and len(state.versions(subject, deleted=True)) == 1
-            return Decision(
-                records + (_without_settings(state, subject) if is_last else []), found.version
-            )
 
-        return int(await self._write(_at_once(decide)))
+            value = None if permanent else structs.replace(found, deleted=True)
+            records: list[tuple[Key, Value]] = [(Key(SCHEMA, subject, found.version), value)]
+            is_last = permanent and len(state.versions(subject, deleted=True)) == 1
+            if is_last:
+                records += _settings_tombstones(state, subject)
+            return Decision(records, found.version)
+
+        return int(await self._write(_as_async(decide)))
 
     async def delete_subject(self, subject: str, *, permanent: bool) -> list[int]:
+        """Delete all versions of a subject softly or permanently, and return their numbers."""
+
         def decide(state: State) -> Decision:
-            everything, living = (
-                state.versions(subject, deleted=deleted) for deleted in (True, False)
-            )
+            everything = state.versions(subject, deleted=True)
+            living = state.versions(subject, deleted=False)
             if not everything:
                 raise errors.subject_not_found(subject)
             check_writable(state, subject)
@@ -280,6 +291,7 @@ class SchemaRegistry:
                     errors.SUBJECT_NOT_SOFT_DELETED,
                     f"Subject '{subject}' was not deleted first before being permanently deleted",
                 )
+
             deleted = everything if permanent else living
             for version in deleted:
                 _check_unused(state, version, permanent=permanent, but={subject})
@@ -292,9 +304,9 @@ class SchemaRegistry:
             records: list[tuple[Key, Value]] = [
                 (Key(SCHEMA, subject, number), None) for number in reversed(numbers)
             ]
-            return Decision(records + _without_settings(state, subject), numbers)
+            return Decision(records + _settings_tombstones(state, subject), numbers)
 
-        reply: list[int] = await self._write(_at_once(decide))
+        reply: list[int] = await self._write(_as_async(decide))
         return reply
 
     async def delete_context(self, context: str) -> None:
@@ -307,17 +319,20 @@ class SchemaRegistry:
             is_stored = context != DEFAULT_CONTEXT and context in state.contexts
             return Decision([(Key(CONTEXT, context=context), None)] if is_stored else [], None)
 
-        await self._write(_at_once(decide))
+        await self._write(_as_async(decide))
 
     # --- Settings ---------------------------------------------------------------------------------
 
     async def set_config(
         self, subject: str | None, changes: Mapping[str, Any]
     ) -> Mapping[str, Any]:
+        """Merge changes into the settings of a scope, and return the result."""
+
         def decide(state: State) -> Decision:
             check_writable(state, subject)
             named = {} if subject is None else {"subject": subject}
             before = state.settings(CONFIG, subject) or {}
+            # `named` comes twice: "subject" is the first field, and nothing may override it.
             merged = {
                 name: value
                 for name, value in {**named, **before, **changes, **named}.items()
@@ -328,36 +343,31 @@ class SchemaRegistry:
                 {name: value for name, value in merged.items() if name != "subject"},
             )
 
-        reply: Mapping[str, Any] = await self._write(_at_once(decide))
+        reply: Mapping[str, Any] = await self._write(_as_async(decide))
         return reply
 
     async def set_mode(self, subject: str | None, mode: str, *, force: bool) -> None:
+        """Set the mode of a scope.
+
+        Unless `force` is given, a switch to IMPORT first deletes the soft-deleted versions in the
+        scope permanently, and is refused if the scope has other versions.
+        """
+
         def decide(state: State) -> Decision:
             records: list[tuple[Key, Value]] = []
             if mode == IMPORT and mode_of(state, subject) != IMPORT and not force:
-                inside = {
-                    name for name in state.subjects(deleted=True) if _is_inside(name, subject)
-                }
-                if any(state.versions(name) for name in inside):
-                    raise RegistryError(
-                        errors.NOT_PERMITTED, "Cannot import since found existing subjects"
-                    )
-                for name in sorted(inside):
-                    for one in state.versions(name, deleted=True):
-                        _check_unused(state, one, permanent=True, but=inside)
-                        records.append((Key(SCHEMA, name, one.version), None))
-                    records.append((Key(CLEAR_SUBJECT, name), {"subject": name}))
+                records = _clear_for_import(state, subject)
             named = {} if subject is None else {"subject": subject}
             return Decision([*records, (Key(MODE, subject), {**named, "mode": mode})], None)
 
-        await self._write(_at_once(decide))
+        await self._write(_as_async(decide))
 
     async def delete_settings(
         self, kind: str, subject: str | None, *, recursive: bool = False
     ) -> Mapping[str, Any]:
-        """Return the settings as they were.
+        """Delete the CONFIG or MODE of a scope, and return its previous value.
 
-        `recursive`: those of the subjects of a context are deleted, too.
+        With `recursive`, also delete the settings of all subjects in a context.
         """
 
         def decide(state: State) -> Decision:
@@ -366,13 +376,11 @@ class SchemaRegistry:
                 raise errors.subject_not_found(subject or "")
             if kind == CONFIG:
                 check_writable(state, subject)
-            found = before or (
-                {}
-                if subject not in (None, GLOBAL)
-                else LEVEL_DEFAULT
-                if kind == CONFIG
-                else MODE_DEFAULT
-            )
+
+            found = before or {}
+            if not found and subject in (None, GLOBAL):
+                found = LEVEL_DEFAULT if kind == CONFIG else MODE_DEFAULT
+
             is_wide = recursive and is_context(subject)
             names = [
                 name
@@ -384,18 +392,18 @@ class SchemaRegistry:
                 {name: value for name, value in found.items() if name != "subject"},
             )
 
-        reply: Mapping[str, Any] = await self._write(_at_once(decide))
+        reply: Mapping[str, Any] = await self._write(_as_async(decide))
         return reply
 
     # --- Writing ----------------------------------------------------------------------------------
 
     async def _write(self, decide: Callable[[State], Awaitable[Decision]]) -> Any:
-        """Decide on the newest state, and write.
+        """Decide on the newest state, write the records, and return the reply.
 
-        If another instance was faster, decide again. Return the reply.
+        If another instance was faster, decide again.
         """
         try:
-            async with asyncio.timeout(WRITE_S), self._turn:
+            async with asyncio.timeout(WRITE_S), self._write_lock:
                 for _ in range(ATTEMPTS_MAX):
                     turn = await self._log.catch_up()
                     state = self.state
@@ -433,31 +441,32 @@ class SchemaRegistry:
         raise RegistryError(errors.TIMED_OUT, f"Other instances were faster {ATTEMPTS_MAX} times")
 
 
-def _judged(candidate: Candidate, subject: str) -> StoredSchema:
-    """Return the version that has the schema, or else the new version, whose id is 0.
+def _find_or_prepare(candidate: Candidate, subject: str) -> StoredSchema:
+    """Return the version that already has the schema, or else a checked new version with id 0.
 
-    Called in a thread.
+    This parses schemas, so call it in a thread.
     """
     new = candidate.new
     mode = candidate.mode
     known = candidate.registered()
     if known is not None:
         return known
+
     if not new.may_add:
         raise errors.forbidden("register schemas of", subject, "WRITE")
     needed = "READWRITE" if new.id is None else IMPORT
     if mode != needed:
-        what = (
-            "in read-only"
-            if mode.startswith("READONLY")
-            else "not in read-write"
-            if new.id is None
-            else "not in import"
-        )
+        if mode.startswith("READONLY"):
+            what = "in read-only"
+        elif new.id is None:
+            what = "not in read-write"
+        else:
+            what = "not in import"
         raise RegistryError(
             errors.NOT_PERMITTED,
             f"Subject {subject} in context {context_of(subject)} is {what} mode",
         )
+
     version = candidate.next_version
     if new.version not in (None, LATEST, version) and mode != IMPORT:
         raise RegistryError(
@@ -478,8 +487,11 @@ def _judged(candidate: Candidate, subject: str) -> StoredSchema:
 
 
 def _decide_add(state: State, wanted: StoredSchema, candidate: Candidate) -> Decision:
+    """Give a new version its id, and return the records that store it."""
     subject = wanted.subject
     context = context_of(wanted.subject)
+
+    # A schema that the context already has, in any subject, keeps its id.
     texts = (wanted.schema, *candidate.other_texts)
     ids = (
         state.id_of(context, content_of(structs.replace(wanted, schema=text)), wanted.kind)
@@ -492,12 +504,16 @@ def _decide_add(state: State, wanted: StoredSchema, candidate: Candidate) -> Dec
             errors.NOT_PERMITTED,
             f"Versions end at {NUMBER_MAX}, which an imported schema has reached",
         )
+
+    # An id must never stand for two different schemas.
     for other in state.places(context, stored.id)[:1]:
-        if (other.kind, other.needs, contract_of(other).canonical()) != (
-            wanted.kind,
-            wanted.needs,
-            contract_of(wanted),
-        ) or other.schema not in texts:
+        is_same = (
+            other.kind == wanted.kind
+            and other.needs == wanted.needs
+            and contract_of(other).canonical() == contract_of(wanted)
+            and other.schema in texts
+        )
+        if not is_same:
             raise RegistryError(
                 errors.NOT_PERMITTED,
                 f"Overwrite new schema with id {stored.id} in context {context} is not permitted.",
@@ -507,11 +523,14 @@ def _decide_add(state: State, wanted: StoredSchema, candidate: Candidate) -> Dec
         stored = structs.replace(
             stored, schema=other.schema, metadata=other.metadata, rule_set=rule_set
         )
+
     records: list[tuple[Key, Value]] = [(Key(SCHEMA, subject, stored.version), stored)]
     if context not in state.contexts:
         records.insert(
             0, (Key(CONTEXT, context=context), {"tenant": "default", "context": context})
         )
+
+    # The new version replaces older soft-deleted versions with its id, unless they are referred to.
     replaced = (
         one
         for one in state.versions(subject, deleted=True)
@@ -525,7 +544,26 @@ def _decide_add(state: State, wanted: StoredSchema, candidate: Candidate) -> Dec
     return Decision(records, stored)
 
 
-def _at_once(decide: Callable[[State], Decision]) -> Callable[[State], Awaitable[Decision]]:
+def _clear_for_import(state: State, scope: str | None) -> list[tuple[Key, Value]]:
+    """Return the records that permanently delete the soft-deleted subjects of a scope.
+
+    Raises RegistryError if the scope has a version that is not deleted, or that a schema outside
+    the scope refers to.
+    """
+    inside = {name for name in state.subjects(deleted=True) if _is_inside(name, scope)}
+    if any(state.versions(name) for name in inside):
+        raise RegistryError(errors.NOT_PERMITTED, "Cannot import since found existing subjects")
+
+    records: list[tuple[Key, Value]] = []
+    for name in sorted(inside):
+        for one in state.versions(name, deleted=True):
+            _check_unused(state, one, permanent=True, but=inside)
+            records.append((Key(SCHEMA, name, one.version), None))
+        records.append((Key(CLEAR_SUBJECT, name), {"subject": name}))
+    return records
+
+
+def _as_async(decide: Callable[[State], Decision]) -> Callable[[State], Awaitable[Decision]]:
     async def decided(state: State) -> Decision:
         return decide(state)
 
@@ -533,11 +571,9 @@ def _at_once(decide: Callable[[State], Decision]) -> Callable[[State], Awaitable
 
 
 def _in_all_contexts(state: State, subject: str) -> list[str]:
-    return (
-        [qualified(context, subject) for context in sorted(state.contexts)]
-        if context_of(subject) == DEFAULT_CONTEXT
-        else [subject]
-    )
+    if context_of(subject) != DEFAULT_CONTEXT:
+        return [subject]
+    return [qualified(context, subject) for context in sorted(state.contexts)]
 
 
 def _version(state: State, subject: str, version: int, *, deleted: bool) -> StoredSchema | None:
@@ -550,17 +586,15 @@ def _version(state: State, subject: str, version: int, *, deleted: bool) -> Stor
 
 
 def _not_found(state: State, subject: str, version: int, *, deleted: bool) -> RegistryError:
-    return (
-        errors.version_not_found(version)
-        if state.versions(subject, deleted=deleted)
-        else errors.subject_not_found(subject)
-    )
+    if state.versions(subject, deleted=deleted):
+        return errors.version_not_found(version)
+    return errors.subject_not_found(subject)
 
 
-def _without_settings(state: State, subject: str) -> list[tuple[Key, Value]]:
-    """Return the records that delete the settings of a subject that is gone.
+def _settings_tombstones(state: State, subject: str) -> list[tuple[Key, Value]]:
+    """Return the records that delete the settings of a permanently deleted subject.
 
-    A context keeps its own.
+    The settings of a context are kept.
     """
     return [
         (Key(kind, subject), None)
@@ -574,29 +608,21 @@ def _check_unused(
 ) -> None:
     """Raise RegistryError if other schemas refer to this one.
 
-    `but`: those of these subjects do not count.
+    References from the subjects in `but` are ignored. References from soft-deleted versions
+    prevent only a `permanent` deletion.
     """
-    user = next(
-        (
-            one
-            for one in state.users(schema.subject, schema.version)
-            if one.subject not in but and (permanent or not one.deleted)
-        ),
-        None,
-    )
-    if user is not None:
-        place = f"{{magic=1,keytype=SCHEMA,subject={schema.subject},version={schema.version}}}"
-        raise RegistryError(
-            errors.REFERENCE_EXISTS,
-            (
+    for user in state.users(schema.subject, schema.version):
+        if user.subject not in but and (permanent or not user.deleted):
+            place = f"{{magic=1,keytype=SCHEMA,subject={schema.subject},version={schema.version}}}"
+            message = (
                 f"One or more references exist to the schema {place}, "
                 f"such as in the schema with id {user.id}."
-            ),
-        )
+            )
+            raise RegistryError(errors.REFERENCE_EXISTS, message)
 
 
 def _is_inside(name: str, scope: str | None) -> bool:
-    """True if `scope` is the subject, or its context."""
+    """True if `scope` is the subject itself, its context, or the global context."""
     return (
         name == scope
         or scope == GLOBAL

@@ -1,4 +1,4 @@
-"""One HTTP request to the registry: its path, parameters and body, checked and within their limits."""
+"""Reads the path, parameters and body of an HTTP request, and checks their types and sizes."""
 
 from __future__ import annotations
 
@@ -20,10 +20,11 @@ from raftlog.registry.parsing import REFERENCES_MAX
 from raftlog.registry.records import AVRO, NUMBER_MAX, Reference
 from raftlog.registry.state import LATEST
 
-BODY_BYTES_MAX: Final = 16 * 1024 * 1024  # Topics take 1 MB by default.
-# For settings, and for each of metadata, rules and references. Decoded, they take 30 times as much.
+BODY_BYTES_MAX: Final = 16 * 1024 * 1024  # Topics accept 1 MB by default.
+# The limit for settings, and for each of metadata, rules and references. After decoding, they need
+# 30 times as much memory.
 PART_BYTES_MAX: Final = 512 * 1024
-# Clients send all of a body that is too large before they read the answer.
+# Clients send the whole body before they read the response, even if the body is too large.
 DRAINED_BYTES_MAX: Final = 1024 * 1024 * 1024
 TRUE: Final = ("true", "1", "")
 NULL: Final = Raw(b"null")
@@ -33,7 +34,7 @@ Number = Annotated[int, Meta(le=NUMBER_MAX)]
 
 
 class SchemaRequest(Struct, rename="camel"):
-    """Parts that may have many values are decoded when their size is known."""
+    """The body of a request with a schema. `Raw` parts are decoded after their size is checked."""
 
     schema: str | None = None
     schema_type: str | None = None
@@ -48,22 +49,24 @@ class SchemaRequest(Struct, rename="camel"):
 
 
 class RegistryRequest:
-    """`/contexts/.shop/subjects` has the `path` ["subjects"] and the `context` ".shop".
+    """One HTTP request. The methods raise RegistryError.
 
-    The methods raise RegistryError.
+    For example, `/contexts/.shop/subjects` has the `path` ["subjects"] and the `context` ".shop".
     """
 
     def __init__(self, request: Request) -> None:
         self._request = request
         self.method = "GET" if request.method == "HEAD" else request.method
         raw: bytes = request.scope.get("raw_path") or request.url.path.encode()
-        # Subjects may have slashes.
+        # Split before unquoting, because a subject may contain an escaped slash.
         self.path = [
             unquote(part) for part in raw.decode("latin-1").partition("?")[0].split("/") if part
         ]
         self.context: str | None = None
         if len(self.path) > 2 and self.path[0] == "contexts":
-            self.context, self.path = context_named(self.path[1]), self.path[2:]
+            _, context, *rest = self.path
+            self.context = context_named(context)
+            self.path = rest
 
     def subject(self, text: str) -> str | None:
         """Return a subject with the context of the path, None for the default context itself."""
@@ -84,7 +87,8 @@ class RegistryRequest:
         offset = self.text("offset", "0")
         limit = self.text("limit", "-1")
         try:
-            start, count = max(0, int(offset)), int(limit)
+            start = max(0, int(offset))
+            count = int(limit)
         except ValueError:
             raise RegistryError(
                 errors.NOT_FOUND, f"offset={offset} and limit={limit} must be numbers"
@@ -96,6 +100,7 @@ class RegistryRequest:
         return found
 
     async def schema(self) -> NewSchema:
+        """Read the body as a schema with its references and its contract."""
         given: SchemaRequest = _decoded(await self._body(BODY_BYTES_MAX), SchemaRequest)
         if (
             _part(given.schema_tags_to_add, Any, "tags")
@@ -106,15 +111,15 @@ class RegistryRequest:
                 errors.INVALID_SCHEMA,
                 "This registry can't change the tags in a schema. Send the schema with its tags",
             )
+
         references = _part(given.references, tuple[Reference, ...], "references") or ()
         if len(references) > REFERENCES_MAX:
             raise RegistryError(
                 errors.INVALID_SCHEMA, f"The schema needs more than {REFERENCES_MAX} other schemas"
             )
-        metadata, rule_set = (
-            _part(given.metadata, dict[str, Any], "metadata"),
-            _part(given.rule_set, dict[str, Any], "ruleSet"),
-        )
+
+        metadata = _part(given.metadata, dict[str, Any], "metadata")
+        rule_set = _part(given.rule_set, dict[str, Any], "ruleSet")
         for name, value, check, code in (
             ("metadata", metadata, check_metadata, errors.INVALID_ENTITY),
             ("ruleSet", rule_set, check_rules, errors.INVALID_RULES),
@@ -123,6 +128,7 @@ class RegistryRequest:
                 check(value or {})
             except ValueError as error:
                 raise RegistryError(code, f"Invalid {name}: {error}") from None
+
         schema_id = given.id if given.id is not None and given.id > 0 else None
         version = (
             given.version
@@ -140,7 +146,7 @@ class RegistryRequest:
         )
 
     async def _body(self, size_bytes_max: int) -> bytearray:
-        """A body that is too large is read to its end, and forgotten."""
+        """Return the body in UTF-8. One that is too large is read, discarded and refused."""
         content = bytearray()
         size_bytes = 0
         try:
@@ -163,9 +169,9 @@ class RegistryRequest:
 
 
 def _in_utf_8(content: bytearray) -> bytearray:
-    """JSON may also be in UTF-16 or UTF-32.
+    """Convert JSON in UTF-16 or UTF-32 to UTF-8.
 
-    Its first bytes tell, whatever the header Content-Type says.
+    The first bytes determine the encoding, regardless of the Content-Type header.
     """
     encoding = json.detect_encoding(bytes(content[:4]))
     if encoding == "utf-8":
@@ -205,7 +211,7 @@ def context_named(text: str) -> str:
 
 
 def number_of(text: str) -> int | None:
-    """Return an id or a version, None if the text is none."""
+    """Parse an id or a version number. Return None if the text is not a valid one."""
     is_number = text.isascii() and text.isdigit() and len(text) < 20 and int(text) <= NUMBER_MAX
     return int(text) if is_number else None
 

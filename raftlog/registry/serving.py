@@ -24,12 +24,12 @@ from raftlog.registry.topic import Topic
 from raftlog.registry.web import is_loopback, listen, server_config
 
 HOST: Final = "127.0.0.1"
-CLOSING_S: Final = 1  # For requests that are under way.
+CLOSING_S: Final = 1  # How long open requests may take at shutdown.
 NO_PROPERTIES: Final[Mapping[str, str]] = {}
 
 
 class _Server(uvicorn.Server):
-    """Leaves signals to the program."""
+    """A uvicorn server that installs no signal handlers."""
 
     @contextmanager
     def capture_signals(self):  # type: ignore[no-untyped-def]
@@ -47,12 +47,20 @@ async def serving(
     certificate: Path | None = None,
     acls: bool = False,
 ) -> AsyncIterator[str]:
-    """Run a registry on the cluster of these `servers`, and yield its URL. 0 chooses a free port.
+    """Run a registry for a cluster, and yield its URL.
 
-    `properties` are Kafka's client properties. If they have a login, clients of the registry need
-    one, too. `certificate` is a PEM file with a key and its certificate, for HTTPS. With `acls`,
-    subjects follow the ACLs of their topics even if the cluster does not ask for it. Raises
-    RaftlogError, one line.
+    Args:
+        servers: The bootstrap servers.
+        host: The address to listen on.
+        port: The port to listen on. 0 chooses a free one.
+        topic: The topic that stores the schemas.
+        properties: Kafka client properties. If they have a SASL login, clients of the registry
+            must log in, too.
+        certificate: A PEM file with a key and its certificate, for HTTPS.
+        acls: Apply the ACLs of topics to their subjects, even if the cluster does not ask for it.
+
+    Raises:
+        RaftlogError: The registry can't start. The message is one line.
     """
     if acls and not needs_login(properties):
         raise ConfigError(
@@ -69,13 +77,14 @@ async def serving(
             Logins(servers, properties, log.topic, acls=acls) if needs_login(properties) else None
         )
         admit = None if logins is None else logins.admit
-        server = _Server(
-            _config(App(SchemaRegistry(log), admit, is_local=is_loopback(host)), certificate)
-        )
+        app = App(SchemaRegistry(log), admit, is_local=is_loopback(host))
+        server = _Server(_config(app, certificate))
         task = asyncio.create_task(server.serve([listening]))
         try:
-            shown = f"[{host}]" if ":" in host else host
-            yield f"http{'' if certificate is None else 's'}://{shown}:{listening.getsockname()[1]}"
+            scheme = "http" if certificate is None else "https"
+            url_host = f"[{host}]" if ":" in host else host
+            _, bound_port, *_ = listening.getsockname()
+            yield f"{scheme}://{url_host}:{bound_port}"
         finally:
             server.should_exit = True
             await task
@@ -92,6 +101,6 @@ def _config(app: App, certificate: Path | None) -> uvicorn.Config:
     config = server_config(app, closing_s=CLOSING_S, lifespan="off", ssl_certfile=secret)
     try:
         config.load()
-    except OSError as error:  # Among them those of OpenSSL.
+    except OSError as error:  # This includes ssl.SSLError.
         raise ConfigError(f"{certificate}: {error.strerror or error}") from None
     return config

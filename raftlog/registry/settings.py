@@ -1,7 +1,6 @@
-"""PURE.
+"""PURE. The settings (`/config`) and modes (`/mode`) of subjects and contexts.
 
-The settings (`/config`) and modes (`/mode`) of subjects and contexts: which are accepted, and which
-apply.
+This module validates changes, and finds the values that apply to a subject.
 """
 
 from __future__ import annotations
@@ -26,8 +25,8 @@ MODES: Final = ("READWRITE", "READONLY", OVERRIDE, IMPORT)
 POLICIES: Final = ("STRICT",)  # Confluent also has LENIENT and LOGICAL.
 DEFAULTS: Final = ("defaultMetadata", "overrideMetadata", "defaultRuleSet", "overrideRuleSet")
 
-# The type of each setting, and what else is checked. All of them have an effect, but `alias` only
-# for a subject.
+# The type of each setting, and an optional further check. `alias` has an effect only on a subject;
+# the others also on a context.
 SETTINGS: Final[Mapping[str, tuple[type, Callable[[Any], None] | None]]] = {
     LEVEL: (str, None),
     "compatibilityPolicy": (str, None),
@@ -46,18 +45,21 @@ CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
     "compatibilityPolicy": POLICIES,
 }
 TYPES: Final = {str: "a string", bool: "true or false", dict: "an object"}
-MISSING: Final = {
+UNSUPPORTED: Final = {  # Settings of Confluent's registry, with the reason why they have no effect.
     "validateRules": "this registry stores rules, and does not check them",
     "aliasForDeks": "this registry has no encryption keys",
 }
 
 
 def unknown_settings(given: Mapping[str, Any]) -> list[str]:
-    """Return the settings of a request that ask for something that this registry does not have."""
-    others = (name for name in given if name not in SETTINGS and name != "compatibility")
-    return [
-        name for name in others if given[name] is not None and (name not in MISSING or given[name])
-    ]
+    """Return the settings of a request that ask for a feature that this registry lacks."""
+    unknown = []
+    for name, value in given.items():
+        is_known = name in SETTINGS or name == "compatibility"
+        is_off = value is None or (name in UNSUPPORTED and not value)
+        if not is_known and not is_off:
+            unknown.append(name)
+    return unknown
 
 
 def checked_changes(given: Mapping[str, Any]) -> dict[str, Any]:
@@ -70,7 +72,7 @@ def checked_changes(given: Mapping[str, Any]) -> dict[str, Any]:
     """
     unknown = unknown_settings(given)
     if unknown and len(unknown) == sum(value is not None for value in given.values()):
-        reason = MISSING.get(unknown[0], f"known are compatibility, {', '.join(SETTINGS)}")
+        reason = UNSUPPORTED.get(unknown[0], f"known are compatibility, {', '.join(SETTINGS)}")
         raise RegistryError(
             errors.INVALID_ENTITY, f"The setting {unknown[0]!r} would have no effect: {reason}"
         )
@@ -123,15 +125,22 @@ def config_of(state: State, subject: str | None) -> dict[str, Any]:
     found: dict[str, Any] = dict(LEVEL_DEFAULT)
     for scope in reversed(scopes(subject)):
         for name, value in (state.settings(CONFIG, scope) or {}).items():
-            is_valid = name not in SETTINGS or (
-                isinstance(value, SETTINGS[name][0]) and value in CHOICES.get(name, (value,))
-            )
-            if is_valid and name != "subject" and (name != "alias" or scope == subject):
+            is_inherited_alias = name == "alias" and scope != subject
+            if _is_valid(name, value) and name != "subject" and not is_inherited_alias:
                 found[name] = value
     return found
 
 
+def _is_valid(name: str, value: Any) -> bool:
+    """True if a stored value fits its setting, or if the setting is unknown."""
+    if name not in SETTINGS:
+        return True
+    kind, _ = SETTINGS[name]
+    return isinstance(value, kind) and value in CHOICES.get(name, (value,))
+
+
 def mode_of(state: State, subject: str | None) -> str:
+    """Return the mode of the innermost scope that has one. A global READONLY_OVERRIDE wins."""
     modes = {scope: (state.settings(MODE, scope) or {}).get("mode") for scope in scopes(subject)}
     if OVERRIDE in (modes[None], modes[GLOBAL]):
         return OVERRIDE
@@ -139,7 +148,7 @@ def mode_of(state: State, subject: str | None) -> str:
 
 
 def check_writable(state: State, subject: str | None) -> None:
-    """Raises RegistryError."""
+    """Raise RegistryError if a subject or context is in a read-only mode."""
     if mode_of(state, subject) in ("READONLY", OVERRIDE):
         raise RegistryError(
             errors.NOT_PERMITTED,
@@ -150,8 +159,6 @@ def check_writable(state: State, subject: str | None) -> None:
 def behind_alias(state: State, subject: str) -> str:
     """Return the subject that a name stands for: itself, unless it is an alias."""
     alias = None if is_context(subject) else (state.settings(CONFIG, subject) or {}).get("alias")
-    return (
-        normal(qualified(context_of(subject), alias)) or subject
-        if alias and isinstance(alias, str)
-        else subject
-    )
+    if not alias or not isinstance(alias, str):
+        return subject
+    return normal(qualified(context_of(subject), alias)) or subject

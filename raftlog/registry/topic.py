@@ -1,6 +1,4 @@
-"""The requests to the cluster about one topic with one partition: to make it, to read it and to
-write to its leader.
-"""
+"""The Kafka requests that create, read and write the registry's topic, which has one partition."""
 
 from __future__ import annotations
 
@@ -24,13 +22,16 @@ FETCH_BYTES: Final = 4 * 1024 * 1024
 REPLICAS: Final = 3
 TOPICS_PER_REQUEST: Final = 200
 NAME_CHARS_MAX: Final = 1000
-OPERATIONS_VERSION_MAX: Final = 9  # The version of Metadata in which rights are asked for.
+OPERATIONS_VERSION_MAX: Final = 9  # The Metadata version used to ask for authorized operations.
 COMPACT: Final = "compact"
-CONFIGS: Final = "configs"  # The lane for questions that must not wait behind a write.
+CONFIGS: Final = "configs"  # A separate connection, for requests that must not wait behind a write.
 
 
 class Topic:
-    """Raises RaftlogError if the cluster does not answer, and ApiError if it refuses a request."""
+    """A client for the registry's topic.
+
+    The methods raise RaftlogError if the cluster does not answer, and ApiError if it refuses.
+    """
 
     def __init__(self, servers: str, name: str, login: Login | None) -> None:
         self.name = name
@@ -75,17 +76,20 @@ class Topic:
             "configs": configs,
         }
         request = {"topics": [topic], "timeout": TIMEOUT_MS, "validate_only": False}
-        (made,) = (await self._brokers.ask(ApiKey.CREATE_TOPICS, request)).topics
-        # Only if brokers share machines. With other causes, such as a cordon, the topic would keep
-        # too few replicas for good.
-        if (
-            made.error_code == ErrorCode.invalid_replication_factor
-            and "machine(s)" in (made.error_message or "")
-            and replicas > 1
-        ):
+        (result,) = (await self._brokers.ask(ApiKey.CREATE_TOPICS, request)).topics
+
+        # Retry with fewer replicas only if brokers share machines. After a temporary cause, such as
+        # a cordon, the topic would keep too few replicas permanently. Only the message tells the
+        # causes apart: they have the same error code, and Metadata names neither machines nor
+        # cordons. The message comes from core/controller/placement.py.
+        has_too_few_machines = (
+            result.error_code == ErrorCode.invalid_replication_factor
+            and "machine(s)" in (result.error_message or "")
+        )
+        if has_too_few_machines and replicas > 1:
             await self._create(replicas - 1)
-        elif made.error_code != ErrorCode.topic_already_exists:  # Another instance was faster.
-            self._brokers.check(made.error_code, made.error_message, about=f"topic {self.name}")
+        elif result.error_code != ErrorCode.topic_already_exists:  # Another instance was faster.
+            self._brokers.check(result.error_code, result.error_message, about=f"topic {self.name}")
 
     async def check_policy(self) -> None:
         """Raise RaftlogError if the cluster would delete old schemas."""
@@ -100,9 +104,9 @@ class Topic:
             )
 
     async def read_configs(self) -> dict[str, str]:
-        """Return the configs that matter here, and note `batch_bytes_max`.
+        """Return the topic's cleanup policy and size limit, and update `batch_bytes_max`.
 
-        Without the right to read them, there are none.
+        The result is empty if the login may not read the configs.
         """
         found = await self._configs(TOPIC_RESOURCE, ["cleanup.policy", "max.message.bytes"])
         self.batch_bytes_max = (
@@ -111,9 +115,7 @@ class Topic:
         return found
 
     async def broker_setting(self, name: str) -> str | None:
-        """Return a setting of the topic's leader, None if it has none of this name or does not tell
-        it.
-        """
+        """Return a setting of the leader broker, or None if it is unknown or may not be read."""
         return (await self._configs(BROKER_RESOURCE, [name])).get(name)
 
     async def _configs(self, kind: int, keys: Sequence[str]) -> dict[str, str]:
@@ -141,7 +143,7 @@ class Topic:
         return await self._brokers.offset(self._partition, LATEST)
 
     async def read(self, offset: Offset) -> memoryview:
-        """Return batches from an offset on. Wait a little if there are none."""
+        """Return the batches that start at an offset. Wait briefly if there are none."""
         return await self._brokers.fetch(self._partition, offset, size_bytes=FETCH_BYTES)
 
     async def write(
@@ -164,16 +166,15 @@ class Topic:
 
 
 async def operations_on(broker: PeerConnection, topics: Sequence[str]) -> dict[str, int]:
-    """Return the operations that the user of a connection may do on topics, a bit for each.
+    """Return the operations that the user of a connection may do, as a bit set for each topic.
 
     The topics need not exist.
     """
     names = [name for name in topics if 0 < len(name) <= NAME_CHARS_MAX]
     found: dict[str, int] = {}
     for first in range(0, len(names), TOPICS_PER_REQUEST):
-        request = metadata_request(names[first : first + TOPICS_PER_REQUEST]) | {
-            "include_topic_authorized_operations": True
-        }
+        request = metadata_request(names[first : first + TOPICS_PER_REQUEST])
+        request |= {"include_topic_authorized_operations": True}
         version = min(broker.version_of(ApiKey.METADATA), OPERATIONS_VERSION_MAX)
         answer = await broker.request(
             ApiKey.METADATA, request, version=version, timeout_ms=TIMEOUT_MS

@@ -1,8 +1,7 @@
-"""What the HTTP servers of the registry and the console share: the socket, uvicorn's settings, and
-the check of a request's origin.
+"""The socket, uvicorn settings and origin checks that the registry and the console share.
 
-A page of another site can make a browser send requests to 127.0.0.1, and by DNS rebinding even read
-the answers. The header Origin shows the first, and the name in Host shows the second.
+A page of another site can make a browser send requests to 127.0.0.1. The Origin header reveals such
+a request. With DNS rebinding the page can even read the responses. The Host header reveals that.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ def listen(host: str, port: int) -> socket.socket:
 def server_config(app: Any, *, closing_s: int, **options: Any) -> uvicorn.Config:
     """Return the settings of a server that leaves logging to the program.
 
-    At its end, open requests get `closing_s`.
+    At shutdown, open requests have `closing_s` to finish.
     """
     import uvicorn
 
@@ -60,11 +59,13 @@ def foreign_origin(headers: Mapping[str, str]) -> str | None:
     if origin is None:
         return None
     scheme, _, site = origin.lower().partition("://")
-    return None if host and host in (site, f"{site}:{443 if scheme == 'https' else 80}") else origin
+    default_port = 443 if scheme == "https" else 80
+    is_own = host and host in (site, f"{site}:{default_port}")
+    return None if is_own else origin
 
 
 def host_name(headers: Mapping[str, str]) -> str:
-    """Return the name in Host in lower case, without the port and the brackets of an IPv6 address."""
+    """Return the Host header in lower case, without the port and without IPv6 brackets."""
     try:
         return urlsplit(f"//{headers.get('host', '')}").hostname or ""
     except ValueError:
@@ -72,7 +73,7 @@ def host_name(headers: Mapping[str, str]) -> str:
 
 
 def is_address(name: str) -> bool:
-    """True for an IP address. It can't be rebound: only a name in the DNS can."""
+    """True for an IP address. Unlike a name, an address is safe from DNS rebinding."""
     return _address_of(name) is not None
 
 
