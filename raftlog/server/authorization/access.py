@@ -22,7 +22,7 @@ from raftlog.protocol.acls import (
 )
 from raftlog.protocol.apis import api_name
 
-# Taken over in one turn of the event loop, after a start with many ACLs.
+# The number of changed ACLs that are indexed in one turn of the event loop. A start has many.
 ACLS_PER_TURN: Final = 1000
 # Characters of a name in the log: as many as the name of a topic can have.
 LOGGED_NAME_MAX: Final = 249
@@ -50,14 +50,15 @@ class Access:
 
     def __init__(self, settings: Settings) -> None:
         self.image = MetadataImage()
-        # When a client asks for their metadata.
+        # True if a Metadata request can create the topics that it names.
         self.creates_topics = settings.auto_create_topics_enable
         self._authorizer = Authorizer(
             super_users=super_users_of(settings.super_users),
             allow_without_acl=settings.allow_everyone_if_no_acl_found,
         )
         self._is_loaded = False
-        # Another one after each change of the ACLs, for those who remember decisions.
+        # A token that is replaced whenever the ACLs change. The fast paths of Produce and Fetch
+        # cache their decisions, and compare this token to learn that they are out of date.
         self.acls = object()
 
     def follow(self, image: MetadataImage, delta: MetadataDelta) -> None:
@@ -68,11 +69,12 @@ class Access:
             )
             self._is_loaded = True
             self.acls = object()
-            self._take_over()
+            self._index_changed_acls()
 
-    def _take_over(self) -> None:
+    def _index_changed_acls(self) -> None:
+        # No decision uses outdated ACLs meanwhile: the authorizer indexes the rest on demand.
         if self._authorizer.take_over(ACLS_PER_TURN):
-            asyncio.get_running_loop().call_soon(self._take_over)
+            asyncio.get_running_loop().call_soon(self._index_changed_acls)
 
     def allows(
         self,
@@ -87,8 +89,8 @@ class Access:
 
         The name None means any resource of the type.
 
-        `is_logged` is False if the client has not asked for this resource itself, or needs only one
-        of several permissions.
+        A denial is logged unless `is_logged` is False. Pass False if the client has not named the
+        resource itself, or if another permission would also be enough.
         """
         allowed = self._authorizer.allows(
             context.principal, context.client_host, operation, resource_type, name
@@ -113,17 +115,14 @@ class Access:
 
         Nothing is logged: `require` will refuse the request.
         """
-        return self.allows(
-            context, Operation.WRITE, ResourceType.TOPIC, topic, is_logged=False
-        ) and (
-            transactional_id is None
-            or self.allows(
-                context,
-                Operation.WRITE,
-                ResourceType.TRANSACTIONAL_ID,
-                transactional_id,
-                is_logged=False,
-            )
+        if not self.allows(context, Operation.WRITE, ResourceType.TOPIC, topic, is_logged=False):
+            return False
+        return transactional_id is None or self.allows(
+            context,
+            Operation.WRITE,
+            ResourceType.TRANSACTIONAL_ID,
+            transactional_id,
+            is_logged=False,
         )
 
     def describes(self, context: RequestContext, topic: TopicName) -> bool:
@@ -144,7 +143,7 @@ class Access:
     def operations(
         self, context: RequestContext, resource_type: ResourceType, name: str = CLUSTER_NAME
     ) -> int:
-        """Return the operations that the sender may do, with a bit for each."""
+        """Return the sender's authorized operations on a resource, as a bit field."""
         operations = [
             operation for operation in Operation if _OPERATIONS[resource_type] >> operation & 1
         ]

@@ -1,9 +1,13 @@
-"""The APIs whose permissions depend on more than one field, or whose responses may only show a
-part.
+"""Custom authorization for the APIs whose rules can't be declared as in `needs.py`.
+
+An API needs a guard if its permissions depend on more than one field, or if parts of its response
+must be hidden from some clients.
 
 A guard gets the handler, the request and its context. It calls the handler with the part of the
-request that is allowed. If all of it is, and nothing in the response is to be hidden, the guard
-returns what the handler returns.
+request that is allowed. If the whole request is allowed, and nothing in the response must be
+hidden, the guard returns what the handler returns.
+
+Several checks pass a list to `all`, not a generator, so that every denied topic is logged.
 """
 
 from __future__ import annotations
@@ -28,7 +32,9 @@ from raftlog.server.authorization.items import Items
 Reply: TypeAlias = Mapping[str, Any] | Awaitable[Mapping[str, Any]]
 
 # The resource type for each key type of FindCoordinator.
-_KEYS: Final = {tenant.key_type: tenant.resource_type for tenant in TENANTS.values()}
+_KEY_RESOURCES: Final = {tenant.key_type: tenant.resource_type for tenant in TENANTS.values()}
+# The resource types whose configs have permissions of their own. All others use the cluster's.
+_CONFIG_RESOURCES: Final = {RESOURCE_TOPIC: ResourceType.TOPIC, RESOURCE_GROUP: ResourceType.GROUP}
 TOPICS_PER_TURN: Final = 200  # Each may take eight decisions of up to 5 µs.
 # Later versions of AddPartitionsToTxn are for brokers (KIP-890).
 CLIENTS_ADD_PARTITIONS_UNTIL: Final = 3
@@ -78,9 +84,10 @@ async def metadata(
 def _metadata_error(
     access: Access, context: RequestContext, request: Fields, topic: Fields
 ) -> dict[str, Any] | None:
-    """Return the element that refuses a topic.
+    """Return the response entry that refuses a topic, or None if the handler may answer for it.
 
-    It does not tell whether there is a topic with this name.
+    A client that may not describe the topic does not learn whether the name exists, nor which name
+    belongs to an id.
     """
     topic_id = topic.topic_id
     name = topic.name if topic_id == NO_UUID else access.topic_name(topic_id)
@@ -95,12 +102,12 @@ def _metadata_error(
     }
     if not _describes(access, context, name):
         return error if topic_id == NO_UUID else error | {"name": None, "topic_id": topic_id}
-    if (
+    would_create = (
         request.allow_auto_topic_creation
         and access.creates_topics
         and name not in access.image.topics
-        and not _creates(access, context, name)
-    ):
+    )
+    if would_create and not _creates(access, context, name):
         return error | {"is_internal": name in INTERNAL_TOPICS}
     return None
 
@@ -108,12 +115,14 @@ def _metadata_error(
 def _describes(
     access: Access, context: RequestContext, name: str | None, *, is_logged: bool = True
 ) -> bool:
+    """True if the client may describe the topic. None is an unknown id, which reveals nothing."""
     return name is None or access.allows(
         context, Operation.DESCRIBE, ResourceType.TOPIC, name, is_logged=is_logged
     )
 
 
 def _creates(access: Access, context: RequestContext, name: str) -> bool:
+    """True if the client may create the topic."""
     anywhere = access.allows(context, Operation.CREATE, ResourceType.CLUSTER, is_logged=False)
     return anywhere or access.allows(context, Operation.CREATE, ResourceType.TOPIC, name)
 
@@ -158,6 +167,7 @@ def _with_cluster_operations(
 async def describe_topic_partitions(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Mapping[str, Any]:
+    """Show the topics that the client may describe, and refuse the others that it has named."""
     wants_all = not request.topics
     refused: list[dict[str, Any]] = []
     if wants_all:
@@ -175,8 +185,10 @@ async def describe_topic_partitions(
 
 
 def _describable(access: Access, context: RequestContext, request: Fields) -> tuple[Fields, ...]:
-    """Return the topics that the client may see, from the cursor on, and one more than fit into the
-    response.
+    """Return the topics that the client may describe, from the cursor on.
+
+    The result has more topics than fit into the response, if there are that many, so that the
+    handler can set the next cursor.
     """
     start = "" if request.cursor is None else request.cursor.topic_name
     found: list[Fields] = []
@@ -186,7 +198,9 @@ def _describable(access: Access, context: RequestContext, request: Fields) -> tu
             found.append(Fields(name=name))
             if partitions >= request.response_partition_limit:
                 break
-            partitions += len(access.image.topics[name].partitions) if name > start else 0
+            # The cursor may be in the middle of its topic, so that topic is not counted.
+            if name > start:
+                partitions += len(access.image.topics[name].partitions)
     return tuple(found)
 
 
@@ -236,24 +250,22 @@ async def _configs(
     *,
     results: str,
 ) -> Mapping[str, Any]:
-    """The configs of topics and groups belong to them, all others to the cluster."""
+    """Handle the resources whose configs the client may use, and add an error for the others."""
     allowed = []
     errors = []
     for resource in request.resources:
-        kind = {RESOURCE_TOPIC: ResourceType.TOPIC, RESOURCE_GROUP: ResourceType.GROUP}.get(
-            resource.resource_type
-        )
-        # A schema registry must learn this setting with any login. Otherwise it would be open to
-        # all.
+        kind = _CONFIG_RESOURCES.get(resource.resource_type)
+        # A schema registry must be able to read this setting with any login. Otherwise it would not
+        # learn that it has to enforce ACLs, and would be open to everybody.
         is_read = (
             operation is Operation.DESCRIBE_CONFIGS and resource.resource_type == RESOURCE_BROKER
         )
         is_public = is_read and tuple(resource.configuration_keys or ()) == (REGISTRY_ACLS,)
-        if (
-            access.allows(context, operation, kind, resource.resource_name)
-            if kind
-            else is_public or access.allows(context, operation, ResourceType.CLUSTER)
-        ):
+        if kind:
+            is_allowed = access.allows(context, operation, kind, resource.resource_name)
+        else:
+            is_allowed = is_public or access.allows(context, operation, ResourceType.CLUSTER)
+        if is_allowed:
             allowed.append(resource)
         else:
             error = denied(kind or ResourceType.CLUSTER)
@@ -276,9 +288,7 @@ async def _configs(
 async def offset_fetch(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Mapping[str, Any]:
-    """Answer for groups that the client may describe, with the offsets of topics that it may
-    describe.
-    """
+    """Show an offset only if the client may describe both its group and its topic."""
     if context.api_version < 8:
         access.require(context, Operation.DESCRIBE, ResourceType.GROUP, request.group_id)
         refused = _TOPICS.take_denied(access, context, request)
@@ -287,6 +297,7 @@ async def offset_fetch(
     denied_groups = groups.take_denied(access, context, request)
     denied_topics = [_TOPICS.take_denied(access, context, group) for group in request.groups]
     reply = await groups.handle_rest(handler, context, request, denied_groups, topics=())
+    # The allowed groups come first in the reply, and the errors for the denied ones after them.
     count = len(denied_topics)
     shown = [
         _visible_offsets(access, context, group, topics)
@@ -298,7 +309,7 @@ async def offset_fetch(
 def _visible_offsets(
     access: Access, context: RequestContext, group: Mapping[str, Any], refused: list[Fields]
 ) -> dict[str, Any]:
-    """Hide topics that the client may not describe, and add errors for those that it has asked for."""
+    """Hide the topics that the client may not describe, and add errors for the `refused` ones."""
     if group.get("error_code"):
         return dict(group)
     names = [
@@ -320,21 +331,16 @@ def _visible_offsets(
         identity = {
             name: value for name, value in vars(topic).items() if name in ("name", "topic_id")
         }
-        shown.append(
-            {
-                **identity,
-                "partitions": [
-                    {"partition_index": number, **failure} for number in topic.partition_indexes
-                ],
-            }
-        )
+        partitions = [{"partition_index": number, **failure} for number in topic.partition_indexes]
+        shown.append({**identity, "partitions": partitions})
     return {**group, "topics": shown}
 
 
 async def find_coordinator(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Mapping[str, Any]:
-    kind = _KEYS.get(request.key_type)
+    """Require DESCRIBE on each group or transactional id. Other keys are only for brokers."""
+    kind = _KEY_RESOURCES.get(request.key_type)
     if kind is None:
         access.require(context, Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
     elif context.api_version < 4:
@@ -349,6 +355,7 @@ async def find_coordinator(
 async def list_groups(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Mapping[str, Any]:
+    """Show the groups that the client may describe. DESCRIBE on the cluster shows all groups."""
     reply = await handled(handler, context, request)
     if access.allows(context, Operation.DESCRIBE, ResourceType.CLUSTER, is_logged=False):
         return reply
@@ -378,9 +385,7 @@ async def describe_groups(
 async def consumer_group_describe(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Mapping[str, Any]:
-    """Hide a whole group if its members have partitions of a topic that the client may not
-    describe.
-    """
+    """Hide a whole group if it is assigned a topic that the client may not describe."""
     reply = await describe_groups(access, handler, context, request)
     groups = []
     for group in reply["groups"]:
@@ -403,9 +408,9 @@ async def consumer_group_describe(
 def consumer_group_heartbeat(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Reply:
-    if not all(
-        [_describes(access, context, name) for name in request.subscribed_topic_names or ()]
-    ):
+    """Require DESCRIBE on every topic to which the member subscribes by name."""
+    names = request.subscribed_topic_names or ()
+    if not all([_describes(access, context, name) for name in names]):
         raise denied(ResourceType.TOPIC)
     return handler(context, request)
 
@@ -413,7 +418,7 @@ def consumer_group_heartbeat(
 async def describe_share_group_offsets(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Mapping[str, Any]:
-    """Hide topics that the client may not describe, and add errors for those that it has asked for."""
+    """Hide the topics that the client may not describe, and refuse those that it has named."""
     topics = Items(Operation.DESCRIBE, ResourceType.TOPIC, "topics", "topic_name")
     refused = [topics.take_denied(access, context, group) for group in request.groups]
     reply = await handled(handler, context, request)
@@ -431,11 +436,12 @@ async def describe_share_group_offsets(
             for topic in group["topics"]
             if _describes(access, context, topic["topic_name"], is_logged=False)
         ]
-        for topic in hidden if not group["error_code"] else ():
-            partitions = [{"partition_index": number, **failure} for number in topic.partitions]
-            shown.append(
-                {"topic_name": topic.topic_name, "topic_id": NO_UUID, "partitions": partitions}
-            )
+        if not group["error_code"]:
+            for topic in hidden:
+                partitions = [{"partition_index": number, **failure} for number in topic.partitions]
+                shown.append(
+                    {"topic_name": topic.topic_name, "topic_id": NO_UUID, "partitions": partitions}
+                )
         groups.append({**group, "topics": shown})
     return {"groups": groups}
 
@@ -445,7 +451,8 @@ def streams_group_heartbeat(
 ) -> Reply:
     """The members of an application must be allowed to describe all its topics."""
     names: set[TopicName] = set()
-    for each in () if request.topology is None else request.topology.subtopologies:
+    subtopologies = () if request.topology is None else request.topology.subtopologies
+    for each in subtopologies:
         internal = (*each.repartition_source_topics, *each.state_changelog_topics)
         names.update(
             each.source_topics, each.repartition_sink_topics, (topic.name for topic in internal)
@@ -463,7 +470,8 @@ async def streams_group_describe(
     groups = []
     for group in reply["groups"]:
         names: set[TopicName] = set()
-        for each in (group.get("topology") or {"subtopologies": ()})["subtopologies"]:
+        topology = group.get("topology") or {"subtopologies": ()}
+        for each in topology["subtopologies"]:
             internal = (*each["repartition_source_topics"], *each["state_changelog_topics"])
             names.update(
                 each["source_topics"],
@@ -481,14 +489,18 @@ async def streams_group_describe(
 def init_producer_id(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Reply:
-    """A producer without transactions must be allowed to write to any topic (KIP-679)."""
+    """Require WRITE on the transactional id, if there is one.
+
+    Any other producer needs IDEMPOTENT_WRITE, or WRITE on at least one topic (KIP-679).
+    """
     if request.transactional_id is not None:
         access.require(
             context, Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id
         )
-    elif not access.allows(
-        context, Operation.IDEMPOTENT_WRITE, ResourceType.CLUSTER, is_logged=False
-    ) and not access.allows(context, Operation.WRITE, ResourceType.TOPIC, None):
+    elif not (
+        access.allows(context, Operation.IDEMPOTENT_WRITE, ResourceType.CLUSTER, is_logged=False)
+        or access.allows(context, Operation.WRITE, ResourceType.TOPIC, None)
+    ):
         raise denied(ResourceType.CLUSTER)
     return handler(context, request)
 
@@ -496,7 +508,7 @@ def init_producer_id(
 def add_partitions_to_txn(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Reply:
-    """Add all partitions or none."""
+    """Require WRITE on the transactional id and on every topic. One denial adds no partition."""
     if context.api_version > CLIENTS_ADD_PARTITIONS_UNTIL:
         access.require(context, Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
         return handler(context, request)
@@ -535,6 +547,7 @@ def add_partitions_to_txn(
 def write_txn_markers(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Reply:
+    """Require ALTER (administrators) or CLUSTER_ACTION (brokers) on the cluster."""
     if not access.allows(context, Operation.ALTER, ResourceType.CLUSTER, is_logged=False):
         access.require(context, Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
     return handler(context, request)
@@ -568,6 +581,7 @@ async def describe_transactions(
 async def list_transactions(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Mapping[str, Any]:
+    """Show the transactions whose transactional ids the client may describe."""
     reply = await handled(handler, context, request)
     kind = ResourceType.TRANSACTIONAL_ID
     states = [
@@ -588,7 +602,7 @@ async def create_topics(
 ) -> Mapping[str, Any]:
     """Create the topics that the client may create.
 
-    Return the configs of those that it may see them of.
+    The response has the configs of a new topic only if the client has DESCRIBE_CONFIGS on it.
     """
     refused: list[Any] = []
     topics = Items(Operation.CREATE, ResourceType.TOPIC, "topics")
@@ -612,7 +626,8 @@ async def delete_topics(
 ) -> Mapping[str, Any]:
     """Delete the topics that the client may delete.
 
-    The errors for others do not tell whether there is a topic with this name.
+    A client that may not describe a topic does not learn whether the name exists, nor which name
+    belongs to an id.
     """
     if access.allows(context, Operation.DELETE, ResourceType.CLUSTER, is_logged=False):
         return await handled(handler, context, request)
@@ -624,7 +639,7 @@ async def delete_topics(
             return True  # The handler refuses it.
         may_describe = _describes(access, context, known)
         if may_describe and known not in access.image.topics:
-            return True
+            return True  # The handler reports that the topic is unknown.
         if may_describe and access.allows(context, Operation.DELETE, ResourceType.TOPIC, known):
             return True
         shown = known if name is not None or may_describe else None

@@ -16,11 +16,11 @@ from raftlog.server.authorization.access import Access, denied
 
 
 class Items(Struct, frozen=True):
-    """The array of a request with one resource each, and the array of the response with their
-    results.
+    """A permission that each item in an array of the request needs.
 
-    `field` has the resource's name. It is None if the items are the names. Topics may have an id
-    instead.
+    `array` names that array, and `results` the array of the response with a result for each item.
+    `field` is the field of an item with the resource's name, or None if the items are names. A
+    topic may be given by its id instead.
     """
 
     operation: Operation
@@ -34,8 +34,9 @@ class Items(Struct, frozen=True):
         given: Sequence[Any] | None = getattr(request, self.array)
         refused = [item for item in given or () if not self._is_allowed(access, context, item)]
         if refused:
-            ids = set(map(id, refused))
-            setattr(request, self.array, tuple(item for item in given or () if id(item) not in ids))
+            refused_ids = set(map(id, refused))
+            allowed = tuple(item for item in given or () if id(item) not in refused_ids)
+            setattr(request, self.array, allowed)
         return refused
 
     def _is_allowed(self, access: Access, context: RequestContext, item: Any) -> bool:
@@ -56,7 +57,7 @@ class Items(Struct, frozen=True):
     ) -> Mapping[str, Any]:
         """Handle the rest of the request, and add an error for each refused item.
 
-        The errors have these fields as well.
+        `fields` are added to each of these errors.
         """
         results = self.results or self.array
         error = denied(self.resource_type)
@@ -69,6 +70,6 @@ class Items(Struct, frozen=True):
             message=str(error),
         )
         reply = await handled(handler, context, request)
-        if reply.get("error_code"):
+        if reply.get("error_code"):  # The whole request has failed.
             return reply
         return {**reply, results: [*reply.get(results, ()), *(each | fields for each in errors)]}

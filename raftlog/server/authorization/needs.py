@@ -1,5 +1,11 @@
-"""What a request needs: permissions for the cluster, for a resource that it names, or for each of
-its items.
+"""How an API declares the permissions that a request needs.
+
+`Api.needs` is one of the following, or a tuple of several. They are checked in this order:
+
+1. An `Operation` is a permission for the cluster.
+2. A `Need` is a permission for one resource that the request names.
+3. `Items` is a permission for each item in an array of the request.
+4. A `Guard` is a function with a custom check.
 """
 
 from __future__ import annotations
@@ -24,7 +30,7 @@ class Need(NamedTuple):
     field: str
 
 
-# Handles a request instead of the handler, and calls the handler with what is allowed.
+# Wraps a handler, and calls it with the part of the request that is allowed.
 Guard: TypeAlias = Callable[[Access, Handler, RequestContext, Fields], Reply]
 # An Operation alone is a permission for the cluster.
 Needs: TypeAlias = "Operation | Need | Items | Guard | tuple[Operation | Need | Items | Guard, ...]"
@@ -35,12 +41,11 @@ WRITE_TRANSACTION: Final = Need(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, 
 
 
 class Rule(NamedTuple):
-    """The needs of an API, by their kind.
+    """The needs of an API, grouped by their kind.
 
-    Without the `cluster` and the `resources` the request is refused.
-
-    Items without permission are taken out of the request, and the response has an error for each of
-    them. `guard` handles what is left.
+    The whole request is refused if the client lacks the permission for the `cluster` or for one of
+    the `resources`. Denied `items` are removed from the request, and the response has an error for
+    each of them. `guard` handles what is left.
     """
 
     cluster: Operation | None
@@ -50,7 +55,7 @@ class Rule(NamedTuple):
 
 
 def rule_of(needs: Needs) -> Rule:
-    """Sort the needs of an API."""
+    """Group the needs of an API by their kind."""
     every = needs if type(needs) is tuple else (needs,)
     return Rule(
         cluster=next((need for need in every if isinstance(need, Operation)), None),
@@ -61,11 +66,11 @@ def rule_of(needs: Needs) -> Rule:
 
 
 def guarded(handler: Handler, rule: Rule, access: Access | None) -> Handler:
-    """Return the handler behind its rule.
+    """Return a handler that checks the rule, and then calls `handler`.
 
     The router checks the permission for the cluster before it decodes the request.
     """
-    if access is None or not any(rule[1:]):
+    if access is None or not any((rule.resources, rule.items, rule.guard)):
         return handler
     inner = handler if rule.guard is None else partial(rule.guard, access, handler)
 

@@ -1,4 +1,4 @@
-"""Who may create and see delegation tokens. Source: KIP-48, KIP-373."""
+"""The permissions to create and to describe delegation tokens. Source: KIP-48, KIP-373."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftlog.server.authorization.access import Access
 def create_token(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """A token for another user needs a permission for that user."""
+    """Require CREATE_TOKENS on the owner if the token is for another user."""
     name = getattr(request, "owner_principal_name", None)
     owner = f"{request.owner_principal_type}:{name}" if name else str(context.principal)
     if owner != str(context.principal):
@@ -26,9 +26,7 @@ def create_token(
 async def describe_tokens(
     access: Access, handler: Handler, context: RequestContext, request: Fields
 ) -> Mapping[str, Any]:
-    """Show the client's own tokens, those that it may renew, and those for which it has a
-    permission.
-    """
+    """Show only the tokens that the client owns, may renew, or is authorized to describe."""
     reply = dict(await handled(handler, context, request))
     own = {"principal_type": context.principal.kind, "principal_name": context.principal.name}
 

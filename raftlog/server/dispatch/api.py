@@ -1,9 +1,13 @@
 """How an API is declared: once, in the file of its family in `apis/`.
 
-An API that the active controller decides is an `Api` with `decided_by`; brokers forward its
-requests. Any other API has a method that answers it, with the declaration in front of it:
-`@answers(Api(ApiKey.END_TXN, (0, 5), needs=...))`. These engines read the declarations:
-`serving.py`, `forwarding.py`, `authorization/` and `quotas.py`.
+There are two ways to declare an API:
+
+- If the active controller decides the request, the declaration is an `Api` with `decided_by`.
+  Brokers forward such requests.
+- Otherwise a handler method answers it, and the declaration decorates that method:
+  `@answers(Api(ApiKey.END_TXN, (0, 5), needs=...))`.
+
+`serving.py`, `forwarding.py`, `quotas.py` and `authorization/` act on the declarations.
 """
 
 from __future__ import annotations
@@ -44,77 +48,78 @@ class Listeners(enum.Flag):
 
 
 class Charge(enum.Enum):
-    """What counts for a client's quotas."""
+    """What a request is charged to the client's quotas."""
 
-    # The time that the event loop works for the request. It also counts with the two below.
+    # The time that the event loop spends on the request. It is also charged with the next two.
     TIME = enum.auto()
     PRODUCED_BYTES = enum.auto()
     FETCHED_BYTES = enum.auto()
-    NOTHING = enum.auto()  # Brokers send it to each other.
+    NOTHING = enum.auto()  # For requests that brokers send to each other.
 
 
-# Gets the image, the request and, if it has parameters with these names, `settings`, `rng` and
-# `context`: who asks, and when.
+# Decides a request on the active controller. It gets the image and the request. It also gets
+# `settings`, `rng` and `context` (the client's principal and the time) if it has such parameters.
 Decider: TypeAlias = Callable[..., Decision[MetadataRecord, Any] | Deciding[MetadataRecord, Any]]
+# A predicate that is true for an image that already contains a certain change.
 Shown: TypeAlias = Callable[[MetadataImage], bool]
-# Gets the image from before the request, the request and its response. Returns what must be true of
-# an image that shows the change.
+# Builds that predicate from the image before the request, the request and its response.
 Visible: TypeAlias = Callable[[MetadataImage, Fields, Fields], Shown]
 
 
 class Mutations(NamedTuple):
-    """How many partitions a request creates or deletes, for the quota `controller_mutation_rate`
-    (KIP-599).
-    """
+    """How a request counts for the quota `controller_mutation_rate` (KIP-599)."""
 
-    partitions: Callable[[Any, MetadataImage, Settings], int]  # Gets one topic of the request.
+    # Returns how many partitions are created or deleted for one topic of the request.
+    partitions: Callable[[Any, MetadataImage, Settings], int]
     results: str  # The array of the response with a result for each topic.
     # Since this version, topics beyond the quota get an error. Older clients only have to wait.
     strict_from: int
 
 
 class Repetition(NamedTuple):
-    """Corrects the response to a request that was sent to two controllers, because the first one
-    did not answer.
+    """How to correct the response to a request that was retried on a second controller.
 
-    The first controller may have made the change before it failed. The second one then returns an
-    error such as TOPIC_ALREADY_EXISTS, and Kafka's brokers pass that on to the client. Here the
-    client gets a success if the change was made after its request came and is exactly what it asked
-    for. The change may also be that of another client with the same request.
+    The first controller may have made the change and then failed without answering. The second one
+    returns an error such as TOPIC_ALREADY_EXISTS, which Kafka's brokers pass on to the client.
+    Here the client gets a success if the change was made after its request arrived and is exactly
+    what it asked for. Another client with the same request may also have made that change.
     """
 
-    # The topics with an error that the first attempt may have caused.
+    # Returns the topics with an error that the first attempt may have caused.
     suspects: Callable[[MetadataImage, Fields, Fields], set[str]]
-    # What is true of an image that shows the state which caused these errors.
+    # Returns a predicate for an image that contains the state which caused these errors.
     shows: Callable[[Fields, set[str]], Shown]
-    # Changes the errors of these topics to successes if they are as requested in the second image.
+    # Gets the images from before and after the request. Changes the error of each of these topics
+    # to a success if the topic is as requested in the later image.
     correct: Callable[[set[str], MetadataImage, MetadataImage, Fields, Fields, Settings], None]
 
 
 class Api(Struct, frozen=True, eq=False):
-    """One API.
+    """The declaration of one API.
 
-    Without `needs` it can't be declared, and without a handler or a decider a node does not start.
+    `needs` has no default, so that nobody can forget the permissions. A node does not start if an
+    API has neither a handler nor a decider, unless the API is optional.
     """
 
     key: ApiKey
-    versions: tuple[int, int]
-    needs: Needs  # Permissions. OPEN if everybody may send it, or if its handler checks for itself.
-    on: Listeners = Listeners.BROKER  # Controllers also serve what they decide.
-    decided_by: Decider | None = None  # By the active controller: brokers forward it.
-    # The field whose items succeed if nothing has to change. The controller must then prove that it
-    # is still the active one.
+    versions: tuple[int, int]  # The lowest and the highest.
+    # The required permissions. OPEN if every client may send it, or if its handler checks them.
+    needs: Needs
+    on: Listeners = Listeners.BROKER  # Controllers also serve the APIs that brokers forward.
+    decided_by: Decider | None = None  # Runs on the active controller. Brokers forward the request.
+    # The request field whose items state a target, and so succeed if nothing has to change. The
+    # controller then commits a no-op record, to prove that it is still the active one.
     states: str = ""
-    # The active controller answers it from its own state: brokers forward it, too.
+    # True if a handler on the active controller answers it. Brokers forward such requests, too.
     is_described: bool = False
-    visible: Visible | None = None  # A broker answers once its own metadata shows the change.
+    visible: Visible | None = None  # A broker answers only once its own metadata has the change.
     repeated: Repetition | None = None
     charge: Charge = Charge.TIME
     mutations: Mutations | None = None
-    is_raw: bool = False  # Its handler gets the body as received, and returns the whole response.
-    is_optional: bool = False  # Served only where its handler is there.
+    is_raw: bool = False  # True if its handler gets the undecoded body, and encodes the response.
+    is_optional: bool = False  # True if a node may lack its handler, and then does not serve it.
     is_advertised: bool = True
-    differs: str = ""  # How the answer differs from Kafka's.
+    differs: str = ""  # How the behaviour differs from Kafka's. The manual shows this text.
 
     @property
     def is_forwarded(self) -> bool:
@@ -130,7 +135,7 @@ _DECLARED: Final = "declared_apis"  # The attribute of a method with its APIs.
 
 
 def answers(*apis: Api) -> Callable[[Method], Method]:
-    """Let the decorated method answer these APIs."""
+    """Declare the decorated method as the handler of these APIs."""
 
     def declare(method: Method) -> Method:
         setattr(method, _DECLARED, apis)
@@ -140,7 +145,7 @@ def answers(*apis: Api) -> Callable[[Method], Method]:
 
 
 def handlers_of(family: object) -> Mapping[Api, Callable[..., Any]]:
-    """Return the methods of an object that answer APIs."""
+    """Return the handler methods of an object, by the APIs that they answer."""
     methods = [
         getattr(family, name)
         for name in dir(type(family))
@@ -150,7 +155,7 @@ def handlers_of(family: object) -> Mapping[Api, Callable[..., Any]]:
 
 
 def apis_of(modules: Iterable[ModuleType]) -> Sequence[Api]:
-    """Return all APIs that these modules declare, by their keys."""
+    """Return all APIs that these modules declare, sorted by their keys."""
     found: dict[Api, None] = {}
     for module in modules:
         for value in vars(module).values():

@@ -1,10 +1,12 @@
 """Spreads a burst of requests over several turns of the event loop.
 
-Other requests, such as writes and fetches, pass those that wait.
+Only the APIs in BURST_LIMITED_APIS are limited. Requests on other connections, such as Produce and
+Fetch, overtake the requests that wait.
 
-All members of a group join together, and a group can have a thousand. When a machine returns, the
-leaders of all its partitions send AlterPartition at once. In one turn, that would take the active
-controller longer than the other voters wait for it.
+There are two kinds of bursts. All members of a group join together, and a group can have a thousand
+members. And when a machine returns, the leaders of all its partitions send AlterPartition at once.
+Handling those in one turn would block the active controller for longer than the other voters wait
+for it.
 """
 
 from __future__ import annotations
@@ -19,7 +21,8 @@ from raftlog.network.connection import Dispatcher, RequestContext, Response
 from raftlog.protocol.apis import ApiKey
 
 REQUESTS_PER_TURN_MAX: Final = 16  # In a group of a thousand members, this many take about 3 ms.
-# So much of AlterPartition counts as one request. A turn has about 140 partitions, which take 5 ms.
+# This many bytes of an AlterPartition request count as one more request. A turn then handles about
+# 140 partitions, which take 5 ms.
 ALTER_BYTES_PER_REQUEST: Final = 512
 BURST_LIMITED_APIS: Final[frozenset[int]] = frozenset(
     {
@@ -38,13 +41,13 @@ BURST_LIMITED_APIS: Final[frozenset[int]] = frozenset(
 
 
 class BurstLimiter:
-    """The requests that wait for a later turn, in their order.
+    """A FIFO queue of the requests that wait for a later turn.
 
-    Each holds its connection, so there is at most one per connection.
+    A waiting request blocks its connection, so the queue has at most one request per connection.
     """
 
     def __init__(self, dispatch: Dispatcher) -> None:
-        """`dispatch` must call `admit` for each of these requests."""
+        """`dispatch` must call `admit` for each request of a limited API, also for a queued one."""
         self._dispatch = dispatch
         self._admitted_count = 0  # In this turn.
         self._waiting: deque[tuple[RequestContext, bytes, asyncio.Future[Response]]] = deque()
@@ -61,9 +64,9 @@ class BurstLimiter:
         return True
 
     def wait(self, context: RequestContext, body: memoryview) -> asyncio.Future[Response]:
-        """Return the response to a request that is handled later.
+        """Queue a request, and return a future for its response.
 
-        A task for each would take twice as long.
+        A task for each request would take twice as long as a plain future.
         """
         response: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         context.holds_connection = True
@@ -83,19 +86,19 @@ class BurstLimiter:
         try:
             result = self._dispatch(context, memoryview(body))
         except Exception as error:
-            # It closes the connection, so the requests after this one are not handled.
+            # The error closes the connection. It stays blocked, so no later request is handled.
             response.set_exception(error)
             return
         if inspect.isawaitable(result):
             task = asyncio.ensure_future(result)
-            task.add_done_callback(partial(_pass_on, response))
+            task.add_done_callback(partial(_copy_outcome, response))
             response.add_done_callback(lambda _: task.cancel())
         else:
             response.set_result(result)
         context.release_connection()
 
 
-def _pass_on(response: asyncio.Future[Response], task: asyncio.Future[Response]) -> None:
+def _copy_outcome(response: asyncio.Future[Response], task: asyncio.Future[Response]) -> None:
     if response.done() or task.cancelled():
         response.cancel()
     elif (error := task.exception()) is not None:

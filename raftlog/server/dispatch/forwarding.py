@@ -21,16 +21,16 @@ from raftlog.server.dispatch.api import NO_VERSION, Api, Shown
 from raftlog.slices import in_slices
 
 FORWARD_TIMEOUT_MS: Final = 30_000  # Kafka's request.timeout.ms of brokers.
-# Longest wait until this broker's metadata shows a committed change. The client gets its response
-# after that.
+# The longest wait until this broker's metadata has a committed change. After this time, the client
+# gets its response anyway.
 FOLLOW_TIMEOUT_MS: Final = 5_000
 
 
 class Forwarding:
-    """Forwards requests, and returns a response to a change once this broker's metadata shows the
-    change.
+    """Forwards requests, and delays each response until this broker's metadata has the change.
 
-    So a client that creates a topic and then produces to it does not get an error.
+    This gives clients read-your-writes: a client that creates a topic and then produces to it does
+    not get an error. It applies to the APIs that declare `visible`.
     """
 
     def __init__(
@@ -48,9 +48,9 @@ class Forwarding:
         self._metadata = metadata
 
     def limits(self, versions: Mapping[int, tuple[int, int]]) -> Mapping[int, tuple[int, int]]:
-        """Return the versions of the forwarded APIs that a controller with these `versions` has.
+        """Return the version range of each forwarded API, given the controller's `versions`.
 
-        During an upgrade, it may have another release.
+        During an upgrade, the controller may run another release than this broker.
         """
         return {key: versions.get(key, NO_VERSION) for key in self._apis} if versions else {}
 
@@ -86,22 +86,23 @@ class Forwarding:
             )
             if answer.throttle_time:  # The controller has found that the client exceeds its quota.
                 context.connection.pause(answer.throttle_time)
-            if (
-                is_repeat
-                and api.repeated is not None
-                and (names := api.repeated.suspects(before, request, answer))
-            ):
-                await self._follow(api.repeated.shows(request, names))
-                api.repeated.correct(
-                    names, before, self._metadata.image, request, answer, self._settings
-                )
-                frame = encode_response(
-                    context.api_key, context.api_version, context.correlation_id, answer
-                )
-            await self._follow(api.visible(before, request, answer))
+            if is_repeat and api.repeated is not None:
+                names = api.repeated.suspects(before, request, answer)
+                if names:
+                    # The first attempt may have succeeded. This broker can only tell once its own
+                    # metadata has the state that caused the errors.
+                    await self._wait_for_metadata(api.repeated.shows(request, names))
+                    api.repeated.correct(
+                        names, before, self._metadata.image, request, answer, self._settings
+                    )
+                    frame = encode_response(
+                        context.api_key, context.api_version, context.correlation_id, answer
+                    )
+            await self._wait_for_metadata(api.visible(before, request, answer))
         return [frame]
 
-    async def _follow(self, shown: Shown) -> None:
+    async def _wait_for_metadata(self, shown: Shown) -> None:
+        """Wait until `shown` is true for this broker's image. A timeout is not an error."""
         try:
             await self._metadata.wait_for(shown, timeout_ms=FOLLOW_TIMEOUT_MS)
         except RequestTimedOut:

@@ -1,8 +1,8 @@
-"""Holds clients to their quotas.
+"""Throttles clients that exceed their quotas.
 
-After a response that exceeds a quota, the connection takes no requests until the client's balance
-is positive again. The response tells the client that time (KIP-219). Nothing is measured for
-clients without a quota.
+Each quota is a token bucket, and a request is charged after it was handled. If the bucket is then
+overdrawn, the connection reads no requests until it has refilled. The response reports that time as
+`throttle_time_ms` (KIP-219). Nothing is measured for clients without a quota.
 """
 
 from __future__ import annotations
@@ -95,8 +95,8 @@ class QuotaMeter:
         bucket.take(1, now_ms=now_ms)
         pause_ms = min(bucket.wait_ms(now_ms=now_ms), PAUSE_MS_MAX)
         if pause_ms:
-            # As in Kafka, a refused connection does not count. Otherwise, those who try again would
-            # never get in.
+            # As in Kafka, a refused connection does not count. Otherwise, clients that retry would
+            # never be accepted.
             bucket.take(-1, now_ms=now_ms)
         return pause_ms
 
@@ -141,6 +141,7 @@ class QuotaMeter:
         size_bytes: int,
         spent_s: float,
     ) -> Response:
+        """Charge each of the client's quotas, and pause the connection if one is exceeded."""
         now_ms = self._clock.monotonic_ms()
         fetched_bytes = (
             sum(map(len, response or ()))
@@ -165,16 +166,16 @@ class QuotaMeter:
     def charge_produced(
         self, context: RequestContext, response: Response, size_bytes: int
     ) -> Response:
-        """Charge a client without a quota of time for a produce request.
+        """Charge the bytes of a produce request, and return the response with its throttle time.
 
-        Return the response, with the time that the client has to wait.
+        This is for the fast path, which does not serve clients that have a request time quota.
         """
         return self._charged(context, self.limits_of(context), response, size_bytes, 0.0)
 
     def fetch_bytes_max(self, context: RequestContext) -> int:
-        """Return the size of the largest response to a consumer.
+        """Return the largest size of a fetch response for this consumer.
 
-        Larger ones would make it wait for too long.
+        A larger response would throttle the consumer for too long.
         """
         bucket = self.limits_of(context).fetch
         return UNLIMITED_BYTES if bucket is None else max(int(bucket.burst), 1)
@@ -193,7 +194,7 @@ class QuotaMeter:
     async def _change_partitions(
         self, mutations: Mutations, handler: Handler, context: RequestContext, request: Fields
     ) -> Mapping[str, Any]:
-        """Take topics beyond the quota out of the request, and add an error for each to the reply."""
+        """Handle the topics that are within the quota, and add an error for each of the others."""
         bucket = (
             self.limits_of(context).mutation
             if self.is_active and not getattr(request, "validate_only", False)
@@ -271,7 +272,7 @@ def with_throttle_time(
 ) -> Response:
     """Return the response with `throttle_time_ms`, if it has this field.
 
-    It is the first one in most responses.
+    In most responses it is the first field, which can be overwritten without decoding the rest.
     """
     api_key = context.api_key
     api_version = context.api_version

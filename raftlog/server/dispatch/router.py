@@ -1,6 +1,6 @@
 """Passes each request to its handler, and turns the handler's reply or error into a response.
 
-The router itself answers ApiVersions v0-v4. It advertises the APIs that have a handler. A request
+The router itself answers ApiVersions v0-v5. It advertises the APIs that have a handler. A request
 for another API or version closes the connection, as in Kafka, because the client could not read any
 response. Only ApiVersions of an unknown version is answered, in version 0 (KIP-511).
 """
@@ -60,7 +60,7 @@ _log = logging.getLogger("raftlog.server.router")  # Operators set its level by 
 def _version_range(version: int, api_key: int, low: int, high: int) -> Encoded:
     """Return one entry of an ApiVersions response in `version`.
 
-    Each new connection asks for all of them.
+    The entries are cached, because each new connection asks for all of them.
     """
     fields = {"api_key": api_key, "min_version": low, "max_version": high}
     return Encoded(encode_item(ApiKey.API_VERSIONS, version, "api_keys", fields), **fields)
@@ -90,11 +90,17 @@ class Router:
     ) -> None:
         """Serve the APIs of `versions` that have a handler.
 
-        A raw handler of another API is private: it is not advertised.
-
-        ApiVersions lists only versions within the `limits` of that time. Clients that know others
-        from before can still use them. Requests wait until `open` is called if `is_open` is False.
-        `identity` is the id of the cluster and of this node.
+        Args:
+            handlers: By API key, the handlers that get a decoded request.
+            raw: By API key, the handlers that decode and encode for themselves. One whose API is
+                not in `versions` is private: it is served, but not advertised.
+            versions: The lowest and the highest version of each advertised API.
+            features: Returns the fields about features for ApiVersions.
+            check: Called before every handler. It raises ApiError to refuse the request.
+            is_open: If False, requests wait until `open` is called.
+            limits: Returns the current limits on the versions that ApiVersions lists. A client
+                that has learned other versions earlier can still use them.
+            identity: The id of the cluster and the id of this node.
         """
         self._handlers = {**handlers, ApiKey.API_VERSIONS: self._api_versions}
         self._features = features
@@ -126,11 +132,14 @@ class Router:
     ) -> Response | Awaitable[Response]:
         """Handle one request if `check` allows it.
 
+        `is_measured` is True when the quota meter calls back. The request has then passed the burst
+        limit already, and must not be counted twice.
+
         Raises MalformedFrame for a request that can't be decoded, and for an API or version that is
         not advertised.
         """
         if not self.is_open:
-            # It may have to wait for its turn, and later requests must not pass it.
+            # The burst limiter may queue the request later. The next one must not overtake it.
             context.holds_connection = context.api_key in BURST_LIMITED_APIS
             return self._dispatch_later(context, bytes(body))
         if (
@@ -157,20 +166,22 @@ class Router:
         return self._handle(context, decode_request(api_key, api_version, body))
 
     async def _dispatch_later(self, context: RequestContext, body: bytes) -> Response:
-        # Nothing has begun yet, so a request of a client that has gone is dropped.
+        """Handle a request once the router is open."""
+        # Nothing has begun yet, so the request can be dropped if its client disconnects.
         context.cancel_on_close = True
         await self._opened.wait()
-        was_holding, context.holds_connection, context.cancel_on_close = (
-            context.holds_connection,
-            False,
-            False,
-        )
+
+        # The handler must find both flags cleared, as with any other request.
+        was_holding = context.holds_connection
+        context.holds_connection = False
+        context.cancel_on_close = False
         response = self.dispatch(context, memoryview(body))
         if was_holding and not context.holds_connection:
             context.release_connection()
         return await response if inspect.isawaitable(response) else response
 
     def _refuse(self, context: RequestContext, body: memoryview, error: ApiError) -> Response:
+        """Return the error response, or raise MalformedFrame if the request can't have one."""
         if context.api_key not in self.advertised:
             raise MalformedFrame(f"{api_name(context.api_key)} is refused: {error}")
         request = decode_request(context.api_key, context.api_version, body)
@@ -198,15 +209,13 @@ class Router:
         try:
             reply = await pending
             arguments = (context.api_key, context.api_version, context.correlation_id, reply)
-            if isinstance(reply, Mapping) and any(
+            is_large = isinstance(reply, Mapping) and any(
                 isinstance(value, list) and len(value) > ITEMS_ON_LOOP_MAX
                 for value in reply.values()
-            ):
-                return [
-                    await asyncio.get_running_loop().run_in_executor(
-                        None, encode_response, *arguments
-                    )
-                ]
+            )
+            if is_large:
+                loop = asyncio.get_running_loop()
+                return [await loop.run_in_executor(None, encode_response, *arguments)]
             return [encode_response(*arguments)]
         except Exception as error:
             return [self._error_response(context, request, error)]
@@ -248,7 +257,7 @@ class Router:
             and request.cluster_id is not None
             and (request.cluster_id, request.node_id) != self._identity
         ):
-            # The address now belongs to another node.
+            # The client expected another node or cluster at this address.
             return {"error_code": ErrorCode.rebootstrap_required, "api_keys": ()}
         features = dict(self._features()) if self._features is not None else {}
         if context.api_version < _FEATURE_MINIMUM_ZERO_FROM:

@@ -1,6 +1,6 @@
-"""Connects the declared APIs with what answers them, and with the listeners.
+"""Connects the declared APIs with their handlers, and with the listeners.
 
-Brokers' and controllers' listeners have a router each.
+A node has one router for its broker listeners, and one for its controller listeners.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ def make_router(
 ) -> Router:
     """Return a router for the APIs that are served on this kind of listener.
 
-    The objects in `families` answer them.
+    The handlers are the `@answers` methods of the objects in `families`. `otherwise` returns the
+    handler for an API of the active controller that has no such method. On a broker, that is a raw
+    handler that forwards the request. On a controller, it is a handler that decides it.
 
-    `otherwise` returns what answers an API that the active controller decides: on a broker a raw
-    handler that forwards it, and on a controller a handler that decides it. An API that nothing
-    answers is an AssertionError.
+    Raises AssertionError if an API has no handler and is not optional.
     """
     methods = {api: method for family in families for api, method in handlers_of(family).items()}
     handlers: dict[int, Handler] = {}
@@ -73,6 +73,7 @@ def make_router(
         if api.is_raw:
             raw[api.key] = method
         else:
+            # Authorization comes first, so that denied topics do not use up the mutation quota.
             handlers[api.key] = guarded(quotas.limited(api, method), rules[api.key], access)
     return Router(
         handlers,
@@ -123,7 +124,7 @@ def make_listeners(
 
 
 def reachable(endpoints: Iterable[Endpoint], listeners: Mapping[str, Listener]) -> list[Endpoint]:
-    """Return endpoints as others reach them.
+    """Return the endpoints in the form in which other machines can connect to them.
 
     An empty host becomes this machine's name, and port 0 the listener's actual port.
     """
@@ -156,7 +157,10 @@ def _check_cluster(rules: Mapping[int, Rule], access: Access | None) -> Check:
 def decide_by(
     controller: Controller, settings: Settings, environment: Environment
 ) -> Callable[[Api], Handler]:
-    """Return a function that gives the handler of an API that the active controller decides."""
+    """Return a factory of handlers for the APIs that have `decided_by`.
+
+    Each handler submits the API's decider to the controller, with the arguments that it asks for.
+    """
 
     def handler_of(api: Api) -> Handler:
         decide = api.decided_by
@@ -173,7 +177,9 @@ def decide_by(
             deciding = partial(
                 decide, request=request, **{name: known[name] for name in known.keys() & wanted}
             )
-            # Denied items are gone.
+            # A change that needs no record must still be confirmed by a commit: a deposed
+            # controller could otherwise report success from its stale image. Authorization has
+            # removed the denied items by now, so the list of items may be empty.
             is_change = (
                 api.states
                 and getattr(request, api.states)
