@@ -1,6 +1,6 @@
 """Access control lists.
 
-Without `authorizer.class.name` the error of all three is SECURITY_DISABLED.
+Without `authorizer.class.name`, DescribeAcls, CreateAcls and DeleteAcls return SECURITY_DISABLED.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
 from raftlog.server.dispatch.api import Api, HasImage, Listeners, Shown, answers
 
-# Compared with a filter before other work of the event loop gets its turn.
+# The number of ACLs that are compared with a filter before the handler yields to the event loop.
 ACLS_PER_TURN: Final = 2_000
 
 
@@ -52,9 +52,8 @@ class AclHandlers:
                     "operation": acl.operation,
                     "permission_type": acl.permission_type,
                 }
-                resources.setdefault(
-                    (acl.resource_type, acl.pattern_type, acl.resource_name), []
-                ).append(entry)
+                resource = (acl.resource_type, acl.pattern_type, acl.resource_name)
+                resources.setdefault(resource, []).append(entry)
             if count % ACLS_PER_TURN == 0:
                 await asyncio.sleep(0)
         return {
@@ -71,6 +70,7 @@ class AclHandlers:
 
 
 def _granted(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
+    """Return a predicate for an image that has all created ACLs."""
     accepted = [
         acl
         for acl, result in zip(request.creations, answer.results, strict=False)
@@ -81,6 +81,7 @@ def _granted(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
 
 
 def _revoked(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
+    """Return a predicate for an image that has none of the deleted ACLs."""
     keys = [
         acl_key(acl, acl.pattern_type)
         for result in answer.filter_results
@@ -90,7 +91,7 @@ def _revoked(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
 
 
 def _check_enabled(settings: Settings) -> None:
-    """Raises SecurityDisabled."""
+    """Raise SecurityDisabled if no authorizer is configured."""
     if not settings.authorizer_class_name:
         raise SecurityDisabled("No Authorizer is configured.")
 

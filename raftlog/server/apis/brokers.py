@@ -1,4 +1,4 @@
-"""Brokers and controllers as members of the cluster."""
+"""Registration of brokers and controllers, broker heartbeats, and blocks of producer ids."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Quotas of clients. Their effect is in `server.quotas`."""
+"""Describes and alters the quotas of clients. `../dispatch/quotas.py` enforces them."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ from raftlog.server.dispatch.api import Api, HasImage, Shown, answers
 EXACT = 0
 DEFAULT = 1
 SPECIFIED = 2
+# The order in which Kafka lists the quotas of an entity that has all four, or fewer.
 KEYS_OF_FOUR: Final = (QuotaKey.PRODUCE, QuotaKey.FETCH, QuotaKey.MUTATION, QuotaKey.REQUEST)
 KEYS_OF_FEWER: Final = (QuotaKey.FETCH, QuotaKey.MUTATION, QuotaKey.REQUEST, QuotaKey.PRODUCE)
-ANY: Final = object()  # The name that a filter for all specified names has.
+ANY: Final = object()  # Stands for the name in a filter component of the type SPECIFIED.
 
 
 class ClientQuotaHandlers:
@@ -52,20 +53,15 @@ class ClientQuotaHandlers:
         for entity, values in self._metadata.image.quotas.items():
             if _matches(entity, wanted, is_strict=request.strict):
                 parts = [{"entity_type": kind, "entity_name": name} for kind, name in entity]
-                entries.append(
-                    {
-                        "entity": parts,
-                        "values": [
-                            {"key": key, "value": values[key]} for key in in_kafkas_order(values)
-                        ],
-                    }
-                )
+                listed = [{"key": key, "value": values[key]} for key in in_kafkas_order(values)]
+                entries.append({"entity": parts, "values": listed})
         return {"entries": entries}
 
 
 def in_kafkas_order(keys: Collection[str]) -> list[str]:
-    """Return the keys in the order of Java's HashMap, which has more buckets for four than for
-    three.
+    """Return the keys in the order in which Kafka lists them.
+
+    That is the order of a Java HashMap, which has more buckets for four keys than for three.
     """
     order = KEYS_OF_FOUR if len(keys) == len(KEYS_OF_FOUR) else KEYS_OF_FEWER
     return sorted(keys, key=lambda key: order.index(key) if key in order else len(order))
@@ -92,10 +88,11 @@ def _matches(entity: QuotaEntity, wanted: Mapping[str, Any], *, is_strict: bool)
 
 
 def _with_quotas(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
-    """The quotas of the accepted entities are not the old ones any more, or already were as
-    requested.
+    """Return a predicate for an image in which the quotas of the accepted entities have changed.
+
+    An entity whose quotas were as requested already is ignored.
     """
-    wanted = {}
+    old_quotas = {}
     for entry, result in zip(request.entries, answer.entries, strict=True):
         if result.error_code == ErrorCode.none:
             entity = quota_entity(entry.entity)
@@ -104,9 +101,9 @@ def _with_quotas(before: MetadataImage, request: Fields, answer: Fields) -> Show
                 present.get(change.key) != (None if change.remove else change.value)
                 for change in entry.ops
             ):
-                wanted[entity] = before.quotas.get(entity)
+                old_quotas[entity] = before.quotas.get(entity)
     return lambda image: all(
-        image.quotas.get(entity) is not present for entity, present in wanted.items()
+        image.quotas.get(entity) is not old for entity, old in old_quotas.items()
     )
 
 

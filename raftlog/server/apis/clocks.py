@@ -16,9 +16,9 @@ from raftlog.server.dispatch.api import Api, Listeners, answers
 
 
 class ClockHandlers:
-    """Counts the votes that reach this controller.
+    """Counts the clock votes that reach this controller.
 
-    Nodes send theirs to the leader of the quorum.
+    Each node sends its vote to the leader of the quorum.
     """
 
     def __init__(self, clock: Clock) -> None:

@@ -1,8 +1,12 @@
 """Configs of topics, brokers, loggers, client metrics and groups.
 
-A change is checked on the broker that gets the request, then decided by the active controller. Only
-a broker itself can change its own configs, because it knows which of them it can change at run
-time. Log levels belong to one process and end with it.
+A change is checked on the broker that gets the request, then decided by the active controller. A
+change to the configs of one broker must be sent to that broker, because only it knows which of them
+it can change at run time. Log levels belong to one process, and are lost when it ends.
+
+raftlog's own tools also use these APIs for reports and commands. A report, such as a broker's
+health, is a read-only config that is returned only if the request names it.
+
 Source: KIP-133, KIP-226, KIP-339, KIP-412, KIP-569, KIP-714, KIP-848, KIP-1142.
 """
 
@@ -86,7 +90,7 @@ from raftlog.server.authorization.access import Access
 from raftlog.server.dispatch.api import Api, HasImage, Listeners, Shown, answers
 from raftlog.server.dispatch.forwarding import Forwarding
 
-RESOURCES_PER_TURN: Final = 100  # Described before other work of the event loop gets its turn.
+RESOURCES_PER_TURN: Final = 100  # Described before the handler yields to the event loop.
 LISTED: Final = (RESOURCE_TOPIC, RESOURCE_BROKER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP)
 
 _OF_LISTENERS: Final = re.compile(r"(^|\.)(ssl|sasl)\.")
@@ -123,11 +127,12 @@ class ConfigHandlers:
 
     @answers(Api(ApiKey.LIST_CONFIG_RESOURCES, (0, 1), needs=Operation.DESCRIBE_CONFIGS))
     def list_config_resources(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer ListConfigResources: all topics and brokers, and the groups and client metrics
-        that have configs.
+        """Answer ListConfigResources.
 
-        v0 only lists client metrics. A request without types asks for all of them. Raises
-        UnsupportedVersion for an unknown type.
+        It lists all topics and brokers, and the groups and client metrics that have configs. v0
+        lists only client metrics. A request without types asks for all types.
+
+        Raises UnsupportedVersion for an unknown type.
         """
         image = self._metadata.image
         asked = (
@@ -157,8 +162,8 @@ class ConfigHandlers:
         """Answer DescribeConfigs. All resources are described by the same metadata image."""
         description = _Description(self._dynamic, self._metadata.image, request)
         results = []
-        archive = ""
-        answered = dict[str, str]()
+        # A request may name the broker many times, but the archive is asked only once per report.
+        archive_texts = dict[str, str]()
         for count, resource in enumerate(request.resources, 1):
             result: dict[str, Any] = {
                 "resource_type": resource.resource_type,
@@ -167,7 +172,8 @@ class ConfigHandlers:
             }
             try:
                 wanted = set(resource.configuration_keys or ())
-                if self._moment_step is not None and (step := _moment_step_in(resource)):
+                step = _moment_step_in(resource)
+                if self._moment_step is not None and step:
                     result["configs"] = [
                         _report(archive_report.MOMENT_CONFIG_PREFIX, value)
                         for value in await self._moment_step(context, step)
@@ -179,27 +185,8 @@ class ConfigHandlers:
                     [entry for entry in entries if entry["name"] in wanted] if wanted else entries
                 )
                 if resource.resource_type == RESOURCE_BROKER and resource.resource_name:
-                    if CLOCK_CONFIG_NAME in wanted:
-                        result["configs"].append(
-                            _report(CLOCK_CONFIG_NAME, self._clocks().format())
-                        )
-                    if aside_report.CONFIG_NAME in wanted:
-                        result["configs"].append(
-                            _report(aside_report.CONFIG_NAME, self._set_aside().format())
-                        )
-                    if health_report.CONFIG_NAME in wanted:
-                        result["configs"].append(
-                            _report(health_report.CONFIG_NAME, self._health().format())
-                        )
-                    if scrub_report.CONFIG_NAME in wanted and self._scrub is not None:
-                        result["configs"].append(
-                            _report(scrub_report.CONFIG_NAME, self._scrub().format())
-                        )
-                    if archive_report.CONFIG_NAME in wanted and self._archive is not None:
-                        # A request may name the broker many times.
-                        archive = archive or (await self._archive()).format()
-                        result["configs"].append(_report(archive_report.CONFIG_NAME, archive))
-                    result["configs"] += await self._answers(wanted, answered)
+                    await self._add_reports(result["configs"], wanted, archive_texts)
+                    result["configs"] += await self._answers(wanted, archive_texts)
                 if wanted and resource.resource_type == RESOURCE_BROKER:
                     result["configs"] += description.machines(wanted)
             except ApiError as error:
@@ -208,6 +195,24 @@ class ConfigHandlers:
             if count % RESOURCES_PER_TURN == 0:
                 await asyncio.sleep(0)
         return {"results": results}
+
+    async def _add_reports(
+        self, entries: list[dict[str, Any]], wanted: set[str], archive_texts: dict[str, str]
+    ) -> None:
+        """Append this broker's reports that are named in `wanted` to `entries`."""
+        if CLOCK_CONFIG_NAME in wanted:
+            entries.append(_report(CLOCK_CONFIG_NAME, self._clocks().format()))
+        if aside_report.CONFIG_NAME in wanted:
+            entries.append(_report(aside_report.CONFIG_NAME, self._set_aside().format()))
+        if health_report.CONFIG_NAME in wanted:
+            entries.append(_report(health_report.CONFIG_NAME, self._health().format()))
+        if scrub_report.CONFIG_NAME in wanted and self._scrub is not None:
+            entries.append(_report(scrub_report.CONFIG_NAME, self._scrub().format()))
+        name = archive_report.CONFIG_NAME
+        if name in wanted and self._archive is not None:
+            if not archive_texts.get(name):
+                archive_texts[name] = (await self._archive()).format()
+            entries.append(_report(name, archive_texts[name]))
 
     async def _answers(self, wanted: set[str], answered: dict[str, str]) -> list[dict[str, Any]]:
         """Answer the questions about the archive among `wanted`, each once in a request."""
@@ -221,7 +226,7 @@ class ConfigHandlers:
 
 
 def _moment_step_in(resource: Fields) -> str | None:
-    """Return the question of a broker that records a moment of the archive, or None."""
+    """Return the step that another broker asks for while it records an archive moment, or None."""
     names: list[str] = list(resource.configuration_keys or ())
     is_step = (
         resource.resource_type == RESOURCE_BROKER
@@ -249,11 +254,9 @@ class _Description:
         self._image = image
         self._configs = dynamic.configs(image)
         self._in_force = self._configs.in_force()
-        self._with_synonyms, self._with_documentation = (
-            request.include_synonyms,
-            request.include_documentation,
-        )
-        # Most entries of most topics are these.
+        self._with_synonyms = request.include_synonyms
+        self._with_documentation = request.include_documentation
+        # The entries of a topic without overrides. They are built once, and shared by all topics.
         self._topic_defaults: list[tuple[TopicKey, dict[str, Any]]] | None = None
 
     def entries(self, kind: int, name: str) -> Sequence[dict[str, Any]]:
@@ -291,7 +294,7 @@ class _Description:
     def machines(self, wanted: set[str]) -> list[dict[str, Any]]:
         """Return the machines of other brokers that a request asks for.
 
-        A broker that is down can't tell its own.
+        They come from the metadata, because a broker that is down can't report its machine.
         """
         ids = {
             name: name.removeprefix(MACHINE_CONFIG_PREFIX)
@@ -302,13 +305,7 @@ class _Description:
             {str(node_id): broker for node_id, broker in self._image.brokers.items()} if ids else {}
         )
         return [
-            {
-                "name": name,
-                "value": machine,
-                "read_only": True,
-                "config_source": ConfigSource.DEFAULT,
-                "is_sensitive": False,
-            }
+            _report(name, machine)
             for name, node in ids.items()
             if node in brokers and isinstance(machine := brokers[node].machine, str)
         ]
@@ -342,7 +339,7 @@ class _Description:
         ]
 
     def _of_all_brokers(self) -> list[dict[str, Any]]:
-        """Only the configs that were set for all brokers."""
+        """Return only the configs that were set as defaults for all brokers."""
         return [
             self._of_setting(key, [SourcedValue(name, value, ConfigSource.DYNAMIC_DEFAULT_BROKER)])
             for name, value in self._configs.common.items()
@@ -358,9 +355,9 @@ class _Description:
         )
 
     def _of_subscription(self, values: Mapping[str, str]) -> list[dict[str, Any]]:
-        """The configs of a client metrics subscription.
+        """Return the configs of a client metrics subscription.
 
-        One that does not exist has the defaults, as in Kafka.
+        A subscription that does not exist has the defaults, as in Kafka.
         """
         return [
             self._entry(
@@ -374,7 +371,7 @@ class _Description:
         ]
 
     def _of_group(self, overrides: Mapping[str, str]) -> list[dict[str, Any]]:
-        """The configs of a group, which need not exist.
+        """Return the configs of a group, which need not exist.
 
         A config that is not set has the value of this broker's setting.
         """
@@ -396,10 +393,10 @@ class _Description:
         *,
         read_only: bool = False,
     ) -> dict[str, Any]:
-        """One config.
+        """Return the response entry for one config.
 
-        `values` are all values it was given, the one in force first. The values of a secret are
-        hidden.
+        `values` has the config's value from each source, the effective one first. The values of a
+        secret are hidden.
         """
         hidden = key.is_sensitive
         synonyms = [
@@ -419,9 +416,9 @@ class _Description:
 
 
 def _position_in_kafka(key: TopicKey) -> int:
-    """Where Kafka lists a topic's config: in the order of a Java hash map with 64 buckets.
+    """Return the position at which Kafka lists a topic config.
 
-    Clients' tests rely on it.
+    That is its bucket in a Java HashMap with 64 buckets. The tests of clients rely on this order.
     """
     code = functools.reduce(
         lambda code, byte: (31 * code + byte) & 0xFFFFFFFF, key.name.encode(), 0
@@ -440,7 +437,10 @@ def _of_logger(name: str, level: str) -> dict[str, Any]:
 
 
 def _altered(before: MetadataImage, request: Fields, answer: Fields, *, incremental: bool) -> Shown:
-    """The accepted configs have their new values, or were changed again since."""
+    """Return a predicate for an image in which each accepted resource has changed.
+
+    A resource also passes if it had the requested values already.
+    """
     accepted = {
         (each.resource_type, each.resource_name)
         for each in answer.responses
@@ -452,7 +452,7 @@ def _altered(before: MetadataImage, request: Fields, answer: Fields, *, incremen
         if key in accepted:
             present = before.configs.get(key, {})
             wanted[key] = changes_of(
-                resource, present, CONFIG_KEYS[key[0]], incremental=incremental
+                resource, present, CONFIG_KEYS[resource.resource_type], incremental=incremental
             )
             if resource.resource_type == RESOURCE_TOPIC:
                 wanted[key] = archive_rules.staying_tiered(
@@ -514,6 +514,8 @@ class AlterConfigHandlers:
         request = decode_request(context.api_key, context.api_version, body)
         incremental = context.api_key == ApiKey.INCREMENTAL_ALTER_CONFIGS
         outcomes = self._try_all(context, request, incremental=incremental)
+        # The check of listener settings loads certificates, so only an authorized client may cause
+        # it. The controller refuses the others.
         may_alter = self._access is None or self._access.allows(
             context, Operation.ALTER_CONFIGS, ResourceType.CLUSTER, is_logged=False
         )
@@ -523,7 +525,7 @@ class AlterConfigHandlers:
             if outcome is None
         ):
             return self._forward_checked(context, request, outcomes, incremental=incremental)
-        if not any(outcomes):
+        if not any(outcomes):  # This broker has answered for no resource.
             return self._forwarding.forward(context, body)
         return self._forward_rest(context, request, outcomes)
 
@@ -557,7 +559,7 @@ class AlterConfigHandlers:
     async def _forward_rest(
         self, context: RequestContext, request: Fields, outcomes: Sequence[Outcome | None]
     ) -> Response:
-        """Forward the resources without an outcome, and answer for all in the order of the request."""
+        """Forward the resources that have no outcome yet, and answer for all in request order."""
         rest = [
             resource
             for resource, outcome in zip(request.resources, outcomes, strict=True)
@@ -598,9 +600,7 @@ class AlterConfigHandlers:
     def _try_all(
         self, context: RequestContext, request: Fields, *, incremental: bool
     ) -> list[Outcome | None]:
-        """Return the outcome of each resource on this broker, or None if the controller has to
-        decide.
-        """
+        """Return each resource's outcome on this broker, or None if the controller must decide."""
         outcomes: list[Outcome | None] = []
         for resource, problem in zip(
             request.resources, problems_of(request.resources, incremental=incremental), strict=True
@@ -623,6 +623,11 @@ class AlterConfigHandlers:
     def _try(
         self, context: RequestContext, resource: Fields, *, incremental: bool, validate_only: bool
     ) -> Outcome | None:
+        """Apply a local change and return DONE, or check a change and return None to forward it.
+
+        Raises ApiError if the change is invalid. A local change never reaches the controller, so
+        its permission is checked here.
+        """
         kind = resource.resource_type
         name = resource.resource_name
         if kind == BROKER_LOGGER and incremental:
@@ -641,23 +646,18 @@ class AlterConfigHandlers:
                 and incremental
                 and [config.name for config in resource.configs] == [archive_questions.ORDER]
             ):
-                return self._obey(
+                return self._run_archive_command(
                     context, resource.configs[0].value or "", validate_only=validate_only
                 )
             present = self._metadata.image.configs.get((kind, name), EMPTY)
             changes = changes_of(resource, present, KEYS, incremental=incremental)
             check_broker_changes(changes, per_broker=bool(name))
             cordoned = changes.get("cordoned.log.dirs")
-            if (
-                name
-                and cordoned
-                and (
-                    problem := cordon_problem(
-                        self._dynamic.static, KEYS["cordoned.log.dirs"].parse(cordoned)
-                    )
-                )
-            ):
-                raise InvalidRequest(problem)
+            if name and cordoned:
+                directories = KEYS["cordoned.log.dirs"].parse(cordoned)
+                problem = cordon_problem(self._dynamic.static, directories)
+                if problem:
+                    raise InvalidRequest(problem)
         elif kind == RESOURCE_CLIENT_METRICS and not otlp.is_installed():
             raise InvalidConfig(
                 "client metrics need the package opentelemetry-proto on each broker: "
@@ -667,8 +667,10 @@ class AlterConfigHandlers:
             raise InvalidRequest(f"Unknown resource type {kind}")
         return None
 
-    def _obey(self, context: RequestContext, order: str, *, validate_only: bool) -> Outcome:
-        """Carry out an order for this broker's archive. Nothing is stored."""
+    def _run_archive_command(
+        self, context: RequestContext, order: str, *, validate_only: bool
+    ) -> Outcome:
+        """Pass a command on to this broker's archive. No config is stored."""
         if self._access is not None:
             self._access.require(context, Operation.ALTER_CONFIGS, ResourceType.CLUSTER)
         if self._order_archive is None:

@@ -36,7 +36,7 @@ from raftlog.server.dispatch.api import Api, answers
 
 
 class ConsumerGroupHandlers:
-    """Answers from this broker's coordinators."""
+    """Passes the requests on to the coordinators on this broker."""
 
     def __init__(
         self,
@@ -61,18 +61,17 @@ class ConsumerGroupHandlers:
     async def heartbeat(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer ConsumerGroupHeartbeat, when its changes are committed.
 
-        v1: regular expressions (KIP-848).
+        v1 adds subscriptions by regular expression (KIP-848).
         """
         version = context.api_version
+        subscribed = request.subscribed_topic_names
         asked = HeartbeatRequest(
             member_id=request.member_id,
             member_epoch=request.member_epoch,
             instance_id=request.instance_id,
             rack_id=request.rack_id,
             rebalance_timeout_ms=request.rebalance_timeout,
-            topics=None
-            if request.subscribed_topic_names is None
-            else tuple(sorted(set(request.subscribed_topic_names))),
+            topics=None if subscribed is None else tuple(sorted(set(subscribed))),
             regex=request.subscribed_topic_regex if version >= 1 else None,
             server_assignor=request.server_assignor,
             owned=None if request.topic_partitions is None else _owned(request.topic_partitions),
@@ -114,7 +113,7 @@ class ConsumerGroupHandlers:
         )
     )
     async def describe(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer ConsumerGroupDescribe. v1: member types (KIP-1099)."""
+        """Answer ConsumerGroupDescribe. v1 adds member types (KIP-1099)."""
         await self._coordinators.ready(*request.group_ids)
         operations = (
             GROUP_OPERATIONS if request.include_authorized_operations else OPERATIONS_NOT_REQUESTED
@@ -125,10 +124,8 @@ class ConsumerGroupHandlers:
         try:
             self._check_enabled()
             check_group_id(group_id)
-            shard, assignors = (
-                self._coordinators.shard(group_id),
-                self._settings.group_consumer_assignors,
-            )
+            shard = self._coordinators.shard(group_id)
+            assignors = self._settings.group_consumer_assignors
             described = describe_consumers(
                 shard, group_id, self._metadata.image, default_assignor=assignors[0]
             )
@@ -142,7 +139,7 @@ class ConsumerGroupHandlers:
         return {"group_id": group_id, **described, "authorized_operations": operations}
 
     def _check_enabled(self) -> None:
-        """Raises UnsupportedVersion."""
+        """Raise UnsupportedVersion if the cluster has not enabled the consumer protocol."""
         if self._metadata.image.features.get(GROUP_VERSION_FEATURE, 0) < 1:
             raise UnsupportedVersion(
                 f"the consumer protocol needs {GROUP_VERSION_FEATURE} 1, "

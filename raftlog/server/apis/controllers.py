@@ -1,4 +1,4 @@
-"""The controllers, and clients' requests that brokers forward to them in envelopes."""
+"""Envelope, in which brokers forward client requests, and DescribeCluster on a controller."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from raftlog.server.dispatch.api import Api, Listeners, answers
 from raftlog.server.dispatch.router import Router
 
 CONTROLLERS: Final = 2  # DescribeCluster's endpoint types.
-ADDRESS_BYTES: Final = (4, 16)
+ADDRESS_BYTES: Final = (4, 16)  # IPv4 and IPv6.
 
 
 class ForwardedContext(RequestContext):
@@ -35,7 +35,15 @@ class ForwardedContext(RequestContext):
     def __init__(
         self, context: RequestContext, header: RequestHeader, principal: Principal, address: bytes
     ) -> None:
-        super().__init__(context.connection, *header[:4], context.listener, principal)
+        super().__init__(
+            context.connection,
+            header.api_key,
+            header.api_version,
+            header.correlation_id,
+            header.client_id,
+            context.listener,
+            principal,
+        )
         self._client_host = kafka_address(address)
 
     @property
@@ -44,8 +52,10 @@ class ForwardedContext(RequestContext):
 
 
 class ControllerHandlers:
-    """Call `route` with the router of these handlers before the first request: requests in
-    envelopes go through it.
+    """Unpacks forwarded requests, and describes the controllers.
+
+    Call `route` with the controller's router before the first request. The requests inside
+    envelopes are dispatched through it, and so are authorized with the client's principal.
     """
 
     def __init__(
@@ -95,6 +105,7 @@ class ControllerHandlers:
                 response = await response
         except MalformedFrame:
             return {"error_code": ErrorCode.unsupported_version}
+        # This controller may have lost its leadership meanwhile. The broker then retries.
         if not self._controller.is_active:
             return {"error_code": ErrorCode.not_controller}
         return {"error_code": ErrorCode.none, "response_data": joined(response or ())}

@@ -1,4 +1,4 @@
-"""The levels of the cluster's features."""
+"""UpdateFeatures, which changes the cluster's feature levels."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ CONVERT_TIMEOUT_MS: Final = 5_000
 
 
 def _finalized(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
-    """The features have their new levels, or were changed again since.
+    """Return a predicate for an image whose features have changed or are as requested.
 
-    The level of `kraft.version` is not in the image.
+    `kraft.version` is ignored, because its level is not in the image.
     """
     accepted = answer.error_code == ErrorCode.none
     wanted = {
@@ -78,10 +78,11 @@ class FeatureHandlers:
                 kraft_version=voters.kraft_version,
             )
 
+        # Validate all updates first, so that an invalid request does not convert the quorum.
         checked: Mapping[str, Any] = await self._controller.submit(
             lambda image: decide(image, validate_only=True)
         )
-        level = next(
+        kraft_version = next(
             (
                 update.max_version_level
                 for update in request.feature_updates
@@ -91,7 +92,8 @@ class FeatureHandlers:
         )
         if checked["error_code"] is not ErrorCode.none:
             return checked
-        if level > self._quorum.voters.kraft_version:
+
+        if kraft_version > self._quorum.voters.kraft_version:
             try:
                 await self._quorum.convert(
                     validate_only=request.validate_only, timeout_ms=CONVERT_TIMEOUT_MS
@@ -100,6 +102,7 @@ class FeatureHandlers:
                 if error.code is ErrorCode.not_controller:
                     raise
                 return {"error_code": error.code, "error_message": str(error), "results": ()}
+
         deciding = partial(decide, validate_only=request.validate_only)
         reply: Mapping[str, Any] = await self._controller.submit(
             deciding if request.validate_only else partial(confirmed, deciding)

@@ -1,4 +1,8 @@
-"""Reading records, for consumers and for followers."""
+"""The general path of Fetch, for consumers and for followers.
+
+This module parses requests and encodes responses. `ReplicaManager.fetch` reads the partitions,
+keeps the fetch sessions, and waits for records. `fetch_repeated.py` has a fast path.
+"""
 
 from __future__ import annotations
 
@@ -75,16 +79,16 @@ class FetchHandlers:
         """
         connection = context.connection
         acls = None if self._access is None else self._access.acls
-        # They may change the size of a response.
+        # The fast path reuses the last fetch's size limit, which a quota may change.
         has_quotas = self._quotas is not None and self._quotas.is_active
         last: LastFetch | None = connection.last_fetched
         if last is not None:
-            if (
-                not has_quotas
-                and (response := last.answer(self._replicas, context, body, acls)) is not None
-            ):
-                return response
+            if not has_quotas:
+                response = last.answer(self._replicas, context, body, acls)
+                if response is not None:
+                    return response
             connection.last_fetched = None
+
         request = parse_fetch_request(body, context.api_version)
         targets = [
             FetchTarget(
@@ -120,46 +124,45 @@ class FetchHandlers:
             return encode_fetch_response(
                 context.api_version, context.correlation_id, (), error_code=error.code
             )
+
         if isinstance(fetched, SessionResponse):
-            if (
-                not has_quotas
-                and may_repeat(context.api_version, body, request, fetched)
-                and fetched.items[0][0] is targets[0]
-            ):
-                connection.last_fetched = LastFetch(
-                    context, body, request, limits, targets[0], acls
-                )
+            if not has_quotas and may_repeat(context.api_version, body, request, fetched):
+                # Within a session, the response may be for another partition than the request.
+                answered_target, _ = fetched.items[0]
+                if answered_target is targets[0]:
+                    connection.last_fetched = LastFetch(
+                        context, body, request, limits, targets[0], acls
+                    )
             return self._encode(context, request, fetched)
-        # A client that has only closed its own side still gets records that exist.
+
+        # A client that has half-closed its connection still gets records that exist already.
         context.cancel_on_close = type(fetched) is not ColdRead
         # A follower may send another fetch while one waits. The waiting one is answered then.
         context.holds_connection = request.replica_id < 0
         return self._encode_later(context, request, fetched)
 
     def _limits(self, context: RequestContext, request: FetchRequest) -> FetchLimits:
+        is_consumer = request.replica_id < 0
         size_bytes_max = request.size_bytes_max
-        if request.replica_id < 0:
+        if is_consumer:
             size_bytes_max = min(size_bytes_max, self._settings.fetch_max_bytes)
             if self._quotas is not None and self._quotas.is_active:
                 size_bytes_max = min(size_bytes_max, self._quotas.fetch_bytes_max(context))
+        reads_committed = request.isolation_level == READ_COMMITTED
+        has_rack = is_consumer and context.api_version >= RACKS_FROM
+        access = self._access
         return FetchLimits(
             wait_ms_max=request.wait_ms_max,
             size_bytes_min=min(request.size_bytes_min, size_bytes_max),
             size_bytes_max=size_bytes_max,
             replica_id=request.replica_id,
             replica_epoch=request.replica_epoch,
-            isolation=READ_COMMITTED
-            if request.isolation_level == READ_COMMITTED
-            else READ_UNCOMMITTED,
-            rack=request.rack_id
-            if request.replica_id < 0 and context.api_version >= RACKS_FROM
-            else None,
+            isolation=READ_COMMITTED if reads_committed else READ_UNCOMMITTED,
+            rack=request.rack_id if has_rack else None,
             listener=context.listener,
             reads_zstd=context.api_version >= ZSTD_FROM,
             takes_ranges=context.connection.sends_files,
-            may_read=None
-            if self._access is None
-            else self._permission(self._access, context, request),
+            may_read=None if access is None else self._permission(access, context, request),
         )
 
     def _permission(
@@ -167,7 +170,7 @@ class FetchHandlers:
     ) -> Callable[[Topic], bool]:
         """Return a function that says whether the sender may read a topic.
 
-        A follower needs one permission for all of them.
+        A follower needs CLUSTER_ACTION for all topics. A consumer needs READ on each topic.
         """
         if request.replica_id >= 0:
             is_allowed = access.allows(context, Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
@@ -192,6 +195,8 @@ class FetchHandlers:
         leaders: set[NodeId] = set()
         size_bytes = 0
         topics: list[tuple[Topic, list[FetchedPartition]]] = []
+        topic: Topic | None = None
+        partitions: list[FetchedPartition]
         for target, fetched in response.items:
             (
                 error_code,
@@ -213,9 +218,13 @@ class FetchHandlers:
             if leader_id != NO_NODE:
                 leader = (leader_id, leader_epoch)
                 leaders.add(leader_id)
-            if not topics or (topics[-1][0] is not target.topic and topics[-1][0] != target.topic):
-                topics.append((target.topic, []))
-            topics[-1][1].append(
+            # Consecutive partitions of a topic share one entry. Comparing identities first is
+            # cheaper than comparing two topic ids.
+            if topic is None or (topic is not target.topic and topic != target.topic):
+                topic = target.topic
+                partitions = []
+                topics.append((topic, partitions))
+            partitions.append(
                 FetchedPartition(
                     target.partition,
                     error_code,

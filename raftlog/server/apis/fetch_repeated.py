@@ -1,13 +1,14 @@
-"""Fetches of a consumer that catches up on one partition.
+"""The fast path of Fetch, for a consumer that catches up on one partition.
 
-Each repeats the last one, but for its offset and the epoch of its session.
+Each fetch of such a consumer equals its last one, except for the offset and the session epoch. So
+the request is not parsed, and the response is filled into a template. The partition is checked and
+read as on the general path.
 
-Such a fetch is not parsed, and its response is filled in. The partition is checked and read as on
-the general path. The fetch is only answered here if its records are sent from their file at once.
-`FetchHandlers` answers all others, and finds the errors.
+A fetch is answered here only if its records can be sent at once with zero-copy. `FetchHandlers`
+answers all others, and reports all errors.
 
-A fetch of several partitions has several MiB, so that the general path is a smaller part of its
-time.
+A fetch of several partitions has no fast path. It returns several MiB, so parsing and encoding are
+a smaller part of its time.
 """
 
 from __future__ import annotations
@@ -33,18 +34,23 @@ BODY_BYTES_MAX: Final = 1024  # A connection keeps a copy of its last fetch, als
 def may_repeat(
     version: int, body: memoryview, request: FetchRequest, response: SessionResponse
 ) -> bool:
-    """Return True if a consumer has asked for one partition and got a range of its file.
+    """Return True if the fast path can answer a fetch that repeats this one.
 
-    The fetch has not opened or closed a session.
+    A consumer must have asked for one partition and got a zero-copy range, and the fetch must not
+    have opened or closed a session.
     """
-    if len(response.items) != 1 or not isinstance(response.items[0][1].records, FileRange):
+    if len(response.items) != 1:
         return False
-    is_one = len(request.topics) == 1 and len(request.topics[0][1]) == 1 and not request.forgotten
+    _, fetched = response.items[0]
+    if not isinstance(fetched.records, FileRange) or len(request.topics) != 1:
+        return False
+    _, partitions = request.topics[0]
+    has_one_partition = len(partitions) == 1 and not request.forgotten
     keeps_session = (
         request.session_epoch != INITIAL_EPOCH and request.session_id == response.session_id
     )
     return (
-        is_one
+        has_one_partition
         and keeps_session
         and request.replica_id < 0
         and version >= VERSION_MIN
@@ -74,7 +80,7 @@ class LastFetch:
         target: FetchTarget,
         acls: object,
     ) -> None:
-        """`acls` have allowed the fetch."""
+        """`acls` is the value of `Access.acls` when the fetch was authorized."""
         self._version = context.api_version
         self._principal = context.principal
         self._acls = acls
@@ -93,9 +99,10 @@ class LastFetch:
     ) -> Response:
         """Return the response, or None if the fetch must take the general path.
 
-        Then nothing has changed.
+        If the result is None, this call has changed nothing.
         """
         found = self._template.match(body)
+        # The last fetch's authorization holds only for the same login and the same ACLs.
         if (
             found is None
             or context.api_version != self._version

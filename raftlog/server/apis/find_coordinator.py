@@ -1,4 +1,4 @@
-"""Where the coordinators are."""
+"""FindCoordinator, which names the coordinator of a group, a transaction or a share partition."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ from raftlog.server.dispatch.api import Api, answers
 
 
 class FindCoordinatorHandler:
-    """Finds the leader of the partition that a key belongs to, such as a group id or a
-    transactional id.
+    """Finds the coordinator for a key, such as a group id or a transactional id.
+
+    The coordinator is the leader of the internal topic's partition to which the key belongs.
     """
 
     def __init__(self, *coordinators: CoordinatorRuntime[Any]) -> None:
@@ -53,7 +54,7 @@ class FindCoordinatorHandler:
                     f"FindCoordinator knows no coordinator for keys of type {key_type}"
                 )
             if key_type == SHARE_STATES.key_type:
-                SharePartition.parse(key)
+                SharePartition.parse(key)  # Raises an error for a malformed key.
             node = await self._coordinators[key_type].find(key, context.listener)
         except ApiError as error:
             return {

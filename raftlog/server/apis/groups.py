@@ -1,4 +1,4 @@
-"""Consumer groups: membership by the classic protocol, and the lists and deletion of all groups."""
+"""Groups of the classic protocol, and ListGroups and DeleteGroups for groups of all types."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ DEAD: Final = "Dead"  # The state of a group that does not exist.
 
 
 class GroupHandlers:
-    """Answers from this broker's coordinators."""
+    """Passes the requests on to the coordinators on this broker."""
 
     def __init__(
         self, settings: Settings, *, coordinators: GroupCoordinators, share_offsets: ShareOffsets
@@ -64,6 +64,7 @@ class GroupHandlers:
         Source: KIP-62, KIP-345, KIP-394, KIP-814.
         """
         version = context.api_version
+        # If a protocol is named twice, its first entry counts.
         protocols = {
             protocol.name: MemberProtocol(protocol.name, bytes(protocol.metadata))
             for protocol in reversed(request.protocols)
@@ -74,9 +75,9 @@ class GroupHandlers:
             client_id=context.client_id or "",
             client_host=client_host(context),
             session_timeout_ms=request.session_timeout,
-            rebalance_timeout_ms=request.session_timeout
-            if version == 0
-            else request.rebalance_timeout,
+            rebalance_timeout_ms=(
+                request.session_timeout if version == 0 else request.rebalance_timeout
+            ),
             protocol_type=request.protocol_type,
             protocols=tuple(reversed(protocols.values())),
             member_id_required=version >= 4,
@@ -139,11 +140,9 @@ class GroupHandlers:
     @answers(Api(ApiKey.HEARTBEAT, (0, 4), needs=READ_GROUP))
     async def heartbeat(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer Heartbeat. A coordinator that is loading accepts it, so that its members stay."""
-        group_id, identity, generation = (
-            request.group_id,
-            MemberIdentity(request.member_id, request.group_instance_id),
-            request.generation_id,
-        )
+        group_id = request.group_id
+        identity = MemberIdentity(request.member_id, request.group_instance_id)
+        generation = request.generation_id
         try:
             check_group_id(group_id)
             await self._coordinators.decide(
@@ -195,8 +194,9 @@ class GroupHandlers:
 
     @answers(Api(ApiKey.LIST_GROUPS, (0, 5), needs=guards.list_groups))
     async def list_groups(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer ListGroups: this broker's groups, by state (v4, KIP-518) and type (v5, KIP-848) in
-        any case.
+        """Answer ListGroups with the groups that this broker coordinates.
+
+        The filters for states (v4, KIP-518) and types (v5, KIP-848) are case-insensitive.
         """
         states = frozenset(state.lower() for state in request.states_filter or ())
         types = frozenset(kind.lower() for kind in request.types_filter or ())
@@ -261,7 +261,7 @@ class GroupHandlers:
         )
     )
     async def delete_groups(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer DeleteGroups: empty groups only, with their offsets."""
+        """Answer DeleteGroups. Only empty groups can be deleted. Their offsets are deleted, too."""
         return {
             "results": [
                 await self._delete(group_id) for group_id in dict.fromkeys(request.groups_names)
@@ -272,9 +272,10 @@ class GroupHandlers:
         try:
             await self._coordinators.ready(group_id)
             if isinstance(self._coordinators.shard(group_id).groups.get(group_id), ShareGroup):
-                problem = next(
-                    filter(None, (await self._share_offsets.delete(group_id)).values()), None
-                )
+                # The share coordinators hold the offsets. The group stays until they have deleted
+                # all of them, so that a failed request can be retried.
+                errors = await self._share_offsets.delete(group_id)
+                problem = next(filter(None, errors.values()), None)
                 if problem is not None:
                     raise problem
             await self._coordinators.decide(group_id, lambda shard, _: shard.delete_group(group_id))
@@ -284,7 +285,7 @@ class GroupHandlers:
 
 
 def check_group_id(group_id: str) -> None:
-    """Raises InvalidGroupId."""
+    """Raise InvalidGroupId if the id is empty."""
     if not group_id:
         raise InvalidGroupId("the group id is empty")
 

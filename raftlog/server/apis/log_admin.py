@@ -1,4 +1,13 @@
-"""Administration of the partition logs on this broker."""
+"""DeleteRecords, and the APIs for the log directories of this broker.
+
+DeleteRecords reports success only after the new log start offset is on this broker's disk, so that
+a restart of this broker does not bring the records back. Its steps are:
+
+1. Wait briefly if the archive is about to upload records of these partitions.
+2. Advance the log start offsets, and wait until all live replicas have done the same.
+3. Write the checkpoint of the log start offsets.
+4. Flush the logs, as far as the time allows.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +49,7 @@ class BeforeDeletion(Protocol):
 
 
 class LogAdminHandlers:
-    """Deletes records of partitions that this broker leads, and describes all logs that it hosts."""
+    """Deletes records of the partitions that this broker leads. Moves and describes its logs."""
 
     def __init__(
         self,
@@ -54,7 +63,7 @@ class LogAdminHandlers:
         self._replicas = replicas
         self._logs = logs
         self._files = files
-        # As clients see them.
+        # Responses name each log directory by its absolute path.
         self._paths = {
             directory.path: os.path.abspath(directory.path) for directory in logs.directories
         }
@@ -83,6 +92,7 @@ class LogAdminHandlers:
                 for item in topic.partitions
             }
             await self._before_deletion(names, timeout_ms=request.timeout)
+
         topics = [
             (topic.name, [self._delete(topic.name, item, request) for item in topic.partitions])
             for topic in request.topics
@@ -95,8 +105,10 @@ class LogAdminHandlers:
         ]
         if waiting:
             await _ended(waiting)
+
         await self._replicas.checkpoint_log_starts()
-        # The leader epochs begin at the new start. They stand in if the checkpoint is damaged.
+        # A flush saves a log's leader epochs, which begin at the new start offset. They are the
+        # fallback if the checkpoint is damaged.
         outcomes = (deletion for _, deletions in topics for deletion in deletions)
         deleted = {name for name, outcome in outcomes if not isinstance(outcome, ApiError)}
         within_ms = min(max(request.timeout, 0) // 2, FLUSHES_MS_MAX)
@@ -120,11 +132,13 @@ class LogAdminHandlers:
     def _deleted(
         self, partition: TopicPartition, outcome: Offset | asyncio.Future[Offset] | ApiError
     ) -> dict[str, Any]:
-        result = (
-            (outcome.exception() or outcome.result())
-            if isinstance(outcome, asyncio.Future)
-            else outcome
-        )
+        """Return the response entry for one partition."""
+        result: Offset | BaseException
+        if isinstance(outcome, asyncio.Future):
+            result = outcome.exception() or outcome.result()
+        else:
+            result = outcome
+        # The log may have gone offline meanwhile, for example because the checkpoint failed.
         if isinstance(result, int) and self._logs.get(partition) is None:
             result = KafkaStorageError("the new start offset could not be saved")
         if isinstance(result, int):
@@ -144,8 +158,7 @@ class LogAdminHandlers:
     async def alter_replica_log_dirs(
         self, context: RequestContext, request: Fields
     ) -> Mapping[str, Any]:
-        """Answer AlterReplicaLogDirs: begin to move replicas of this broker to other log
-        directories.
+        """Answer AlterReplicaLogDirs: begin to move replicas to other log directories.
 
         See `DirectoryMoves.move`.
         """
@@ -172,8 +185,7 @@ class LogAdminHandlers:
     async def describe_log_dirs(
         self, context: RequestContext, request: Fields
     ) -> Mapping[str, Any]:
-        """Answer DescribeLogDirs with the space of each log directory, and the size and lag of the
-        logs in it.
+        """Answer DescribeLogDirs with each directory's space, and the size and lag of its logs.
 
         A request without topics asks for all logs. Logs that are not on this broker are left out.
         Source: KIP-113, KIP-827.
@@ -191,7 +203,7 @@ class LogAdminHandlers:
     ) -> dict[str, Any]:
         path = self._paths[directory.path]
         space = UNKNOWN_SPACE
-        # A hung disk may hold all threads.
+        # While a disk hangs, all I/O threads may be blocked, so the space is left unknown.
         if directory.failure is None and self._replicas.disks.hang is None:
             try:
                 space = await self._files.space_later(directory.path)
@@ -238,9 +250,8 @@ class LogAdminHandlers:
     def _lag(self, name: TopicPartition, log_end_offset: Offset, *, is_future: bool = False) -> int:
         """Return how many committed records the log still lacks.
 
-        Only a replica that is catching up lacks any.
-
-        For the future log of a replica that moves, count all records that it lacks.
+        Only a replica that is catching up lacks any. For the future log of a replica that moves to
+        another directory, uncommitted records count as well.
         """
         present = self._logs.get(name)
         if is_future and present is not None:

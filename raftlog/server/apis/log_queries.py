@@ -1,4 +1,4 @@
-"""Offsets by timestamp or by leader epoch, and the producers that a partition knows."""
+"""Looks up offsets by timestamp or by leader epoch, and lists the producers of a partition."""
 
 from __future__ import annotations
 
@@ -30,7 +30,8 @@ from raftlog.server.authorization import guards
 from raftlog.server.authorization.items import Items
 from raftlog.server.dispatch.api import Api, Charge, answers
 
-SEARCHES_AT_ONCE_MAX: Final = 64  # Of one request. Searches in the archive wait for it together.
+# The concurrent searches of one request. They overlap their waits for the archive.
+SEARCHES_AT_ONCE_MAX: Final = 64
 # The version of ListOffsets that introduced this error code. Older ones get LEADER_NOT_AVAILABLE.
 OFFSET_NOT_AVAILABLE_FROM: Final = 5
 
@@ -43,7 +44,7 @@ SPECIAL_TIMESTAMPS: Final[Mapping[int, int]] = {
     LATEST_TIERED_TIMESTAMP_MS: 9,
     EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS: 11,
 }
-# These never need the archive.
+# The special timestamps whose lookup never needs the archive.
 _ENDS: Final = (LATEST_TIMESTAMP_MS, EARLIEST_TIMESTAMP_MS, EARLIEST_LOCAL_TIMESTAMP_MS)
 _NOWHERE: Final = TimestampedOffset(UNKNOWN_OFFSET, NO_TIMESTAMP, NO_LEADER_EPOCH)
 
@@ -62,9 +63,9 @@ class LogQueryHandlers:
         )
     )
     async def list_offsets(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer ListOffsets with the first offset at or after a timestamp in ms, or that of a
-        special timestamp.
+        """Answer ListOffsets with the first offset at or after a timestamp in ms.
 
+        A negative timestamp has a special meaning, such as the earliest or the latest offset.
         Source: KIP-79, KIP-207 (OFFSET_NOT_AVAILABLE), KIP-734, KIP-1005, KIP-1023.
         """
         named = Counter(
@@ -105,17 +106,18 @@ class LogQueryHandlers:
             item.timestamp not in _ENDS for _, item in asked
         )
 
+        # All searches share one iterator, so each partition is answered exactly once.
         async def search() -> None:
             for index, (topic, item) in unanswered:
                 results[index] = await answer(topic, item)
                 if may_wait:
                     await asyncio.sleep(0)
 
-        await (
-            asyncio.gather(*(search() for _ in asked[:SEARCHES_AT_ONCE_MAX]))
-            if may_wait
-            else search()
-        )
+        if may_wait:
+            await asyncio.gather(*(search() for _ in asked[:SEARCHES_AT_ONCE_MAX]))
+        else:
+            await search()
+
         in_order = iter(results)
         return {
             "topics": [
@@ -132,13 +134,12 @@ class LogQueryHandlers:
             since = SPECIAL_TIMESTAMPS.get(timestamp_ms)
             if since is None or version < since:
                 raise UnsupportedVersion(f"ListOffsets v{version} has no timestamp {timestamp_ms}")
+        reads_committed = request.isolation_level == Isolation.READ_COMMITTED
         return await self._replicas.list_offset(
             partition,
             timestamp_ms,
             leader_epoch=item.current_leader_epoch,
-            isolation=Isolation.READ_COMMITTED
-            if request.isolation_level == Isolation.READ_COMMITTED
-            else Isolation.READ_UNCOMMITTED,
+            isolation=Isolation.READ_COMMITTED if reads_committed else Isolation.READ_UNCOMMITTED,
             replica_id=request.replica_id,
         )
 
@@ -153,11 +154,10 @@ class LogQueryHandlers:
     def offset_for_leader_epoch(
         self, context: RequestContext, request: Fields
     ) -> Mapping[str, Any]:
-        """Answer OffsetForLeaderEpoch with the end of the requested epoch, or of the last one
-        before it.
+        """Answer OffsetForLeaderEpoch with the end of the last epoch up to the requested one.
 
-        An epoch that the leader does not know has the end (-1, -1). Source: KIP-101, KIP-279,
-        KIP-320.
+        An epoch that the leader does not know has the end (-1, -1).
+        Source: KIP-101, KIP-279, KIP-320.
         """
         return {
             "topics": [
@@ -195,9 +195,7 @@ class LogQueryHandlers:
     def describe_producers(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer DescribeProducers with the idempotent producers of each partition.
 
-        Source: KIP-664.
-
-        Followers answer too, as in Kafka.
+        Followers answer too, as in Kafka. Source: KIP-664.
         """
         return {
             "topics": [
@@ -233,9 +231,9 @@ class LogQueryHandlers:
                     "last_sequence": state.last_sequence,
                     "last_timestamp": state.last_timestamp_ms,
                     "coordinator_epoch": state.coordinator_epoch,
-                    "current_txn_start_offset": -1
-                    if state.transaction_start is None
-                    else state.transaction_start,
+                    "current_txn_start_offset": (
+                        -1 if state.transaction_start is None else state.transaction_start
+                    ),
                 }
                 for producer_id, state in producers
             ],

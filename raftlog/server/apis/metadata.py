@@ -1,4 +1,4 @@
-"""Brokers, topics and partitions, from the newest metadata image of this broker."""
+"""Describes brokers, topics and partitions from the newest metadata image of this broker."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ SUSPECTED_MS: Final = 500
 
 
 class ClusterHandlers:
-    """Only reads the image, except that Metadata can create topics."""
+    """Answers Metadata, DescribeCluster and DescribeTopicPartitions.
+
+    The handlers change nothing, except that Metadata can create topics automatically.
+    """
 
     def __init__(
         self,
@@ -49,7 +52,7 @@ class ClusterHandlers:
     ) -> None:
         self._settings = settings
         self._clock = clock
-        # The time in ms at which the connection to each was lost.
+        # The nodes that may be dead, each with the time in ms at which its connection was lost.
         self._suspects: dict[NodeId, int] = {}
         self._recently_fenced = RecentlyFenced(clock)
         metadata.subscribe(self._recently_fenced.follow)
@@ -60,7 +63,7 @@ class ClusterHandlers:
         self._encoded = EncodedTopics()
 
     def suspect(self, node_id: NodeId) -> None:
-        """The connection to this node was lost.
+        """Note that the connection to a node was lost.
 
         If it is dead, its partitions are about to get new leaders.
         """
@@ -86,10 +89,12 @@ class ClusterHandlers:
 
         `controller_id` is a random live broker, as in KRaft. It forwards the clients' requests to
         the real controller.
+
         Source: KIP-4, KIP-516, KIP-700.
         """
         if self._suspects and (wait_ms := self._suspicion_ms()) > 0:
             return self._metadata_once_settled(context, request, wait_ms)
+        # A small response is complete after the first step, and needs no task.
         steps = self._metadata_now(context, request)
         try:
             next(steps)
@@ -148,7 +153,8 @@ class ClusterHandlers:
             if isinstance(topic, dict):
                 topics.append(topic)
                 continue
-            if request.include_topic_authorized_operations:  # They may differ between clients.
+            # The authorized operations differ between clients, so such an entry can't be cached.
+            if request.include_topic_authorized_operations:
                 topics.append(_topic(image, topic, context.listener, version))
             else:
                 topics.append(self._encoded.get(image, topic, context.listener, version))
@@ -166,15 +172,16 @@ class ClusterHandlers:
             "cluster_id": self._cluster_id,
             "controller_id": self._random_broker(live),
             "topics": topics,
-            "cluster_authorized_operations": CLUSTER_OPERATIONS
-            if request.include_cluster_authorized_operations
-            else OPERATIONS_NOT_REQUESTED,
+            "cluster_authorized_operations": _cluster_operations(request),
         }
 
     def _requested_topics(
         self, image: MetadataImage, request: Fields, version: int
     ) -> list[Topic | dict[str, Any]]:
-        """Return each topic, or the answer if it does not exist."""
+        """Return each requested topic, or its error entry if it does not exist.
+
+        Start to create the missing topics if that is allowed. They still get an error this time.
+        """
         by_id = [
             topic.topic_id
             for topic in request.topics
@@ -184,6 +191,7 @@ class ClusterHandlers:
             by_id or any(topic.name is None for topic in request.topics)
         ):
             raise InvalidRequest(f"Metadata v{version} names topics by name, not by id")
+
         answers: list[Topic | dict[str, Any]] = []
         names: list[TopicName] = []
         for topic_id in dict.fromkeys(by_id):
@@ -201,6 +209,7 @@ class ClusterHandlers:
                 names.append(name)
         if not by_id:
             names = list(dict.fromkeys(topic.name for topic in request.topics))
+
         missing = []
         for name in names:
             topic = image.topics.get(name)
@@ -219,11 +228,9 @@ class ClusterHandlers:
                     "partitions": [],
                 }
             )
-        if (
-            missing
-            and request.allow_auto_topic_creation
-            and self._settings.auto_create_topics_enable
-        ):
+
+        may_create = request.allow_auto_topic_creation and self._settings.auto_create_topics_enable
+        if missing and may_create:
             self._auto_topics.create(missing)
         return answers
 
@@ -260,11 +267,7 @@ class ClusterHandlers:
             "endpoint_type": BROKERS,
             "controller_id": self._random_broker(live),
             "brokers": brokers,
-            "cluster_authorized_operations": (
-                CLUSTER_OPERATIONS
-                if request.include_cluster_authorized_operations
-                else OPERATIONS_NOT_REQUESTED
-            ),
+            "cluster_authorized_operations": _cluster_operations(request),
         }
 
     @answers(Api(ApiKey.DESCRIBE_TOPIC_PARTITIONS, (0, 0), needs=guards.describe_topic_partitions))
@@ -285,10 +288,11 @@ class ClusterHandlers:
             start = cursor.partition_index if names and names[0] == cursor.topic_name else 0
             if start < 0:
                 raise InvalidRequest(f"cursor at partition {start}")
-        room = max(
-            1,
-            min(request.response_partition_limit, self._settings.max_request_partition_size_limit),
+        limit = min(
+            request.response_partition_limit, self._settings.max_request_partition_size_limit
         )
+        room = max(1, limit)  # The number of partitions that still fit into the response.
+
         topics: list[dict[str, Any]] = []
         next_cursor: dict[str, Any] | None = None
         for name in names:
@@ -306,18 +310,10 @@ class ClusterHandlers:
                 topics.append(missing | {"topic_authorized_operations": TOPIC_OPERATIONS})
                 continue
             numbers = sorted(topic.partitions)[start:]
-            partitions = []
-            for number in numbers[:room]:
-                partition = topic.partitions[number]
-                answer = _partition(image, number, partition, context.listener)
-                answer["error_code"] = ErrorCode.none
-                partitions.append(
-                    {
-                        **answer,
-                        "eligible_leader_replicas": partition.elr,
-                        "last_known_elr": partition.last_known_elr,
-                    }
-                )
+            partitions = [
+                _partition_with_elr(image, number, topic.partitions[number], context.listener)
+                for number in numbers[:room]
+            ]
             topics.append(
                 _topic_header(topic)
                 | {"partitions": partitions, "topic_authorized_operations": TOPIC_OPERATIONS}
@@ -337,9 +333,10 @@ class ClusterHandlers:
 
 
 class EncodedTopics:
-    """Topics as Metadata describes them, encoded.
+    """A cache of the encoded topic entries of Metadata responses.
 
-    All consumers of a group ask for the same ones at the same time.
+    All consumers of a group ask for the same topics at the same time. An entry is valid while the
+    image has the same topic object and the same brokers.
     """
 
     def __init__(self) -> None:
@@ -354,8 +351,10 @@ class EncodedTopics:
             self._size_bytes = 0
         key = (topic.name, listener, version)
         kept = self._kept.get(key)
-        if kept is not None and kept[0] is topic:
-            return kept[1]
+        if kept is not None:
+            kept_topic, encoded = kept
+            if kept_topic is topic:
+                return encoded
         encoded = Encoded(
             encode_item(
                 ApiKey.METADATA, version, "topics", _topic(image, topic, listener, version)
@@ -408,9 +407,15 @@ class RecentlyFenced:
 
 
 async def _finished(steps: Generator[None, None, Mapping[str, Any]]) -> Mapping[str, Any]:
-    """Take the other steps, from the next turn of the event loop on."""
+    """Run the remaining steps, starting in the next turn of the event loop."""
     await asyncio.sleep(0)
     return await in_slices(steps)
+
+
+def _cluster_operations(request: Fields) -> int:
+    if request.include_cluster_authorized_operations:
+        return CLUSTER_OPERATIONS
+    return OPERATIONS_NOT_REQUESTED
 
 
 def _why_missing(name: TopicName) -> ErrorCode:
@@ -482,6 +487,18 @@ def _partition(
         "replica_nodes": replicas,
         "isr_nodes": isr,
         "offline_replicas": offline,
+    }
+
+
+def _partition_with_elr(
+    image: MetadataImage, number: int, partition: Partition, listener: str
+) -> dict[str, Any]:
+    """Describe one partition for DescribeTopicPartitions, with its eligible leader replicas."""
+    return {
+        **_partition(image, number, partition, listener),
+        "error_code": ErrorCode.none,
+        "eligible_leader_replicas": partition.elr,
+        "last_known_elr": partition.last_known_elr,
     }
 
 

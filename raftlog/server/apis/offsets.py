@@ -1,4 +1,9 @@
-"""The committed offsets of groups."""
+"""Commits, fetches and deletes the offsets of groups.
+
+A commit is answered only after its records are committed in `__consumer_offsets`. A transactional
+commit has one step before that: the transaction coordinator confirms that the group's partition of
+that topic belongs to the transaction (KIP-890). Its offsets are pending until the transaction ends.
+"""
 
 from __future__ import annotations
 
@@ -36,19 +41,17 @@ NO_OFFSET: Final = -1
 LOADING_FROM: Final = 2  # TxnOffsetCommit: older clients do not know COORDINATOR_LOAD_IN_PROGRESS.
 # TxnOffsetCommit: the version since which clients know TRANSACTION_ABORTABLE.
 ABORTABLE_FROM: Final = 4
-# TxnOffsetCommit names topics by their ids, and its clients know the errors of OffsetCommit.
+# TxnOffsetCommit: the version since which topics are named by id, and clients know the errors of
+# OffsetCommit.
 TXN_BY_ID_FROM: Final = 6
-BY_ID_FROM: Final = 10  # The same for OffsetCommit and OffsetFetch.
-# With this version of TxnOffsetCommit, clients do not add the group to their transaction
+BY_ID_FROM: Final = 10  # OffsetCommit and OffsetFetch: topics are named by id.
+# Since this version of TxnOffsetCommit, clients do not add the group to their transaction
 # themselves.
 ADDS_FROM: Final = 5
 
 
 class OffsetHandlers:
-    """Answers from this broker's group coordinators.
-
-    Offsets in a transaction are committed after its coordinator has confirmed the transaction.
-    """
+    """Passes the requests on to the group coordinators on this broker."""
 
     def __init__(
         self,
@@ -139,8 +142,9 @@ class OffsetHandlers:
         return await self._commit(request.topics, commit, by_id=version >= TXN_BY_ID_FROM)
 
     async def _verify(self, version: int, request: Fields) -> ClientTransaction:
-        """Have the transaction's coordinator confirm that the group belongs to the transaction,
-        unless its offsets do already.
+        """Ask the transaction coordinator whether the group's partition is in the transaction.
+
+        The coordinator is not asked if the transaction is open in that partition already.
         """
         producer = Producer(request.producer_id, request.producer_epoch)
         await self._coordinators.ready(request.group_id)
@@ -176,9 +180,9 @@ class OffsetHandlers:
     ) -> Mapping[str, Any]:
         """Commit the offsets on partitions that exist.
 
-        `commit` returns their error codes in order, or raises one for all.
+        `commit` returns an error code for each offset, or raises an error that applies to all.
         """
-        answers, known, awaited = self._existing(topics, by_id=by_id)
+        answers, known, known_answers = self._split_by_existence(topics, by_id=by_id)
         offsets = [
             TopicOffset(
                 name,
@@ -194,7 +198,7 @@ class OffsetHandlers:
                 codes = await commit(offsets)
             except ApiError as error:
                 codes = [error.code] * len(offsets)
-            for answer, code in zip(awaited, codes, strict=True):
+            for answer, code in zip(known_answers, codes, strict=True):
                 answer["error_code"] = code
         return {"topics": answers}
 
@@ -208,9 +212,8 @@ class OffsetHandlers:
         from v9, topic ids from v10).
         """
         version = context.api_version
-        await self._coordinators.ready(
-            *([group.group_id for group in request.groups] if version >= 8 else [request.group_id])
-        )
+        asked = request.groups if version >= 8 else [request]
+        await self._coordinators.ready(*[group.group_id for group in asked])
         require_stable = bool(request.require_stable)
         if version >= 8:
             groups = [
@@ -218,7 +221,8 @@ class OffsetHandlers:
             ]
             return {"groups": groups}
         answer = await self._fetch_group(version, request, require_stable)
-        # Also in each partition: aiokafka reads no other errors, and would begin without an offset.
+        # Repeat the group's error in each partition. aiokafka reads only those errors, and would
+        # otherwise start as if there were no committed offset.
         if answer["error_code"] != ErrorCode.none:
             failed = _no_offset(answer["error_code"])
             answer["topics"] = [
@@ -238,11 +242,11 @@ class OffsetHandlers:
     ) -> dict[str, Any]:
         group_id = group.group_id
         topics = group.topics
-        member_id, epoch = (
-            (group.member_id, group.member_epoch) if version >= 9 else (None, NO_EPOCH)
-        )
+        member_id = group.member_id if version >= 9 else None
+        epoch = group.member_epoch if version >= 9 else NO_EPOCH
         try:
-            if require_stable:  # A turn waits for the commits that are being written.
+            if require_stable:
+                # An empty decision waits for the commits that are still being written.
                 await self._coordinators.decide(group_id, lambda shard, context: Outcome(None))
             shard = self._coordinators.shard(group_id)
             stored = shard.fetch(group_id, member_id=member_id, epoch=epoch)
@@ -310,7 +314,7 @@ class OffsetHandlers:
     )
     async def offset_delete(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer OffsetDelete. Source: KIP-496."""
-        answers, known, awaited = self._existing(request.topics, by_id=False)
+        answers, known, known_answers = self._split_by_existence(request.topics, by_id=False)
         places = [(name, item.partition_index) for name, item in known]
         try:
             check_group_id(request.group_id)
@@ -320,21 +324,26 @@ class OffsetHandlers:
             )
         except ApiError as error:
             return {"error_code": error.code, "topics": ()}
-        for answer, code in zip(awaited, codes, strict=True):
+        for answer, code in zip(known_answers, codes, strict=True):
             answer["error_code"] = code
         return {"error_code": ErrorCode.none, "topics": answers}
 
     # -- topics
 
-    def _existing(
+    def _split_by_existence(
         self, topics: Sequence[Fields], *, by_id: bool
     ) -> tuple[list[dict[str, Any]], list[tuple[str, Fields]], list[dict[str, Any]]]:
-        """Return the answers of all topics, and of the partitions that exist: the topic's name with
-        what was asked, and the answer.
+        """Prepare the response, and find the partitions that exist.
+
+        Return three lists:
+
+        1. The response entries of all topics. Every partition has an "unknown topic" error.
+        2. The topic name and the request item of each partition that exists.
+        3. The response entries of those partitions. The caller sets their error codes.
         """
         answers = []
         known = []
-        awaited = []
+        known_answers = []
         for topic in topics:
             name, unknown = self._topic(topic, by_id=by_id)
             numbers = self._partitions(name)
@@ -346,11 +355,11 @@ class OffsetHandlers:
             for item, answer in zip(topic.partitions, partitions, strict=True):
                 if name is not None and item.partition_index in numbers:
                     known.append((name, item))
-                    awaited.append(answer)
-        return answers, known, awaited
+                    known_answers.append(answer)
+        return answers, known, known_answers
 
     def _topic(self, topic: Fields, *, by_id: bool) -> tuple[str | None, ErrorCode]:
-        """Return the topic's name, and the error code if there is no such topic."""
+        """Return the topic's name, or None for an unknown id, and the code for an unknown topic."""
         if not by_id:
             return topic.name, ErrorCode.unknown_topic_or_partition
         return self._metadata.image.topic_names.get(topic.topic_id), ErrorCode.unknown_topic_id

@@ -1,4 +1,4 @@
-"""Leaders and replicas of partitions."""
+"""Leader elections, reassignments, ISR changes, and the log directories of replicas."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftlog.server.dispatch.api import Api, Listeners, answers
 
 
 class ElectionHandlers:
-    """Passes elections, and the reports that they need, on to the active controller of this node."""
+    """Passes elections and the brokers' reports of log ends on to this node's controller."""
 
     def __init__(self, controller: Controller) -> None:
         self._controller = controller

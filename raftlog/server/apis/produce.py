@@ -1,7 +1,13 @@
-"""Writing records.
+"""The general path of Produce. Most requests take `produce_fast_path.py` instead.
 
-The first batch of a transaction in a partition is appended after the transaction coordinator has
-confirmed the transaction (KIP-890).
+A request is handled in these steps:
+
+1. Each batch is authorized, checked and appended, in the order of the request.
+2. Two kinds of batches are appended late. A large batch that must be compressed again goes to a
+   thread first. The first batch of a transaction in a partition waits until the transaction
+   coordinator has confirmed the transaction (KIP-890). Meanwhile the connection handles no other
+   request, so a producer's batches are appended in the order in which it sent them.
+3. The response is sent when every partition has the acks that the request asks for, or an error.
 """
 
 from __future__ import annotations
@@ -66,11 +72,12 @@ if TYPE_CHECKING:
 LEADER_HINTS_FROM: Final = 10  # The version that added the new leader to errors (KIP-951).
 ZSTD_FROM: Final = 7  # KIP-110.
 ABORTABLE_FROM: Final = 11  # The version since which clients know TRANSACTION_ABORTABLE.
-# With this version, clients do not add partitions to their transactions themselves.
+# Since this version, clients do not add partitions to their transactions themselves.
 ADDS_FROM: Final = 12
-# The coordinator could not decide yet. Clients repeat a request after NOT_ENOUGH_REPLICAS, even old
-# ones, and do not ask for new metadata. OPERATION_NOT_ATTEMPTED: the coordinator does not know the
-# topic of another partition in the request yet.
+# The errors with which the coordinator says that it could not decide yet. The client gets
+# NOT_ENOUGH_REPLICAS instead, because even old clients then retry without refreshing their
+# metadata. OPERATION_NOT_ATTEMPTED means that the coordinator does not yet know the topic of
+# another partition in the request.
 UNDECIDED: Final = frozenset(
     {
         ErrorCode.concurrent_transactions,
@@ -92,8 +99,8 @@ _ProducedTopics: TypeAlias = list[tuple[Topic, list[ProducedPartition]]]
 
 # An append that waits for its acks.
 _Waiting: TypeAlias = "tuple[_Place, TopicPartition, asyncio.Future[Appended]]"
-# A batch that cannot be appended at once: a thread has to open it, or the coordinator has to
-# confirm its transaction.
+# A batch that cannot be appended at once: a thread has to open (decompress) it, or the coordinator
+# has to confirm its transaction.
 _Late: TypeAlias = tuple[_Place, TopicPartition, bytes | UnopenedBatch]
 
 _openers: Final = ThreadPoolExecutor(OPENERS_MAX, thread_name_prefix="raftlog-opener")
@@ -122,6 +129,7 @@ class ProduceHandler:
 
         With acks=0 and acks=1 the batches are appended when this returns, except large ones that a
         thread has to compress again, and those that begin a transaction.
+
         An error with acks=0 closes the connection, as in Kafka: the client gets no response, but
         then asks for new metadata.
         """
@@ -129,6 +137,9 @@ class ProduceHandler:
         topics: _ProducedTopics = []
         waiting: list[_Waiting] = []
         late: list[_Late] = []
+
+        # This loop is not split into functions, because it runs for every batch. A partition whose
+        # outcome is not known yet gets a placeholder, which is replaced before the response.
         for topic, partitions in request.topics:
             outcomes: list[ProducedPartition] = []
             topics.append((topic, outcomes))
@@ -148,7 +159,8 @@ class ProduceHandler:
                         name, batch, acks=request.acks, timeout_ms=request.timeout_ms
                     )
                 except InvalidTxnState:
-                    # The producer has no open transaction in the partition yet.
+                    # The producer has no open transaction in the partition yet. The batch is
+                    # copied, because the receive buffer is reused as soon as this method returns.
                     assert not isinstance(batch, UnopenedBatch)
                     late.append(((outcomes, len(outcomes)), name, bytes(batch)))
                     outcomes.append(ProducedPartition(index, _OK))
@@ -161,6 +173,7 @@ class ProduceHandler:
                     outcomes.append(ProducedPartition(index, _OK))
                 else:
                     outcomes.append(_produced(name, appended))
+
         if late:
             # The next request may continue the sequence of these batches, so it has to wait.
             context.holds_connection = True
@@ -216,6 +229,7 @@ class ProduceHandler:
                 opened.append((place, name, await _open(batch)))
             except Exception as error:
                 outcomes[index] = self.refused(name.topic, name.partition, error)
+
         verified: Mapping[TopicPartition, Verification | ApiError] = {}
         if request.transactional_id is not None:
             verified = await self._verify(
@@ -223,6 +237,7 @@ class ProduceHandler:
                 request.transactional_id,
                 {name: records for _, name, records in opened},
             )
+
         for place, name, records in opened:
             outcomes, index = place
             verification = verified.get(name)
@@ -243,6 +258,8 @@ class ProduceHandler:
                 waiting.append((place, name, appended))
             else:
                 outcomes[index] = _produced(name, appended)
+
+        # All batches are in their logs, so the next request can't overtake them.
         context.release_connection()
         if waiting:
             return await self._wait_for_acks(context, topics, waiting)
@@ -256,7 +273,7 @@ class ProduceHandler:
     ) -> Mapping[TopicPartition, Verification | ApiError]:
         """Ask the coordinator about the batches that begin a transaction in their partition.
 
-        The result has only these.
+        The result has a verification or an error for each such partition, and nothing for others.
         """
         verified: dict[TopicPartition, Verification | ApiError] = {}
         asked: dict[Producer, list[TopicPartition]] = {}
@@ -265,13 +282,14 @@ class ProduceHandler:
             header = parse_header(records)
             if not header.is_transactional:
                 continue
-            producer_id, producer_epoch, first_sequence = header[9:12]
+            producer_id = header.producer_id
+            producer_epoch = header.producer_epoch
             try:
                 verification = self._replicas.begin_verification(
                     name,
                     producer_id=producer_id,
                     producer_epoch=producer_epoch,
-                    first_sequence=first_sequence,
+                    first_sequence=header.base_sequence,
                     transaction_version=transaction_version,
                 )
             except ApiError as error:
@@ -298,6 +316,7 @@ class ProduceHandler:
 
         Callbacks resolve it after the last append, which is cheaper than a task.
         """
+        # A disconnect cancels only the response. The batches are in their logs already.
         context.cancel_on_close = True
         answer: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         left = len(waiting)
@@ -325,7 +344,7 @@ class ProduceHandler:
     ) -> bytes:
         """Encode the response, with the endpoints of the leaders that it names.
 
-        `correlation_id` is the context's if not given.
+        `correlation_id` defaults to that of the context.
         """
         endpoints: list[NodeEndpoint] = []
         if context.api_version >= LEADER_HINTS_FROM:
@@ -358,7 +377,10 @@ def _produced(name: TopicPartition, appended: Appended) -> ProducedPartition:
 def _check_access(
     access: Access, context: RequestContext, request: ProduceRequest, topic: TopicName
 ) -> None:
-    """Raises TransactionalIdAuthorizationFailed, TopicAuthorizationFailed."""
+    """Require WRITE on the transactional id, if there is one, and on the topic.
+
+    Raises TransactionalIdAuthorizationFailed, TopicAuthorizationFailed.
+    """
     if request.transactional_id is not None:
         access.require(
             context, Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id
@@ -417,6 +439,7 @@ def _checked(request: ProduceRequest, records: memoryview | None, version: int) 
 
 
 def _check_unacknowledged(topics: _ProducedTopics) -> None:
+    """Raise MalformedFrame, which closes the connection, if a request with acks=0 has failed."""
     for topic, outcomes in topics:
         for outcome in outcomes:
             if outcome.error_code:

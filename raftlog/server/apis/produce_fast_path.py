@@ -1,13 +1,16 @@
-"""Produce requests that are like the client's last one: nearly all.
+"""The fast path of Produce, for requests with the same layout as the connection's last one.
 
-Their batches are appended together at the end of the loop's turn.
+Nearly all requests qualify. A connection offers each request here before it calls the router:
 
-A request comes here before the dispatcher gets it. It is only taken if each of its batches is
-ordinary (see `joint_appends.py`). All others are handled by `ProduceHandler`, which also finds the
-errors.
+1. `take` compares the request with the last one, and finds its batches without parsing it.
+2. If all batches are ordinary (see `joint_appends.py`), they are gathered. Otherwise none is, and
+   the request goes to `ProduceHandler`, which also reports what is wrong with an invalid request.
+3. At the end of the event loop's turn, the gathered batches of all connections are appended.
+4. When all batches of a request have their acks or an error, its response is queued. The responses
+   of a connection are sent together at the end of the turn.
 
-The order is kept: a log appends what was gathered before anything else, and a connection sends its
-responses in the order of its requests.
+The order is preserved: a log appends its gathered batches before anything else, and a connection
+sends its responses in the order of its requests.
 """
 
 from __future__ import annotations
@@ -42,19 +45,19 @@ from raftlog.server.authorization.access import Access
 from raftlog.server.dispatch.quotas import QuotaMeter
 from raftlog.server.dispatch.router import Router
 
-REQUEST_BYTES_MAX: Final = 256 * 1024  # A taken request is copied.
+REQUEST_BYTES_MAX: Final = 256 * 1024  # The fast path copies each request.
 VERSION_MIN: Final = 7  # `ProduceHandler` refuses zstd in older versions.
 
 _PRODUCE: Final = INT16.pack(ApiKey.PRODUCE)
 
 _Outcome: TypeAlias = tuple[int, Offset, Offset] | tuple[int, Exception]
-"""A partition's index, with the first offset of its batch and the log's start, or with an error."""
+"""Either (partition index, first offset, log start offset) or (partition index, error)."""
 
 
 class LastRequest:
     """The constant parts of a connection's last produce request.
 
-    The next one may be for other partitions of the same topics.
+    The next request matches it even if it is for other partitions of the same topics.
     """
 
     __slots__ = (
@@ -82,33 +85,37 @@ class LastRequest:
         names: list[TopicName],
         acls: object,
     ) -> None:
-        """`hosted` and `names` have an item for each batch: the partitions of its topic on this
+        """Remember a request that was parsed and authorized.
+
+        `hosted` and `names` have one item for each batch: the partitions of its topic on this
         broker, and the topic's name.
         """
         self.produce = produce
         self.repeated = RepeatedRequest(frame, body_offset, context.api_version, request)
         self.topics = [(topic, len(items)) for topic, items in request.topics]
         self.response = RepeatedResponse(context.api_version, self.topics)
-        # All requests like this one share it. It has the correlation id of the first.
+        # All matching requests share this context. It has the correlation id of the first one.
         self.context = context
         self.body_offset = body_offset
         self.hosted = hosted
         self.names = names
-        self.acls = acls  # They have allowed the request.
+        self.acls = acls  # The value of `Access.acls` when the request was authorized.
         self.acks = request.acks, request.timeout_ms
         self.is_transactional = request.transactional_id is not None
 
 
 class FastPathRequest(Slot):
-    """A produce request whose batch was gathered; a `Sender`.
+    """A produce request whose batches were gathered.
 
-    With several batches, each has a `FastPathBatch` as its sender.
+    With one batch, the request itself is the `Sender` that learns the outcome of the append. With
+    several batches, each has a `FastPathBatch` as its sender.
     """
 
     __slots__ = ("_index", "acks", "correlation_id", "last", "size_bytes")
 
     def __init__(self, last: LastRequest, correlation_id: int, index: int, size_bytes: int) -> None:
-        self.context = last.context  # As `Slot` does: its call would cost 0.2 µs.
+        # These four lines repeat `Slot.__init__`, because calling it would cost 0.2 µs.
+        self.context = last.context
         self.arrived_s = perf_counter()
         self.future = None
         self.is_done = False
@@ -132,9 +139,9 @@ class FastPathRequest(Slot):
 
 
 class FastPathBatch:
-    """One of several batches of a request; a `Sender`.
+    """The `Sender` of one batch in a request that has several.
 
-    The last one to get its outcome answers the request.
+    The batch that gets its outcome last answers the request.
     """
 
     __slots__ = ("_index", "_outcomes", "_place", "_request", "acks")
@@ -165,7 +172,7 @@ class FastPathBatch:
 
 
 class ProduceFastPath:
-    """The produce requests of all connections in one turn of the event loop; an `FastPath`."""
+    """A `FastPath` that gathers the produce requests of all connections in one turn of the loop."""
 
     def __init__(
         self,
@@ -181,7 +188,7 @@ class ProduceFastPath:
         self._router = router
         self._quotas = quotas
         self._access = access
-        # Before Python 3.12, this function makes a system call.
+        # The loop is stored, because before Python 3.12 this function makes a system call.
         self._loop = asyncio.get_running_loop()
         self._appends = JointAppends(replicas, clock)
         self._answered: dict[ServerConnection, None] = {}
@@ -190,10 +197,16 @@ class ProduceFastPath:
         self._returning = ReturningClients()
 
     def take(self, connection: ServerConnection, frame: memoryview) -> Slot | None:
-        """Handle a request if all its batches can be gathered."""
+        """Gather all batches of a request, or return None if it must take the general path.
+
+        This runs for every request, so its steps are not separate functions.
+        """
         size_bytes = len(frame)
         if size_bytes > REQUEST_BYTES_MAX:
             return None
+
+        # Match the request with the last one. Parse and authorize it again if it differs, or if
+        # the ACLs have changed.
         last: LastRequest | None = connection.last_produced
         copy = frame.tobytes()
         found = None if last is None else last.repeated.find_records(copy)
@@ -208,17 +221,21 @@ class ProduceFastPath:
             found = None if last is None else last.repeated.find_records(copy)
             if last is None or found is None:
                 return None
+
+        # Only the general path measures the time that a request takes.
         if (
             self._router.measure is not None
             and self._quotas.limits_of(last.context).request is not None
         ):
             return None
+
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._end_turn)
         appends = self._appends
         if appends.size_bytes + size_bytes > GATHERED_BYTES_MAX:
             appends.append()
+
         correlation_id, batches = found
         index, start, end = batches[0]
         request = FastPathRequest(last, correlation_id, index, size_bytes)
@@ -243,14 +260,13 @@ class ProduceFastPath:
         outcomes: dict[int, _Outcome] = {}
         taken: list[Partition] = []
         for place, (index, start, end) in enumerate(batches):
-            partition, sender = (
-                last.hosted[place].get(index),
-                FastPathBatch(request, outcomes, place, index),
-            )
+            partition = last.hosted[place].get(index)
+            sender = FastPathBatch(request, outcomes, place, index)
             if partition is None or not appends.take(
                 partition, frame, start, end, sender, last.is_transactional
             ):
                 _forget_unless_leader(last.context.connection, partition)
+                # The general path handles the whole request, and would append these a second time.
                 for each in taken:
                     appends.give_back(each)
                 return False
@@ -258,15 +274,16 @@ class ProduceFastPath:
         return True
 
     def _learn(self, connection: ServerConnection, frame: memoryview) -> LastRequest | None:
-        """Return what is to be remembered of a request, or None if requests like this one can't be
-        taken.
+        """Parse and authorize a request, and return its constant parts.
+
+        Return None if requests like this one must take the general path.
         """
         try:
             api_key, version, correlation_id, client_id, body_offset = parse_request_header(frame)
-            if (
-                not self._router.is_open
-                or not VERSION_MIN <= version <= self._router.advertised[api_key][1]
-            ):
+            if not self._router.is_open:
+                return None
+            _, version_max = self._router.advertised[api_key]
+            if not VERSION_MIN <= version <= version_max:
                 return None
             request = parse_produce_request(frame[body_offset:], version)
         except MalformedFrame:
@@ -286,7 +303,10 @@ class ProduceFastPath:
         names: list[TopicName] = []
         for topic, items in request.topics:
             partitions = self._replicas.partitions_of(topic)
-            first = partitions.get(items[0][0]) if items else None
+            if not items:
+                return None
+            first_index, _ = items[0]
+            first = partitions.get(first_index)
             if (
                 first is None
                 or first.leading is None
@@ -333,6 +353,8 @@ class ProduceFastPath:
         if len(offsets) == len(outcomes):
             self.answer(request, last.response.encode(request.correlation_id, offsets))
             return
+
+        # An outcome with three items is a success: see `_Outcome`.
         produced = [
             ProducedPartition(outcome[0], 0, outcome[1], NO_TIMESTAMP, outcome[2])
             if len(outcome) == 3
@@ -345,6 +367,7 @@ class ProduceFastPath:
         self.answer(request, FRAME_LENGTH.pack(len(response)) + response)
 
     def _end_turn(self) -> None:
+        # Wait one more turn for returning clients, but never delay a response that is ready.
         if (
             self._returning.expected
             and not self._answered
@@ -356,12 +379,11 @@ class ProduceFastPath:
         self.finish()
 
     def finish(self) -> None:
-        """Append what was gathered, then send the answers that are ready: one call for each
-        connection.
-        """
-        # For followers, or for the disk. The others are answered by the append.
+        """Append the gathered batches, then send the ready responses, one call per connection."""
+        # The requests that are answered at this point have waited for followers or for the disk.
         waited = self._answers
-        # These answers leave below, and need no further turn.
+        # The append answers the requests that need not wait. Their responses are sent below, so
+        # `answer` must not schedule another turn for them.
         was_scheduled = self._is_scheduled
         self._is_scheduled = True
         try:
@@ -379,7 +401,7 @@ class ProduceFastPath:
 def _forget_unless_leader(connection: ServerConnection, partition: Partition | None) -> None:
     """Forget the last request if this broker does not lead the partition.
 
-    Its topic may have been deleted, and be there again.
+    The topic may have been deleted and created again, so that the remembered partitions are stale.
     """
     if partition is None or partition.leading is None:
         connection.last_produced = None

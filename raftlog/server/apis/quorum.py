@@ -1,5 +1,9 @@
 """The metadata log, which the active controller serves to brokers without a vote (observers).
 
+Only the leader of the quorum serves the log, and it returns only committed records. An observer
+whose offset is below the log's start gets the id of the newest snapshot, and reads it with
+FetchSnapshot. The voters replicate with private Raft messages instead: see `raft`.
+
 Source: KIP-595, KIP-630, KIP-836, KIP-853.
 """
 
@@ -36,8 +40,10 @@ WAIT_MS_MAX: Final = 30_000  # A fetch that asks for a longer wait is answered a
 FETCH_BYTES_MAX: Final = 8 * 1024 * 1024  # The limit of Kafka's controllers.
 SNAPSHOT_BYTES_MAX: Final = 1024 * 1024  # Per response. An observer then asks for the next piece.
 OBSERVERS_MAX: Final = 10_000
-CROWD_MIN: Final = 32  # With so many observers, each fetch first waits for more commits.
-# A response takes 0.15 ms, so that all of them need less than a third of the time.
+# With at least this many observers, each fetch first waits, so that it gathers several commits.
+GATHER_OBSERVERS_MIN: Final = 32
+# The length of that wait. A response takes 0.15 ms, so the responses to all observers use less than
+# a third of the controller's time.
 GATHER_MS_PER_OBSERVER: Final = 0.5
 OBSERVER_FORGOTTEN_AFTER_MS: Final = 300_000
 
@@ -64,11 +70,12 @@ class MetadataLogHandlers:
         self._cluster_id = cluster_id
         self._clock = clock
         self._observers: dict[tuple[NodeId, uuid.UUID], Observer] = {}
+        # The reads of this turn of the event loop, by offset, high watermark and size limit.
         self._read_in_turn: dict[tuple[Offset, Offset, int], bytes] = {}
         self._leadership_changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def leadership_changed(self) -> None:
-        """Answer the fetches that wait."""
+        """Forget the observers, and wake the fetches that wait."""
         self._observers.clear()
         self._leadership_changed.set_result(None)
         self._leadership_changed = asyncio.get_running_loop().create_future()
@@ -100,25 +107,36 @@ class MetadataLogHandlers:
                 [],
                 error_code=ErrorCode.inconsistent_cluster_id,
             )
-        wait_ms = min(request.wait_ms_max, WAIT_MS_MAX)
         asked = _metadata_partition(request)
-        if (
-            asked is not None
-            and len(self._observers) >= CROWD_MIN
-            and request.size_bytes_min > 0
-            and self._refusal(asked) is None
-        ):
+        if asked is not None and request.size_bytes_min > 0:
+            await self._wait_for_records(request, asked)
+
+        answers = []
+        for topic, partitions in request.topics:
+            is_known = topic in (METADATA_TOPIC_ID, METADATA_TOPIC)
+            fetched = [
+                self._read(request, partition) if is_known else _unknown(topic, partition)
+                for partition in partitions
+            ]
+            answers.append((topic, fetched))
+        return encode_fetch_response(
+            context.api_version,
+            context.correlation_id,
+            answers,
+            node_endpoints=self._leader_endpoints(),
+        )
+
+    async def _wait_for_records(self, request: FetchRequest, asked: FetchPartition) -> None:
+        """Wait until there are records to return, the leadership changes, or the time is over."""
+        wait_ms = min(request.wait_ms_max, WAIT_MS_MAX)
+        if len(self._observers) >= GATHER_OBSERVERS_MIN and self._refusal(asked) is None:
             # Otherwise each small commit would cost a response to each broker, and the controller
             # would do little else.
             gather_ms = min(int(len(self._observers) * GATHER_MS_PER_OBSERVER), wait_ms)
             await asyncio.wait([self._leadership_changed], timeout=gather_ms / 1000)
             wait_ms -= gather_ms
-        if (
-            asked is not None
-            and wait_ms > 0
-            and request.size_bytes_min > 0
-            and self._would_wait(asked)
-        ):
+
+        if wait_ms > 0 and self._would_wait(asked):
             self._observe(request, asked)
             committed = asyncio.ensure_future(
                 self._quorum.committed_beyond(asked.fetch_offset, timeout_ms=wait_ms)
@@ -131,24 +149,6 @@ class MetadataLogHandlers:
                 committed.cancel()
                 with contextlib.suppress(asyncio.CancelledError):
                     await committed
-        answers = []
-        for topic, partitions in request.topics:
-            known = topic in (METADATA_TOPIC_ID, METADATA_TOPIC)
-            answers.append(
-                (
-                    topic,
-                    [
-                        self._read(request, partition) if known else _unknown(topic, partition)
-                        for partition in partitions
-                    ],
-                )
-            )
-        return encode_fetch_response(
-            context.api_version,
-            context.correlation_id,
-            answers,
-            node_endpoints=self._leader_endpoints(),
-        )
 
     def _would_wait(self, asked: FetchPartition) -> bool:
         return self._refusal(asked) is None and asked.fetch_offset == self._quorum.high_watermark
@@ -160,11 +160,9 @@ class MetadataLogHandlers:
         if refusal is not None:
             return FetchedPartition(asked.partition, refusal, leader=leader)
         quorum = self._quorum
-        offset, high_watermark, log_start = (
-            asked.fetch_offset,
-            quorum.high_watermark,
-            quorum.log_start_offset,
-        )
+        offset = asked.fetch_offset
+        high_watermark = quorum.high_watermark
+        log_start = quorum.log_start_offset
         answer = FetchedPartition(
             asked.partition,
             ErrorCode.none,
@@ -178,12 +176,11 @@ class MetadataLogHandlers:
             if snapshot is None:
                 return answer._replace(error_code=ErrorCode.offset_out_of_range)
             return answer._replace(snapshot=(snapshot.end_offset, snapshot.epoch))
-        if (
-            offset > 0
-            and (diverging := self._diverging(offset, asked.last_fetched_epoch, snapshot))
-            is not None
-        ):
-            return answer._replace(diverging=diverging)
+        if offset > 0:
+            diverging = self._diverging(offset, asked.last_fetched_epoch, snapshot)
+            if diverging is not None:
+                return answer._replace(diverging=diverging)
+
         self._observe(request, asked)
         if offset >= high_watermark:
             return answer
@@ -227,7 +224,7 @@ class MetadataLogHandlers:
     ) -> tuple[int, int] | None:
         """Return where the observer's log diverges from this one, by the epoch of its last record.
 
-        None if it does not.
+        The result is an epoch and its end offset, or None if the logs do not diverge.
         """
         if last_epoch < 0 or (snapshot is not None and (offset, last_epoch) == snapshot):
             return None
@@ -237,6 +234,7 @@ class MetadataLogHandlers:
         return epoch, min(end_offset, self._quorum.high_watermark)
 
     def _observe(self, request: FetchRequest, asked: FetchPartition) -> None:
+        """Record the progress of an observer, for DescribeQuorum."""
         if request.replica_id < 0:
             return
         key = (request.replica_id, asked.directory_id)
@@ -248,11 +246,11 @@ class MetadataLogHandlers:
                 self._forget_observers(now_ms)
                 if len(self._observers) >= OBSERVERS_MAX:
                     return
-            # Its former disk.
+            # The broker may have a new disk. Forget its entry with the old directory id.
             self._observers = {
-                other: seen
-                for other, seen in self._observers.items()
-                if other[0] != request.replica_id
+                (node_id, directory_id): seen
+                for (node_id, directory_id), seen in self._observers.items()
+                if node_id != request.replica_id
             }
             known = self._observers[key] = Observer(asked.fetch_offset, now_ms, -1)
         known.log_end_offset = asked.fetch_offset
@@ -269,11 +267,10 @@ class MetadataLogHandlers:
 
     def _leader_endpoints(self) -> list[NodeEndpoint]:
         leader = self._quorum.voters.get(self._quorum.leadership.leader_id)
-        return (
-            []
-            if leader is None
-            else [(leader.node_id, leader.addresses[0].host, leader.addresses[0].port, None)]
-        )
+        if leader is None:
+            return []
+        address = leader.addresses[0]
+        return [(leader.node_id, address.host, address.port, None)]
 
     @answers(
         Api(
@@ -352,7 +349,9 @@ class MetadataLogHandlers:
                 for asked in topic.partitions
             ]
             topics.append({"topic_name": topic.topic_name, "partitions": partitions})
-        # Kafka returns only the voters.
+
+        # Kafka lists only the voters as nodes. Here the list also has the connected controllers
+        # without a vote, and the voters from before a recovery that have no vote yet.
         others = [other.node_id for other in self._quorum.describe_others()]
         members = (*self._quorum.voters.members, *filter(None, map(self._quorum.member, others)))
         awaited = (
@@ -387,7 +386,7 @@ class MetadataLogHandlers:
         self._forget_observers(self._clock.trusted_wall_ms())
         voters = [self._replica(voter) for voter in self._quorum.describe()]
         observers = [self._replica(observer) for observer in self._quorum.describe_others()]
-        # A broker may have had one of these ids before.
+        # A broker may have had a controller's id before. Each id is listed as a controller only.
         controllers = {replica["replica_id"] for replica in (*voters, *observers)}
         observers += [
             _replica(node_id, directory_id, seen.log_end_offset, seen.fetch_ms, seen.caught_up_ms)

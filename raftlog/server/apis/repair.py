@@ -39,7 +39,7 @@ HAND_OVER: Final = Api(
 
 
 class RepairHandlers:
-    """Serves other replicas and the operator."""
+    """Answers other replicas that repair their logs, and the operator's scrub commands."""
 
     def __init__(self, replicas: ReplicaManager, repairs: RepairService) -> None:
         self._replicas = replicas
@@ -71,13 +71,14 @@ class RepairHandlers:
                     is_check_only=request.is_check_only,
                 )
             except KafkaStorageError as error:
+                # The log may have been replaced during the read. The error is not the new log's.
                 if partition.log is log:
                     self._replicas.storage_failed(partition, error)
         return msgspec.structs.asdict(found)
 
     @answers(Api(ApiKey.RAFTLOG_SCRUB, (0, 0), needs=Operation.ALTER, differs=PRIVATE))
     async def scrub(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Start a scrub, or accept the loss of damaged records and wait for that."""
+        """Start a scrub, or accept the loss of damaged records. Only the latter is waited for."""
         selection = Selection(request.topic, request.partition_index)
         if request.action == ScrubAction.START:
             return {

@@ -1,4 +1,11 @@
-"""Records for the members of share groups (KIP-932).
+"""ShareFetch and ShareAcknowledge: the members of share groups read records (KIP-932).
+
+A ShareFetch is handled in these steps:
+
+1. Open or advance the member's share session.
+2. Apply the acknowledgements in the request, and begin to store them.
+3. Acquire records for the member.
+4. Wait until the acknowledgements are stored, and only then answer.
 
 As in Kafka, the error is UNSUPPORTED_VERSION while the feature share.version is below 1.
 """
@@ -41,6 +48,7 @@ MEMBER_ID_MAX: Final = 36  # Characters.
 RENEWALS_FROM: Final = 2  # KIP-1222
 RECORD_LIMIT: Final = 1  # An acquire mode (KIP-1206).
 
+# The errors with which a response names the current leader.
 _HINTED: Final = frozenset({ErrorCode.not_leader_or_follower, ErrorCode.fenced_leader_epoch})
 _NO_LEADER: Final = {"leader_id": NO_NODE, "leader_epoch": NO_LEADER_EPOCH}
 
@@ -71,11 +79,10 @@ class ShareConsumerHandlers:
     def fetch(self, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
         """Answer ShareFetch: take acknowledgements, and deliver records.
 
-        Waits for records as long as the request allows.
+        Waits for records as long as the request allows. The records stay locked for the member
+        until it acknowledges them, or for `acquisition_lock_timeout`.
 
-        The records stay locked for the member until it acknowledges them, or for
-        `acquisition_lock_timeout`.
-        v2: acquire modes, renewed locks (KIP-1206, KIP-1222).
+        v2 adds acquire modes and the renewal of locks (KIP-1206, KIP-1222).
         """
         context.cancel_on_close = True
         context.holds_connection = True  # A session has one request at a time.
@@ -85,7 +92,7 @@ class ShareConsumerHandlers:
     async def acknowledge(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer ShareAcknowledge, when the acknowledgements are stored.
 
-        v2: renewed locks (KIP-1222).
+        v2 adds the renewal of locks (KIP-1222).
         """
         self._check(request)
         session = self._groups.advance_session(
@@ -114,16 +121,17 @@ class ShareConsumerHandlers:
 
     async def _fetch(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         self._check(request)
-        epoch, said = (
-            request.share_session_epoch,
-            {place for place, one in _partitions(request) if one.acknowledgement_batches},
-        )
+        epoch = request.share_session_epoch
+        with_acknowledgements = {
+            place for place, partition in _partitions(request) if partition.acknowledgement_batches
+        }
         if request.is_renew_ack and (
             request.max_wait or request.min_bytes or request.max_bytes or request.max_records
         ):
             raise InvalidRequest("a ShareFetch that renews locks must not ask for records")
+
         if epoch == INITIAL_EPOCH:
-            if said:
+            if with_acknowledgements:
                 raise InvalidRequest(
                     "the first ShareFetch of a session can't have acknowledgements"
                 )
@@ -136,13 +144,15 @@ class ShareConsumerHandlers:
                 for index in topic.partitions
             ]
             session.update([place for place, _ in _partitions(request)], forgotten)
-        # Before records are delivered: the member may get the same ones again.
+
+        # Acknowledgements come first, so that this fetch can deliver released records again.
         acknowledging = self._acknowledge(context, request)
         delivered: Mapping[Place, Delivered] = {}
         if epoch != FINAL_EPOCH and not request.is_renew_ack:
             delivered = await self._deliver(context, request, session)
+        results = await acknowledging
         acknowledged = {
-            place: error for place, error in (await acknowledging).items() if place in said
+            place: error for place, error in results.items() if place in with_acknowledgements
         }
         if epoch == FINAL_EPOCH:
             self._groups.end_session(session)
@@ -160,7 +170,8 @@ class ShareConsumerHandlers:
                 sessions_max=sessions_max,
             )
         except ShareSessionLimitReached:
-            await asyncio.sleep(request.max_wait / 1000)  # The client tries again at once.
+            # Delay the error, because the client retries at once.
+            await asyncio.sleep(request.max_wait / 1000)
             raise
 
     async def _deliver(
@@ -225,7 +236,7 @@ class ShareConsumerHandlers:
     # --- Both ---
 
     def _check(self, request: Fields) -> None:
-        """Raises UnsupportedVersion, InvalidRequest."""
+        """Raise UnsupportedVersion if share groups are disabled, and InvalidRequest for bad ids."""
         if self._metadata.image.features.get(SHARE_VERSION_FEATURE, 0) < 1:
             raise UnsupportedVersion(
                 f"share groups need {SHARE_VERSION_FEATURE} 1, which this cluster has not finalized"
@@ -236,9 +247,9 @@ class ShareConsumerHandlers:
             raise InvalidRequest(f"a member id has 1 to {MEMBER_ID_MAX} characters")
 
     def _acknowledge(self, context: RequestContext, request: Fields) -> Awaitable[Results]:
-        """Take the acknowledgements of a request.
+        """Apply the acknowledgements of a request at once.
 
-        The result has the error of each partition, or None, when all is stored.
+        The result is ready when they are stored. It has the error of each partition, or None.
         """
         refused: dict[Place, ApiError] = {}
         accepted: dict[Place, Sequence[Acknowledged]] = {}
@@ -270,24 +281,27 @@ class ShareConsumerHandlers:
         return None
 
     def _leader(self, place: Place, error: ApiError | None, leaders: set[NodeId]) -> dict[str, Any]:
-        """Return the hint where the partition is, if that is the error, and note its leader."""
-        name = self._metadata.image.topic_names.get(place[0])
+        """Return the field `current_leader` for a partition.
+
+        It names a leader only if the client has asked the wrong broker or used a stale epoch. That
+        leader is also added to `leaders`.
+        """
+        topic_id, index = place
+        name = self._metadata.image.topic_names.get(topic_id)
         if error is None or error.code not in _HINTED or name is None:
             return {"current_leader": _NO_LEADER}
-        leader_id, leader_epoch = self._replicas.leader_of(TopicPartition(name, place[1]))
+        leader_id, leader_epoch = self._replicas.leader_of(TopicPartition(name, index))
         leaders.add(leader_id)
         return {"current_leader": {"leader_id": leader_id, "leader_epoch": leader_epoch}}
 
     def _endpoints(self, leaders: set[NodeId], context: RequestContext) -> list[dict[str, Any]]:
-        names = ("node_id", "host", "port", "rack")
-        return (
-            [
-                dict(zip(names, one, strict=True))
-                for one in endpoints_of(self._metadata.image, leaders, context.listener)
-            ]
-            if leaders
-            else []
-        )
+        if not leaders:
+            return []
+        endpoints = endpoints_of(self._metadata.image, leaders, context.listener)
+        return [
+            {"node_id": node_id, "host": host, "port": port, "rack": rack}
+            for node_id, host, port, rack in endpoints
+        ]
 
 
 _NOTHING: Final = Delivered(None)
@@ -300,7 +314,7 @@ def _partitions(request: Fields) -> Iterator[tuple[Place, Fields]]:
 
 
 def _acknowledged(batches: Sequence[Fields], *, may_renew: bool) -> list[Acknowledged]:
-    """Return what a member says of its records. Raises InvalidRequest."""
+    """Return the acknowledged ranges of offsets, each with its type. Raises InvalidRequest."""
     found: list[Acknowledged] = []
     last_offset = -1
     for batch in batches:

@@ -52,8 +52,9 @@ _TOPICS: Final = Items(
 
 
 class ShareGroupHandlers:
-    """Answers from this broker's group coordinators, which ask the share coordinators about
-    offsets.
+    """Passes the requests on to the group coordinators on this broker.
+
+    The share coordinators hold the offsets, so requests about offsets also go to them.
     """
 
     def __init__(
@@ -75,13 +76,12 @@ class ShareGroupHandlers:
     async def heartbeat(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer ShareGroupHeartbeat, when its changes are committed."""
         group_id = request.group_id
+        subscribed = request.subscribed_topic_names
         asked = ShareHeartbeat(
             member_id=request.member_id,
             member_epoch=request.member_epoch,
             rack_id=request.rack_id,
-            topics=None
-            if request.subscribed_topic_names is None
-            else tuple(sorted(set(request.subscribed_topic_names))),
+            topics=None if subscribed is None else tuple(sorted(set(subscribed))),
             client_id=context.client_id or "",
             client_host=client_host(context),
         )
@@ -93,14 +93,15 @@ class ShareGroupHandlers:
             )
         except ApiError as error:
             return {"error_code": error.code, "error_message": str(error)}
+        assignment = None
+        if reply.assignment is not None:
+            assignment = {"topic_partitions": by_topic_id(reply.assignment)}
         return {
             "error_code": ErrorCode.none,
             "member_id": reply.member_id,
             "member_epoch": reply.member_epoch,
             "heartbeat_interval": reply.heartbeat_interval_ms,
-            "assignment": None
-            if reply.assignment is None
-            else {"topic_partitions": by_topic_id(reply.assignment)},
+            "assignment": assignment,
         }
 
     @answers(
@@ -137,7 +138,7 @@ class ShareGroupHandlers:
         return {"group_id": group_id, **described, "authorized_operations": operations}
 
     def _check_enabled(self) -> None:
-        """Raises UnsupportedVersion."""
+        """Raise UnsupportedVersion if the cluster has not enabled share groups."""
         if self._metadata.image.features.get(SHARE_VERSION_FEATURE, 0) < 1:
             raise UnsupportedVersion(
                 f"share groups need {SHARE_VERSION_FEATURE} 1, which this cluster has not finalized"
@@ -158,7 +159,8 @@ class ShareGroupHandlers:
     async def describe_offsets(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer DescribeShareGroupOffsets.
 
-        Without topics: all partitions that the group reads. v1: the lag (KIP-1226).
+        A request without topics asks for all partitions that the group reads. v1 adds the lag
+        (KIP-1226).
         """
         return {"groups": [await self._described_offsets(group) for group in request.groups]}
 
@@ -194,6 +196,7 @@ class ShareGroupHandlers:
                 "error_code": error.code,
                 "error_message": str(error),
             }
+
         shown = {places[place]: state for place, state in states.items()}
         described = [
             {
@@ -239,9 +242,9 @@ class ShareGroupHandlers:
                 elif item.start_offset < NO_OFFSET:
                     problems[partition] = OffsetOutOfRange(f"{item.start_offset} is not an offset.")
                 else:
-                    offsets[topics[topic.topic_name].topic_id, item.partition_index] = (
-                        item.start_offset
-                    )
+                    topic_id = topics[topic.topic_name].topic_id
+                    offsets[topic_id, item.partition_index] = item.start_offset
+
         try:
             self._check_enabled()
             check_group_id(request.group_id)
@@ -249,9 +252,8 @@ class ShareGroupHandlers:
         except ApiError as error:
             return {"error_code": error.code, "error_message": str(error), "responses": ()}
         for (topic_id, number), problem in errors.items():
-            problems[TopicPartition(self._metadata.image.topic_names.get(topic_id, ""), number)] = (
-                problem
-            )
+            name = self._metadata.image.topic_names.get(topic_id, "")
+            problems[TopicPartition(name, number)] = problem
         return {
             "error_code": ErrorCode.none,
             "responses": [_altered(topic, topics, problems) for topic in request.topics],

@@ -1,6 +1,6 @@
 """The stored state of share partitions: requests between brokers (KIP-932).
 
-Share groups initialize and delete it. Leaders of partitions read and write it.
+Group coordinators initialize and delete the state. The leaders of partitions read and write it.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from raftlog.server.dispatch.api import Api, Charge, answers
 
 COMPLETE_COUNTS_FROM: Final = 1  # The version with the number of finished records (KIP-1226).
 
-# Gets a share partition and its item in the request. Returns the further fields of its result.
+# Gets a share partition and its item in the request. Returns the API's own fields of its result.
 _Handle: TypeAlias = Callable[[SharePartition, Fields], Awaitable[Mapping[str, Any] | None]]
 
 
 class ShareStateHandlers:
-    """Answers from this broker's share coordinators."""
+    """Passes the requests on to the share coordinators on this broker."""
 
     def __init__(self, coordinators: ShareCoordinators) -> None:
         self._coordinators = coordinators
@@ -78,13 +78,12 @@ class ShareStateHandlers:
     )
     async def write(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         async def handle(partition: SharePartition, item: Fields) -> None:
+            has_count = context.api_version >= COMPLETE_COUNTS_FROM
             write = StateWrite(
                 state_epoch=item.state_epoch,
                 leader_epoch=item.leader_epoch,
                 start_offset=item.start_offset,
-                delivery_complete_count=item.delivery_complete_count
-                if context.api_version >= COMPLETE_COUNTS_FROM
-                else NO_COUNT,
+                delivery_complete_count=item.delivery_complete_count if has_count else NO_COUNT,
                 state_batches=[StateBatch(**vars(batch)) for batch in item.state_batches],
             )
             await self._coordinators.write(partition, write)
@@ -113,12 +112,12 @@ class ShareStateHandlers:
     async def summarize(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         async def handle(partition: SharePartition, item: Fields) -> Mapping[str, Any]:
             found = await self._coordinators.summarize(partition)
-            numbers = {
+            return {
                 "state_epoch": found.state_epoch,
                 "leader_epoch": found.leader_epoch,
                 "start_offset": found.start_offset,
+                "delivery_complete_count": found.delivery_complete_count,
             }
-            return {**numbers, "delivery_complete_count": found.delivery_complete_count}
 
         return await _of_each(
             request,
@@ -133,7 +132,7 @@ class ShareStateHandlers:
 async def _of_each(request: Fields, handle: _Handle, **absent: Any) -> Mapping[str, Any]:
     """Handle all share partitions of a request at the same time.
 
-    `absent` has the further fields of a result with an error.
+    `absent` has the values of the API's own fields for a partition that gets an error.
     """
 
     async def result_of(topic: Fields, item: Fields) -> dict[str, Any]:
@@ -154,7 +153,8 @@ async def _of_each(request: Fields, handle: _Handle, **absent: Any) -> Mapping[s
             **(fields or {}),
         }
 
-    topics = request.topics if request.group_id.strip() else ()  # As in Kafka.
+    # As in Kafka, a request with a blank group id gets an empty response.
+    topics = request.topics if request.group_id.strip() else ()
     found = iter(
         await asyncio.gather(
             *(result_of(topic, item) for topic in topics for item in topic.partitions)

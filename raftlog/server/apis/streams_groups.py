@@ -58,7 +58,7 @@ REFUSALS_SHOWN_MAX: Final = 3
 
 
 class StreamsGroupHandlers:
-    """Answers from this broker's coordinators."""
+    """Passes the requests on to the coordinators on this broker."""
 
     def __init__(
         self,
@@ -101,9 +101,10 @@ class StreamsGroupHandlers:
         return _heartbeat_response(reply, missing, version=context.api_version)
 
     def _create(self, context: RequestContext, missing: Sequence[TopicInfo]) -> str:
-        """Begin to create internal topics, if the client may.
+        """Begin to create the missing internal topics, if the client may create all of them.
 
-        Returns what is to be added to the status of the missing topics.
+        Return the text to append to the status MISSING_INTERNAL_TOPICS. It is empty unless a topic
+        is denied or its creation has failed.
         """
         access = self._access
         names = [topic.name for topic in missing]
@@ -154,7 +155,7 @@ class StreamsGroupHandlers:
         )
     )
     async def describe(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer StreamsGroupDescribe. v1: the assignor, and the description of the topology."""
+        """Answer StreamsGroupDescribe. v1 adds the assignor and the topology's description."""
         await self._coordinators.ready(*request.group_ids)
         operations = (
             GROUP_OPERATIONS if request.include_authorized_operations else OPERATIONS_NOT_REQUESTED
@@ -213,15 +214,14 @@ class StreamsGroupHandlers:
     async def update_description(
         self, context: RequestContext, request: Fields
     ) -> Mapping[str, Any]:
-        """Answer StreamsGroupTopologyDescriptionUpdate: a member describes the topology of its
-        application for people.
+        """Answer StreamsGroupTopologyDescriptionUpdate.
+
+        A member sends a human-readable description of its application's topology.
         """
-        group_id, member_id, epoch, description = (
-            request.group_id,
-            request.member_id,
-            request.topology_epoch,
-            request.topology_description,
-        )
+        group_id = request.group_id
+        member_id = request.member_id
+        epoch = request.topology_epoch
+        description = request.topology_description
         try:
             self._check_enabled()
             for name, text in (("MemberId", member_id), ("GroupId", group_id)):
@@ -238,7 +238,7 @@ class StreamsGroupHandlers:
         return {"error_code": ErrorCode.none}
 
     def _check_enabled(self) -> None:
-        """Raises UnsupportedVersion."""
+        """Raise UnsupportedVersion if the cluster has not enabled the streams protocol."""
         if self._metadata.image.features.get(STREAMS_VERSION_FEATURE, 0) < 1:
             raise UnsupportedVersion(
                 f"the streams protocol needs {STREAMS_VERSION_FEATURE} 1, "
@@ -247,7 +247,7 @@ class StreamsGroupHandlers:
 
 
 def _heartbeat_request(context: RequestContext, request: Fields) -> HeartbeatRequest:
-    """Raises InvalidRequest, StreamsInvalidTopology."""
+    """Convert a decoded heartbeat. Raises InvalidRequest, StreamsInvalidTopology."""
     owned = [
         _tasks(ids)
         for ids in (request.active_tasks, request.standby_tasks, request.warmup_tasks)
@@ -255,16 +255,20 @@ def _heartbeat_request(context: RequestContext, request: Fields) -> HeartbeatReq
     ]
     if len(owned) not in (0, 3) and request.member_epoch != JOIN_EPOCH:
         raise InvalidRequest("If one task-type is non-null, all must be non-null.")
-    topology, endpoint = (
-        None if request.topology is None else topology_of(request.topology),
-        request.user_endpoint,
-    )
+    owned_tasks = None
+    if len(owned) == 3:
+        active, standby, warmup = owned
+        owned_tasks = TaskSets(active=active, standby=standby, warmup=warmup)
+
+    topology = None if request.topology is None else topology_of(request.topology)
     if topology is not None:
-        _check_names(
-            topology.required_topics().union(
-                *(each.repartition_sinks for each in topology.subtopologies)
-            )
-        )
+        sinks = (each.repartition_sinks for each in topology.subtopologies)
+        _check_names(topology.required_topics().union(*sinks))
+
+    endpoint = request.user_endpoint
+    client_tags = None
+    if request.client_tags is not None:
+        client_tags = tuple(sorted(ClientTag(tag.key, tag.value) for tag in request.client_tags))
     return HeartbeatRequest(
         member_id=request.member_id,
         member_epoch=request.member_epoch,
@@ -273,14 +277,10 @@ def _heartbeat_request(context: RequestContext, request: Fields) -> HeartbeatReq
         rack_id=request.rack_id,
         rebalance_timeout_ms=request.rebalance_timeout,
         topology=topology,
-        owned=TaskSets(active=owned[0], standby=owned[1], warmup=owned[2])
-        if len(owned) == 3
-        else None,
+        owned=owned_tasks,
         process_id=request.process_id,
         endpoint=None if endpoint is None else Endpoint(endpoint.host, endpoint.port),
-        client_tags=None
-        if request.client_tags is None
-        else tuple(sorted(ClientTag(tag.key, tag.value) for tag in request.client_tags)),
+        client_tags=client_tags,
         task_offsets=_offsets(request.task_offsets),
         task_end_offsets=_offsets(request.task_end_offsets),
         shutdown=request.shutdown_application,
@@ -291,7 +291,7 @@ def _heartbeat_request(context: RequestContext, request: Fields) -> HeartbeatReq
 
 
 def _check_names(names: Iterable[TopicName]) -> None:
-    """Raises StreamsInvalidTopology."""
+    """Raise StreamsInvalidTopology if a name is invalid, or is that of a Kafka internal topic."""
     prohibited = []
     illegal = []
     for name in sorted(names):
@@ -317,7 +317,7 @@ def _tasks(ids: Iterable[Fields]) -> frozenset[Task]:
 
 
 def _offsets(items: Sequence[Fields] | None) -> Mapping[Task, int] | None:
-    """Raises InvalidRequest."""
+    """Return the offset of each task. Raises InvalidRequest if a task is listed twice."""
     if items is None:
         return None
     offsets = {Task(each.subtopology_id, each.partition): each.offset for each in items}
@@ -329,7 +329,7 @@ def _offsets(items: Sequence[Fields] | None) -> Mapping[Task, int] | None:
 
 
 def _heartbeat_response(reply: HeartbeatReply, missing: str, *, version: int) -> Mapping[str, Any]:
-    """`missing` is added to the status of the missing internal topics."""
+    """Return the response fields. `missing` is appended to the status MISSING_INTERNAL_TOPICS."""
     statuses = [
         {
             "status_code": status.code,
@@ -338,15 +338,16 @@ def _heartbeat_response(reply: HeartbeatReply, missing: str, *, version: int) ->
         }
         for status in reply.statuses
     ]
+    recovery_lag = reply.acceptable_recovery_lag
+    if version < 1:
+        recovery_lag = min(recovery_lag, INT32_MAX)
     response: dict[str, Any] = {
         "error_code": ErrorCode.none,
         "member_id": reply.member_id,
         "member_epoch": reply.member_epoch,
         "heartbeat_interval": reply.heartbeat_interval_ms,
         "task_offset_interval": reply.task_offset_interval_ms,
-        "acceptable_recovery_lag": reply.acceptable_recovery_lag
-        if version >= 1
-        else min(reply.acceptable_recovery_lag, INT32_MAX),
+        "acceptable_recovery_lag": recovery_lag,
         "status": statuses,
         "endpoint_information_epoch": reply.endpoint_epoch,
         "partitions_by_user_endpoint": reply.endpoints,

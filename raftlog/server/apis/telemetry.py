@@ -2,8 +2,8 @@
 
 This broker's metrics include the last values that each client pushed.
 
-The APIs are advertised only while a subscription asks for metrics. Clients that are connected then
-see them after their next ApiVersions.
+The APIs are advertised only while a subscription asks for metrics. A client that was connected
+before the subscription was created sees them after its next ApiVersions.
 """
 
 from __future__ import annotations
@@ -57,17 +57,17 @@ class TelemetryHandlers:
     def hidden(self) -> frozenset[int]:
         """Return the APIs that are not advertised now.
 
-        librdkafka uses them, and prints a line about it in every program.
+        If they were always advertised, librdkafka would use them, and print a line about that in
+        every program.
         """
         return frozenset() if self._instances.has_subscriptions else TELEMETRY_APIS
 
     @answers(Api(ApiKey.GET_TELEMETRY_SUBSCRIPTIONS, (0, 0), needs=OPEN, is_optional=True))
     def get_subscriptions(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-        """Answer GetTelemetrySubscriptions with the metrics to push, and with a new id for a client
-        that has none.
+        """Answer GetTelemetrySubscriptions with the metrics that the client should push.
 
-        Counters are requested as totals, because Prometheus expects them. Raises
-        ThrottlingQuotaExceeded.
+        A client without an instance id gets a new one. Counters are requested as totals, because
+        Prometheus expects totals. Raises ThrottlingQuotaExceeded.
         """
         instance_id = request.client_instance_id
         while instance_id in RESERVED_IDS:

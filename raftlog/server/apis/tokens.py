@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from raftlog.config.node import Settings
 from raftlog.core.controller import tokens
+from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Clock
 from raftlog.errors import ErrorCode
 from raftlog.network.connection import RequestContext
@@ -14,7 +15,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields
 from raftlog.server.authorization import token_guards
 from raftlog.server.authorization.needs import OPEN
-from raftlog.server.dispatch.api import Api, HasImage, answers
+from raftlog.server.dispatch.api import Api, HasImage, Shown, answers
 
 
 class TokenHandlers:
@@ -28,9 +29,9 @@ class TokenHandlers:
     @answers(Api(ApiKey.DESCRIBE_DELEGATION_TOKEN, (1, 3), needs=token_guards.describe_tokens))
     def describe(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer DescribeDelegationToken: all tokens, or those of some owners."""
-        secret = tokens.TokenContext(
-            context.principal, self._settings, self._clock.wall_ms()
-        ).secret
+        sender = tokens.TokenContext(context.principal, self._settings, self._clock.wall_ms())
+        # This raises an error if tokens are disabled, or if this client may not use them.
+        secret = sender.secret
         owners = (
             None
             if request.owners is None
@@ -54,14 +55,17 @@ def _renewer(principal: str) -> dict[str, str]:
     return {"principal_type": kind, "principal_name": name}
 
 
+def _created(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
+    """Return a predicate for an image that has the new token, if one was created."""
+    return lambda image: bool(answer.error_code) or answer.token_id in image.tokens
+
+
 CREATE_DELEGATION_TOKEN: Final = Api(
     ApiKey.CREATE_DELEGATION_TOKEN,
     (1, 3),
     needs=token_guards.create_token,
     decided_by=tokens.decide_create_token,
-    visible=lambda before, request, answer: (
-        lambda image: bool(answer.error_code) or answer.token_id in image.tokens
-    ),
+    visible=_created,
 )
 # Only the owner and the renewers of a token may change it. The deciders check that.
 RENEW_DELEGATION_TOKEN: Final = Api(

@@ -1,4 +1,9 @@
-"""Topics: created, deleted, and extended by partitions."""
+"""CreateTopics, DeleteTopics and CreatePartitions.
+
+The active controller decides these requests: see `core/controller/topics.py`. The declarations are
+at the end of this file. The functions before them serve their fields `visible`, `mutations` and
+`repeated`, which `../dispatch/api.py` explains.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +22,12 @@ from raftlog.server.authorization import guards
 from raftlog.server.authorization.items import Items
 from raftlog.server.dispatch.api import Api, Mutations, Repetition, Shown
 
-_GONE: Final = frozenset({ErrorCode.unknown_topic_or_partition, ErrorCode.unknown_topic_id})
+_UNKNOWN_TOPIC_ERRORS: Final = frozenset(
+    {ErrorCode.unknown_topic_or_partition, ErrorCode.unknown_topic_id}
+)
 
 
-# What an image shows after a change.
+# `visible`: each function returns a predicate for an image that has the change.
 
 
 def _created(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
@@ -36,7 +43,7 @@ def _deleted(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
     return lambda image: not any(topic_id in image.topic_names for topic_id in ids)
 
 
-def _widened(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
+def _partitions_increased(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
     accepted = {result.name for result in answer.results if result.error_code == ErrorCode.none}
     return _has_partitions(
         {topic.name: topic.count for topic in request.topics if topic.name in accepted}
@@ -50,13 +57,13 @@ def _has_partitions(counts: Mapping[str, int]) -> Shown:
     )
 
 
-# How many partitions a change creates or deletes.
+# `mutations`: each function returns how many partitions a change creates or deletes.
 
 
 def _partitions_created(topic: Any, image: MetadataImage, settings: Settings) -> int:
-    return len(topic.assignments) or (
-        settings.num_partitions if topic.num_partitions == -1 else max(topic.num_partitions, 0)
-    )
+    if topic.assignments:
+        return len(topic.assignments)
+    return settings.num_partitions if topic.num_partitions == -1 else max(topic.num_partitions, 0)
 
 
 def _partitions_deleted(topic: Any, image: MetadataImage, settings: Settings) -> int:
@@ -70,10 +77,11 @@ def _partitions_added(topic: Any, image: MetadataImage, settings: Settings) -> i
     return 0 if known is None else max(topic.count - len(known.partitions), 0)
 
 
-# Corrections after a repetition.
+# `repeated`: corrections of the response to a request that was retried on a second controller.
 
 
-def _existing(before: MetadataImage, request: Fields, answer: Fields) -> set[str]:
+def _suspected_creations(before: MetadataImage, request: Fields, answer: Fields) -> set[str]:
+    """Return the topics that "already exist", but did not exist before the request."""
     return {
         item.name
         for item in answer.topics
@@ -81,7 +89,7 @@ def _existing(before: MetadataImage, request: Fields, answer: Fields) -> set[str
     }
 
 
-def _shows_existing(request: Fields, names: set[str]) -> Shown:
+def _shows_created(request: Fields, names: set[str]) -> Shown:
     return lambda image: all(name in image.topics for name in names)
 
 
@@ -111,7 +119,7 @@ def _correct_created(
 
 def _is_as_requested(topic: Topic, overrides: Mapping[str, str], asked: Fields) -> bool:
     configs = {config.name: config.value for config in asked.configs}
-    # The cluster may tier its new topics.
+    # The controller may enable tiered storage for a new topic, which adds this config.
     if dict(overrides) not in (
         configs,
         {ENABLE: BY_DEFAULT, **configs},
@@ -124,13 +132,14 @@ def _is_as_requested(topic: Topic, overrides: Mapping[str, str], asked: Fields) 
             assignment.partition_index: tuple(assignment.broker_ids)
             for assignment in asked.assignments
         }
-    return asked.num_partitions in (-1, len(replicas)) and asked.replication_factor in (
-        -1,
-        len(replicas[0]),
-    )
+    # -1 asks for the cluster's default.
+    if asked.num_partitions not in (-1, len(replicas)):
+        return False
+    return asked.replication_factor in (-1, len(replicas[0]))
 
 
-def _unknown(before: MetadataImage, request: Fields, answer: Fields) -> set[str]:
+def _suspected_deletions(before: MetadataImage, request: Fields, answer: Fields) -> set[str]:
+    """Return the topics that are "unknown", but existed before the request."""
     return {
         topic.name
         for item in answer.responses
@@ -138,7 +147,7 @@ def _unknown(before: MetadataImage, request: Fields, answer: Fields) -> set[str]
     }
 
 
-def _shows_none(request: Fields, names: set[str]) -> Shown:
+def _shows_deleted(request: Fields, names: set[str]) -> Shown:
     return lambda image: not any(name in image.topics for name in names)
 
 
@@ -166,7 +175,7 @@ def _correct_deleted(
 
 def _known_before(before: MetadataImage, item: Fields) -> Topic | None:
     """Return the topic that the error calls unknown, if it existed before the request."""
-    if item.error_code not in _GONE:
+    if item.error_code not in _UNKNOWN_TOPIC_ERRORS:
         return None
     topic: Topic | None = (
         before.topics.get(item.name) if item.name is not None else before.topic_by_id(item.topic_id)
@@ -174,7 +183,8 @@ def _known_before(before: MetadataImage, item: Fields) -> Topic | None:
     return topic
 
 
-def _already_wide(before: MetadataImage, request: Fields, answer: Fields) -> set[str]:
+def _suspected_increases(before: MetadataImage, request: Fields, answer: Fields) -> set[str]:
+    """Return the topics with INVALID_PARTITIONS that had fewer partitions than requested before."""
     counts = {topic.name: topic.count for topic in request.topics}
     refused = (
         item.name
@@ -184,13 +194,13 @@ def _already_wide(before: MetadataImage, request: Fields, answer: Fields) -> set
     return {name for name in refused if len(before.topics[name].partitions) < counts[name]}
 
 
-def _shows_wide(request: Fields, names: set[str]) -> Shown:
+def _shows_increased(request: Fields, names: set[str]) -> Shown:
     return _has_partitions(
         {topic.name: topic.count for topic in request.topics if topic.name in names}
     )
 
 
-def _correct_widened(
+def _correct_increased(
     names: set[str],
     before: MetadataImage,
     image: MetadataImage,
@@ -219,7 +229,7 @@ CREATE_TOPICS: Final = Api(
     needs=guards.create_topics,
     decided_by=topics.decide_create_topics,
     visible=_created,
-    repeated=Repetition(_existing, _shows_existing, _correct_created),
+    repeated=Repetition(_suspected_creations, _shows_created, _correct_created),
     mutations=Mutations(_partitions_created, results="topics", strict_from=6),
 )
 DELETE_TOPICS: Final = Api(
@@ -228,7 +238,7 @@ DELETE_TOPICS: Final = Api(
     needs=guards.delete_topics,
     decided_by=topics.decide_delete_topics,
     visible=_deleted,
-    repeated=Repetition(_unknown, _shows_none, _correct_deleted),
+    repeated=Repetition(_suspected_deletions, _shows_deleted, _correct_deleted),
     mutations=Mutations(_partitions_deleted, results="responses", strict_from=5),
 )
 CREATE_PARTITIONS: Final = Api(
@@ -236,7 +246,7 @@ CREATE_PARTITIONS: Final = Api(
     (0, 3),
     needs=Items(Operation.ALTER, ResourceType.TOPIC, "topics", results="results"),
     decided_by=topics.decide_create_partitions,
-    visible=_widened,
-    repeated=Repetition(_already_wide, _shows_wide, _correct_widened),
+    visible=_partitions_increased,
+    repeated=Repetition(_suspected_increases, _shows_increased, _correct_increased),
     mutations=Mutations(_partitions_added, results="results", strict_from=3),
 )

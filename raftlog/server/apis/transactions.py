@@ -1,9 +1,12 @@
-"""Transactions and the ids of producers: requests of producers and administrators to a coordinator,
-and its markers in the partitions.
+"""Transactions and producer ids.
 
-A request that comes while the producer's last transaction ends waits up to
+Producers and administrators send their requests to the transaction coordinator. EndTxn is answered
+as soon as the outcome is committed in the transaction log. The coordinator then sends
+WriteTxnMarkers to the leaders of the transaction's partitions.
+
+A request that arrives while the producer's last transaction is still ending waits for up to
 add.partitions.to.txn.retry.backoff.max.ms. In Kafka the client gets CONCURRENT_TRANSACTIONS at
-once, and asks again.
+once, and retries.
 """
 
 from __future__ import annotations
@@ -44,7 +47,7 @@ STATES: Final = frozenset(state.label for state in State)
 
 
 class TransactionHandlers:
-    """Answers from this broker's coordinators."""
+    """Passes the requests on to the coordinators on this broker."""
 
     def __init__(
         self, coordinators: TransactionCoordinators, *, auto_topics: AutoTopics, clock: Clock
@@ -78,8 +81,8 @@ class TransactionHandlers:
             names = [transaction.transactional_id for transaction in request.transactions]
             return {
                 "results_by_transaction": [
-                    {"transactional_id": one, "topic_results": each}
-                    for one, each in zip(names, answers, strict=True)
+                    {"transactional_id": name, "topic_results": results}
+                    for name, results in zip(names, answers, strict=True)
                 ]
             }
         producer = Producer(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
@@ -111,14 +114,12 @@ class TransactionHandlers:
     async def add_offsets_to_txn(
         self, context: RequestContext, request: Fields
     ) -> Mapping[str, Any]:
-        """Answer AddOffsetsToTxn: it adds the partition of __consumer_offsets that has the group."""
+        """Answer AddOffsetsToTxn: add the group's partition of __consumer_offsets."""
         partitions = frozenset(
             {self._auto_topics.partition_of(GROUP_METADATA_TOPIC, request.group_id)}
         )
-        name, producer = (
-            request.transactional_id,
-            Producer(request.producer_id, request.producer_epoch),
-        )
+        name = request.transactional_id
+        producer = Producer(request.producer_id, request.producer_epoch)
         try:
             await self._coordinators.decide(
                 name,
@@ -133,15 +134,13 @@ class TransactionHandlers:
     @answers(Api(ApiKey.END_TXN, (0, 5), needs=WRITE_TRANSACTION))
     async def end_txn(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer EndTxn, when the outcome is committed. The markers are written after that."""
-        name, producer = (
-            request.transactional_id,
-            Producer(request.producer_id, request.producer_epoch),
-        )
+        name = request.transactional_id
+        producer = Producer(request.producer_id, request.producer_epoch)
         committed = request.committed
         client_version = _client_version(context.api_version)
         try:
             async with self._coordinators.commit_pause.passing():
-                following = await self._coordinators.decide_producer(
+                next_producer = await self._coordinators.decide_producer(
                     name,
                     lambda shard, context, new_id: shard.end(
                         name,
@@ -155,11 +154,9 @@ class TransactionHandlers:
         except ApiError as error:
             return {"error_code": _known_code(context.api_version, error.code)}
         answer = {"error_code": ErrorCode.none}
-        return (
-            answer
-            if client_version < BUMPING_VERSION
-            else answer | {"producer_id": following.id, "producer_epoch": following.epoch}
-        )
+        if client_version < BUMPING_VERSION:
+            return answer
+        return answer | {"producer_id": next_producer.id, "producer_epoch": next_producer.epoch}
 
     # -- administrators
 
@@ -200,9 +197,9 @@ class TransactionHandlers:
     async def list_transactions(
         self, context: RequestContext, request: Fields
     ) -> Mapping[str, Any]:
-        """Answer ListTransactions: this broker's transactions, by duration from v1 and by id from
-        v2.
+        """Answer ListTransactions with the transactions that this broker coordinates.
 
+        v1 adds a filter by duration, and v2 a filter by transactional id.
         Source: KIP-664, KIP-994, KIP-1152.
         """
         states = frozenset(request.state_filters)
@@ -246,11 +243,11 @@ class ProducerIdHandlers:
         Without a transactional id the producer gets a new id and epoch 0, also if it had an id
         before, as in Kafka. With one it gets a higher epoch, and its open transaction is aborted.
         Raises InvalidRequest for an id without an epoch or an epoch without an id, and what
-        `TransactionShard.init_producer` does. Source: KIP-98, KIP-360.
+        `TransactionShard.init_producer` raises. Source: KIP-98, KIP-360.
         """
-        if context.api_version >= INIT_LAST_FROM and (request.producer_id == NO_PRODUCER_ID) != (
-            request.producer_epoch == NO_PRODUCER_EPOCH
-        ):
+        has_id = request.producer_id != NO_PRODUCER_ID
+        has_epoch = request.producer_epoch != NO_PRODUCER_EPOCH
+        if context.api_version >= INIT_LAST_FROM and has_id != has_epoch:
             raise InvalidRequest(
                 f"producer id {request.producer_id} does not go with epoch {request.producer_epoch}"
             )
@@ -262,11 +259,7 @@ class ProducerIdHandlers:
                 "producer_id": await self._producer_ids.take(),
                 "producer_epoch": 0,
             }
-        current = (
-            None
-            if request.producer_id == NO_PRODUCER_ID
-            else Producer(request.producer_id, request.producer_epoch)
-        )
+        current = Producer(request.producer_id, request.producer_epoch) if has_id else None
         try:
             producer = await self._transactions.decide_producer(
                 name,
@@ -308,8 +301,8 @@ class TransactionMarkerHandlers:
     ) -> Mapping[str, Any]:
         """Answer WriteTxnMarkers. Errors are per partition.
 
-        INVALID_PRODUCER_EPOCH: the producer has gone on. TRANSACTION_COORDINATOR_FENCED: a later
-        coordinator has written here.
+        INVALID_PRODUCER_EPOCH means that the partition knows a later epoch of the producer.
+        TRANSACTION_COORDINATOR_FENCED means that a later coordinator has written a marker here.
         """
         return {"markers": await asyncio.gather(*map(self._write, request.markers))}
 
@@ -348,7 +341,7 @@ def _client_version(api_version: int) -> int:
 
 
 def _known_code(api_version: int, code: ErrorCode) -> ErrorCode:
-    """Return a code that the client knows."""
+    """Return the code, or its older equivalent if a client of this version does not know it."""
     return (
         ErrorCode.invalid_producer_epoch
         if code is ErrorCode.producer_fenced and api_version < FENCED_FROM

@@ -1,6 +1,6 @@
-"""Logins, and the users that log in with SCRAM.
+"""SASL re-authentication, and the SCRAM credentials of users.
 
-The first login of a connection does not come here, but to `network.session`.
+The first login of a connection never reaches the router. The connection's session handles it.
 """
 
 from __future__ import annotations
@@ -41,6 +41,7 @@ class UserHandlers:
         credentials = self._metadata.image.scram
         times = Counter(user.name for user in request.users or ())
         results = []
+        # A request without users asks for all users.
         for name in times or sorted({name for name, _ in credentials}):
             infos = [
                 {"mechanism": kind, "iterations": found.iterations}
@@ -86,8 +87,10 @@ class UserHandlers:
 
 
 def log_in_again(context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
-    """Answer SaslHandshake and SaslAuthenticate of a client that is logged in, or that does not
-    have to.
+    """Answer SaslHandshake and SaslAuthenticate on a connection that needs no first login.
+
+    A client that is logged in re-authenticates. On a listener without SASL, the error is
+    ILLEGAL_SASL_STATE.
     """
     if context.connection.session is not None:
         return context.connection.session.log_in(context, body)
@@ -100,7 +103,7 @@ def log_in_again(context: RequestContext, body: memoryview) -> Response | Awaita
 
 
 def _with_credentials(before: MetadataImage, request: Fields, answer: Fields) -> Shown:
-    """The credentials of the accepted users are not the old ones any more."""
+    """Return a predicate for an image in which the accepted credentials have changed."""
     accepted = {result.user for result in answer.results if result.error_code == ErrorCode.none}
     changed = [
         (each.name, each.mechanism)

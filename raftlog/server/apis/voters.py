@@ -22,7 +22,7 @@ from raftlog.quorum.voter_set import Address, KraftVersions, Member
 from raftlog.server.dispatch.api import Api, Listeners, answers
 
 SUPPORTED: Final = KraftVersions()
-# A broker that forwards a request gives up a little later, and sends it again.
+# A little shorter than the time after which a forwarding broker gives up and retries.
 CHANGE_TIMEOUT_MS: Final = 9_000
 
 
@@ -54,7 +54,7 @@ class VoterHandlers:
         self._check_cluster(request)
         member = self._member(request.voter_id, request.voter_directory_id, request.listeners)
         voters = self._quorum.voters
-        # Otherwise it is refused below.
+        # With `kraft.version` 0, or for an existing voter, `change_voters` refuses the request.
         if voters.kraft_version and member.node_id not in voters.ids:
             self._check_may_grow(member)
             await self._quorum.addresses.check(member)
@@ -103,7 +103,7 @@ class VoterHandlers:
     async def update(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer UpdateRaftVoter: a voter has another address.
 
-        Raises as `remove`, and RequestTimedOut if it can't be reached there.
+        Raises the errors of `remove`, and RequestTimedOut if the new address can't be reached.
         """
         self._check_cluster(request)
         versions = KraftVersions(
@@ -123,6 +123,7 @@ class VoterHandlers:
             timeout_ms=CHANGE_TIMEOUT_MS,
             is_awaited=False,
         )
+
         leadership = self._quorum.leadership
         leader = self._quorum.voters.get(leadership.leader_id)
         address = (
@@ -140,15 +141,15 @@ class VoterHandlers:
         }
 
     def _check_may_grow(self, member: Member) -> None:
-        """Refuse while this node would start a second quorum after the loss of its volume.
+        """Refuse a new voter if this node would start a second quorum after losing its volume.
 
-        See service/volumes.py.
+        Raises InvalidRequest. See `../service/volumes.py`.
         """
         settings = self._settings
         address = member.addresses[0]
-        if not settings.has_file and [voter.node_id for voter in settings.voters] == [
-            settings.node_id
-        ]:
+        if settings.has_file:
+            return
+        if [voter.node_id for voter in settings.voters] == [settings.node_id]:
             host = f"[{address.host}]" if ":" in address.host else address.host
             raise InvalidRequest(
                 f"node {settings.node_id} names only itself in "
