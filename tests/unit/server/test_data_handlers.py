@@ -54,7 +54,7 @@ BATCH = encode_batch([Record(0, 1000, None, b"value", ())])
 class Replicas:
     """Leads partition 0 of topic "t" and has no other replicas. Node 2 leads partition 1."""
 
-    remote = None
+    archive = None
 
     def __init__(self) -> None:
         self.appended: list[tuple[TopicPartition, bytes, int, int]] = []
