@@ -1,38 +1,63 @@
-"""Topics as Arrow tables.
+"""Reads topics as Arrow tables, queries them with SQL, and writes tables to topics.
+
+The reader never rounds a value, moves it to another row or silently makes it null. A record that
+does not fit the columns keeps its bytes, and its row has the reason.
 
 All modules except api.py need the packages of the extra `tables`. Nothing here prints.
 
-api.py          start here: `raftlog.read` and `raftlog.write`           client.py       finds a topic and its registry
+Start in api.py.
+api.py             `raftlog.read` and `raftlog.write`
+client.py          finds a topic and its schema registry, and opens the topic as a table
+columns.py         the columns that every topic has, such as `_offset`
+formats/           the Arrow types and values of Avro, Protobuf and JSON
+sinks/             copies a topic into Delta Lake or Iceberg
 
-Reading
-table.py        a topic as a table: its batches, and their offsets       scan.py         fetches records between offsets
-sampling.py     chooses the columns                                      unpacking.py    the records of many batches at once
-decoding.py     turns keys or values into these columns                  cursor.py       reads many byte strings at once
-origin.py       finds the schema of each key or value                    declared.py     the types that the user has declared
-formats/        the types of each format, and its values in them         misspellings.py declared names that resemble a field
+Reading:
+table.py           a topic as a table with fixed columns and end offsets
+scan.py            fetches the records between offsets
+unpacking.py       parses many record batches at once
+cursor.py          parses many byte strings at once, with numpy
+sampling.py        chooses the columns from the schemas and from a sample of the records
+declared.py        the types that the user has declared
+misspellings.py    finds declared names that are probably misspelt
+origin.py          finds the schema of each key or value
+decoding.py        decodes keys or values into the columns
+split_keys.py      finds keys that are in several partitions, for `latest`
 
-SQL
-sql.py          runs a query with DuckDB                                 conditions.py   what a condition leaves of a topic
-confinement.py  keeps a query from files and addresses                   duckdb_types.py what DuckDB loses on the way to Arrow
-query_thread.py waits for DuckDB, and interrupts it                      sql_text.py     statements, SHOW TABLES and `_headers['name']`
-sql_csv.py      the local CSV files of a query                           sql_completion.py  completes names in the shell
-sql_times.py    the times that DuckDB can't compute with           sql_uses.py     the columns that a query uses as numbers
-sql_overflow.py the column at which a query overflows
+SQL:
+sql.py             runs a query with DuckDB
+sql_text.py        splits statements, and rewrites SHOW TABLES and `_headers['name']`
+sql_uses.py        finds the columns that a query uses as numbers
+sql_csv.py         the local CSV files of a query
+sql_times.py       finds times that DuckDB can't compute with
+sql_overflow.py    finds the column that made a query overflow
+sql_completion.py  tab completion in the SQL shell
+conditions.py      predicate pushdown: the offsets and times that a condition can match
+confinement.py     a sandbox that keeps a query away from files and the network
+query_thread.py    waits for DuckDB, and interrupts it
+duckdb_types.py    the types that DuckDB changes when it exports to Arrow
 
-Writing
-writing.py      rows as records                                          rows.py         Arrow's values as JSON
-files.py        Parquet and CSV files                                    columns.py      the columns that every topic has
-frames.py       takes the rows of pandas, Polars and DuckDB              pandas_index.py makes the index of a frame a column
-intervals.py    the intervals of SQL as durations                        protobuf_nulls.py  nulls that Protobuf can't keep
-targets.py      keys and values as JSON for a schema                     record_columns.py  the time and the headers of a row
-row_forms.py    tries older versions of a schema                         absent_fields.py   nulls that mean "no such field"
-row_files.py    Arrow and Avro files                                     split_keys.py   keys in several partitions, for `latest`
-frame_schema.py derives an Avro schema from a frame                      frame_values.py Arrow's types in those of Avro, and back
-frame_table.py  gives a topic the types of its frames again              avro_numbers.py infinity and long decimals in Avro files
-sinks/          copies a topic into Delta Lake or Iceberg
+Writing:
+writing.py         turns rows into records
+record_columns.py  the timestamp, headers and partition of a row
+targets.py         converts keys and values to JSON for a schema
+rows.py            converts Arrow values to JSON values
+row_forms.py       other encodings to try for a row that does not fit its schema
+absent_fields.py   leaves out nulls that mean "no such field"
+protobuf_nulls.py  finds nulls that Protobuf can't store
+intervals.py       converts SQL intervals to durations
 
-The reader's rule: a value is never rounded, moved to another row or silently made null. A record
-that does not fit keeps its bytes and the reason.
+Data frames:
+frames.py          reads pandas, Polars and DuckDB frames as Arrow streams
+pandas_index.py    makes the index of a pandas frame a column
+frame_schema.py    derives an Avro schema from a frame
+frame_values.py    converts Arrow types to those that Avro has, and back
+frame_table.py     restores the types of the frames when their topic is read
+
+Files:
+files.py           writes Parquet and CSV, and reads Parquet
+row_files.py       reads Arrow and Avro files
+avro_numbers.py    NaN, infinity and long decimals in Avro files
 """
 
 from typing import Final

@@ -1,10 +1,8 @@
-"""A table has null where a record had no field.
+"""Leaves out the nulls that stand for absent fields, so that a row fits a schema.
 
-These functions leave such nulls out again, so that the row fits a schema.
-
-Only the fields of structs can be absent. A null in a list, in a map or in a column of JSON is a
-value, and stays. In Avro, a record that is older than a field has the field's default in place of
-null.
+A table has null where a record had no field. Only the fields of structs can be absent. A null in a
+list, in a map or in a JSON column is a value, and stays. In Avro, a record that is older than a
+field has the field's default in place of null.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ from .formats.types import Type
 from .rows import LISTS, is_one_of
 
 Place: TypeAlias = tuple[str | int, ...]  # The names and indexes that lead to a field.
-# It takes the place of a field, and the object that has it.
+# The arguments are the place of a field, and the object that has the field.
 IsAbsent: TypeAlias = Callable[[Place, dict[str, Any]], bool]
 
 SCHEMAS_KEPT_MAX: Final = 16
@@ -40,25 +38,26 @@ class Cell(NamedTuple):
     type: Type
 
     def without(self, is_absent: IsAbsent) -> bytes:
-        """Leave out some of the nulls."""
+        """Return the JSON without the null fields for which `is_absent` is true."""
         return self.without_fields(
             lambda place, fields: fields[str(place[-1])] is None and is_absent(place, fields)
         )
 
     def without_fields(self, is_absent: IsAbsent) -> bytes:
+        """Return the JSON without the fields for which `is_absent` is true, null or not."""
         return exact_json.dumps(_without(parsed(self.text), self.type, is_absent, ()))
 
 
 def as_absent(cell: Cell, schema: Any) -> Iterator[bytes]:
-    """Yield the forms of a cell that lack the nulls for which a schema has no room.
+    """Yield forms of a cell without the nulls that the schema does not allow.
 
-    Those that keep the most come first.
+    The forms that keep the most nulls come first.
     """
     if kind_of(schema) == "Avro":
         yield cell.without(lambda place, _: _avro_field(schema.root, place) is None)
         return
     if kind_of(schema) == "JsonSchema":
-        with suppress(ValueError):  # The codec has said why.
+        with suppress(ValueError):  # The codec has already reported this error.
             refused = schema.places_of_problems(cell.text)
             yield cell.without(lambda place, _: place in refused)
         # A problem with `oneOf` or `additionalProperties` has the place of the object, and not of
@@ -70,24 +69,26 @@ def as_absent(cell: Cell, schema: Any) -> Iterator[bytes]:
 
 
 def with_defaults(cell: Cell, schema: Any) -> bytes:
-    """Return the form in which an Avro schema gives its default to each null that it can't keep, as
-    it does for older records.
+    """Return the JSON without the null fields that are not nullable in Avro and have a default.
+
+    The encoder then writes the default, which is also what older records are read with. Null fields
+    that the schema lacks are left out too.
     """
 
     def is_absent(place: Place, _: object) -> bool:
         field = _avro_field(schema.root, place)
-        return field is None or (
-            field.has_default
-            and all(kind.kind != "null" for kind in (field.type, *field.type.branches))
-        )
+        if field is None:
+            return True
+        is_nullable = any(kind.kind == "null" for kind in (field.type, *field.type.branches))
+        return field.has_default and not is_nullable
 
     return cell.without(is_absent)
 
 
 def without_later_fields(cell: Cell, older: Any, newest: Any) -> bytes:
-    """Return the form for an older Avro schema.
+    """Return the JSON for an older version of an Avro schema.
 
-    It lacks the later fields that have only their defaults.
+    Fields that the older version lacks are left out if they are null or have their default.
     """
 
     def is_absent(place: Place, fields: dict[str, Any]) -> bool:
@@ -103,7 +104,7 @@ def _is_default(value: Any, field: AvroField | None, schema: Any) -> bool:
     # With an alias, the older schema may have the field under another name.
     if field is None or not field.has_default or field.aliases:
         return False
-    # A default has another JSON than a value, so their bytes are compared.
+    # Avro writes defaults in another JSON form than values, so compare the encoded bytes.
     holder = AvroType("record", {}, fields=[field])
     try:
         default = Writer(schema.types, VALUES_MAX).whole(holder, {})
@@ -133,7 +134,7 @@ def _without(value: Any, kind: Type, is_absent: IsAbsent, place: Place) -> Any:
 
 
 def _avro_field(avro: AvroType, place: Place) -> AvroField | None:
-    """Return the field at a place. In a union, the first branch that has one counts."""
+    """Return the field at a place. In a union, use the first branch that has the field."""
     if avro.kind == "union":
         return next(filter(None, (_avro_field(branch, place) for branch in avro.branches)), None)
     name = place[0]
@@ -161,7 +162,7 @@ def _required_names(schema: Any) -> list[frozenset[str]]:
 
 
 def _most_filled(required: list[frozenset[str]], fields: dict[str, Any]) -> frozenset[str]:
-    """Return the required names of the alternative that an object most likely is."""
+    """Return the required names of the schema alternative that best matches an object."""
     filled = {name for name, value in fields.items() if value is not None}
     possible = [names for names in required if names <= fields.keys()]
     return max(possible, key=lambda names: (len(names & filled), -len(names)), default=frozenset())

@@ -51,43 +51,51 @@ def read(
     client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
     timeout_s: float = TIMEOUT_S_DEFAULT,
 ) -> pyarrow.RecordBatchReader:
-    """Return the committed records of a topic as Arrow batches, up to where the partitions end now.
+    """Return the committed records of a topic as Arrow batches, up to the current end offsets.
 
-    It needs the extra `tables`.
+    It needs the extra `tables`. The reader can be read once. Without `latest`, its memory does not
+    grow with the topic.
 
-    The fields of the values are columns, with the types of all versions of their schema. The types
-    of plain JSON are inferred from about `sample` records. `_partition`, `_offset`, `_timestamp`,
-    `_key`, `_headers` and `_tombstone` follow. A field that does not fit its column is null; its
-    row then has the reason in `_error` and the bytes in `_raw_key` or `_raw_value`, and a
-    RuntimeWarning counts such rows.
+    The fields of the values are columns, with the types of all versions of their schema. The
+    columns `_partition`, `_offset`, `_timestamp`, `_key`, `_headers` and `_tombstone` follow. A
+    field that does not fit its column is null. Its row then has the reason in `_error` and the
+    bytes in `_raw_key` or `_raw_value`, and a RuntimeWarning counts such rows.
 
-    `types` declares types instead: a dict such as `{"price": "decimal(12,2)"}`, a `pyarrow.Schema`,
-    or what `--types` takes, such as `"order.avsc"` or `"subject:orders-value"`. A list combines
-    these. A declared schema also decodes values without the registry's prefix.
+    Args:
+        topic: The name of one topic.
+        partitions: The partitions to read. The default is all.
+        since: Read only the records with this time or a later one.
+        until: Read only the records before this time.
+        latest: Of the selected records, keep only the last one of each key in its partition,
+            unless that is a tombstone. This holds all keys in memory.
+        sample: The types of plain JSON are inferred from about this many records.
+        types: Declares types instead: a dict such as `{"price": "decimal(12,2)"}`, a
+            `pyarrow.Schema`, or what `--types` takes, such as `"order.avsc"` or
+            `"subject:orders-value"`. A list combines these. A declared schema also decodes values
+            without the registry's prefix.
+        registry: As for `Admin.produce`, or `none`. The default is schema.registry.url of the
+            client properties, or else the schemas in the cluster.
+        bootstrap_servers: As for `Admin`. Without it, the cluster is found as the commands find it.
+        client_config: As for `Admin`.
+        timeout_s: As for `Admin`.
 
-    `since` and `until` select records by their time; `until` is exclusive. `latest` keeps only the
-    last of them for each key in its partition, unless that is a tombstone. It holds all keys in
-    memory. Otherwise, the memory does not grow with the topic.
-
-    `registry` is as for `Admin.produce`, or `none`. The default is schema.registry.url of the
-    client properties, or else the schemas in the cluster. The last three arguments are those of
-    `Admin`. Without `bootstrap_servers`, it finds the cluster as the commands do.
-
-    Raises NotFound at once. The reader can be read once, and raises ClientError if records are
-    deleted before it has read them.
+    Raises:
+        InvalidArgument: An argument is not valid.
+        NotFound: The topic or a partition does not exist. The call itself raises this.
+        ClientError: The reader raises this if records are deleted before it has read them.
     """
-    since_ms, until_ms = (
-        None if when is None else timestamp_of(when, name)
-        for name, when in (("since", since), ("until", until))
-    )
-    count = whole_number(plain_integer(sample), "sample", minimum=1)
+    since_ms = None if since is None else timestamp_of(since, "since")
+    until_ms = None if until is None else timestamp_of(until, "until")
+    sample_size = whole_number(plain_integer(sample), "sample", minimum=1)
     events = Events()
     if not isinstance(latest, bool):
         raise InvalidArgument(f"latest must be True or False, not {type(latest).__name__}")
+
     with ExitStack() as stack:
         client = stack.enter_context(
             _connect("raftlog.read", bootstrap_servers, client_config, timeout_s)
         )
+        # Import these only after `_connect` has checked that the extra is installed.
         import pyarrow
 
         from .declared import wanted_in_python
@@ -101,13 +109,13 @@ def read(
             found,
             events,
             registry=registry,
-            sample=count,
+            sample=sample_size,
             within=offsets,
             wanted=wanted_in_python(types),
         )
         table = as_frame(table)
         warn_for_reader(client.session().properties, events.warn)
-        stack.pop_all()
+        stack.pop_all()  # From here on, the reader closes the client.
 
     def batches() -> Iterator[pyarrow.RecordBatch]:
         with client:
@@ -150,23 +158,34 @@ def write(
     client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
     timeout_s: float = TIMEOUT_S_DEFAULT,
 ) -> Produced:
-    """Write one record for each row of a table of pyarrow, Polars, pandas or DuckDB, or of any
-    other Arrow stream.
+    """Write one record for each row of a table.
 
     It needs the extra `tables`.
 
-    The columns are the fields of the value. `key` names the column that is also the key, or
-    several. Values are encoded with the newest schema of the topic, or with the file `schema`,
-    which is registered first. Without either, they are JSON. `schema="derive"` registers an Avro
-    schema with which `read` returns the frame's own types. With `create`, a missing topic is
-    created, as by `raftlog produce`.
+    The columns are the fields of the value. The columns that `read` adds are not fields: they give
+    a record its key, time, headers and partition, or make it a tombstone.
 
-    The columns that `read` adds are no fields: they give a record its key, time, headers and
-    partition, or make it a tombstone.
+    Args:
+        topic: The name of one topic.
+        frame: A table of pyarrow, Polars, pandas or DuckDB, or any other Arrow stream.
+        key: The column that is also the key, or several columns.
+        schema: A schema file, which is registered first. `"derive"` registers an Avro schema with
+            which `read` returns the frame's own types. By default, values are encoded with the
+            newest schema of the topic, or as JSON if it has none.
+        create: Create a missing topic, as `raftlog produce` does.
+        partitioner: As for `Admin.produce`.
+        compression: As for `Admin.produce`.
+        transactional_id: Write all rows in one transaction with this id.
+        registry: As for `read`.
+        bootstrap_servers: As for `read`.
+        client_config: As for `read`.
+        timeout_s: As for `read`.
 
-    The other arguments and the errors are those of `read` and `Admin.produce`. It raises
-    ClientError at a row that does not fit the schema. The rows before it stay in the topic, unless
-    `transactional_id` makes all rows one transaction.
+    Raises:
+        InvalidArgument: An argument is not valid.
+        NotFound: The topic does not exist, and `create` is false.
+        ClientError: A row does not fit the schema. The rows before it stay in the topic, unless
+            there is a `transactional_id`. The errors of `Admin.produce` are raised too.
     """
     if not isinstance(schema, str | os.PathLike | None):
         raise InvalidArgument(
@@ -184,14 +203,14 @@ def write(
         from .writing import Rows
 
         rows = Rows(as_topic_rows(stack.enter_context(stream_of(frame))), key_columns)
-        # No schema is registered for a wrong name.
+        # Check the topic first, so that no schema is registered for a misspelt name.
         exists = _check_topic(client, one_name(topic, "topic"), may_be_missing=create)
         named = named_partitioner(partitioner, client.session().properties)
         partitioner = choose_partitioner(partitioner, client.session().properties)
         records: Iterable[Any] = _records_of(rows, client, topic, schema, registry)
         is_topic_new = False
         if not exists:
-            # Create no topic for a table that is not valid.
+            # Convert the first row first, so that no topic is created for an invalid table.
             records = chain(list(islice(records, 1)), records)
             is_topic_new = client.create_topic(topic)
         if rows.has_partitions:
@@ -206,7 +225,7 @@ def write(
 
 
 def _key_columns(key: object) -> list[str] | None:
-    """Raises InvalidArgument."""
+    """Return the argument `key` as a list of column names. Raises InvalidArgument."""
     if key is None:
         return None
     names = key if isinstance(key, list | tuple) and key else [key]
@@ -239,14 +258,14 @@ def _records_of(
     Raises ClientError.
     """
     if schema is None:
-        registry = (
-            client.registry_of_values(topic, rows.warn) if url is None else client.registry(url)
-        )
-        return (
-            rows.records()
-            if registry is None
-            else rows.encoded(registry, topic, None, argument="schema=")
-        )
+        if url is None:
+            registry = client.registry_of_values(topic, rows.warn)
+        else:
+            registry = client.registry(url)
+        if registry is None:
+            return rows.records()
+        return rows.encoded(registry, topic, None, argument="schema=")
+
     registry = client.registry(url)
     if registry is None and url is None and schema == DERIVE:
         registry = client.registry(LOCAL)
@@ -261,7 +280,7 @@ def _records_of(
 
 
 def _connect(feature: str, servers: Any, config: Any, timeout_s: float) -> TableClient:
-    """Raises ClientError."""
+    """Check that the extra `tables` is installed, and return a client. Raises ClientError."""
     with as_client_errors():
         require(feature, extra="tables")
     from .client import TableClient

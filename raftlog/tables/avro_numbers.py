@@ -71,7 +71,10 @@ def _of_union(union: Union, value: Any, known: Types, *, is_in_union: bool) -> A
 
 
 def _has_rival(union: Union, index: int, value: Any, known: Types) -> bool:
-    """True if another branch may take the value, now that it has a string in place of a number."""
+    """True if another branch of the union could also match the converted value.
+
+    NaN and infinity have become strings, which can change the branch that a value matches.
+    """
     others = [branch for place, branch in enumerate(union.branches) if place != index]
     takes_name = type(value) is str and any(branch.kind in FLOATS for branch in others)
     return takes_name or any(type(value) in known.forms[branch] for branch in others)

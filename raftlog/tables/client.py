@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 NO_REGISTRY: Final = "none"
 MAY_READ: Final = 1 << 3  # The bit of the operation READ in the authorized operations of a topic.
-# So many records show whether a topic has a schema, if the registry can't be asked.
+# The number of records that are sampled before a write, to see whether a topic has schemas.
 WRITE_SAMPLE: Final = 100
 
 
@@ -67,8 +67,8 @@ class TableClient(RecordAdmin):
         """Return a topic as it is now. Each partition ends before its first open transaction."""
         if not PATTERN_CHARACTERS.isdisjoint(name):
             raise InvalidArgument(f"a table is one topic, so {name!r} can't be a pattern")
-        # The id comes before the offsets, so that the reader notices a topic that is created again
-        # in between.
+        # Get the topic id before the offsets, so that the reader notices if the topic is deleted
+        # and created again in between.
         described = topics_of(
             self._brokers.retry(lambda: self._brokers.metadata([name])), internal=True
         )
@@ -92,11 +92,12 @@ class TableClient(RecordAdmin):
     def epoch_ends(self, topic: str, epochs: Mapping[int, int]) -> dict[int, EpochEnd]:
         """Return where a leader epoch ends in each of these partitions.
 
-        It is empty if the cluster can't tell.
+        The result is empty if the cluster does not support OffsetForLeaderEpoch.
         """
-        if not epochs or ApiKey.OFFSET_FOR_LEADER_EPOCH not in self._brokers.retry(
-            lambda: self._brokers.client().supported_versions()
-        ):
+        if not epochs:
+            return {}
+        supported = self._brokers.retry(lambda: self._brokers.client().supported_versions())
+        if ApiKey.OFFSET_FOR_LEADER_EPOCH not in supported:
             return {}
         keyed = {TopicPartition(topic, partition): epoch for partition, epoch in epochs.items()}
         found = {}
@@ -107,7 +108,7 @@ class TableClient(RecordAdmin):
         return found
 
     def offsets_since(self, topic: Topic, offsets: Offsets, since_ms: int | None) -> Offsets:
-        """Leave out the start of each partition in which all records are older than a time."""
+        """Return the offsets without the leading records that are older than `since_ms`."""
         if since_ms is None or since_ms <= 0:
             return offsets
         keys = [TopicPartition(topic.name, partition) for partition in offsets]
@@ -156,17 +157,18 @@ class TableClient(RecordAdmin):
         """
         request = metadata_request([SCHEMAS_TOPIC]) | {"include_topic_authorized_operations": True}
         (topic,) = self._brokers.retry(lambda: self._brokers.ask(ApiKey.METADATA, request)).topics
-        # It is negative if the broker does not tell.
+        if topic.error_code:
+            return int(topic.error_code)
+        # The number is negative if the broker does not report the operations.
         operations = getattr(topic, "topic_authorized_operations", -1)
-        return int(topic.error_code) or (
-            Code.TOPIC_AUTHORIZATION_FAILED if operations >= 0 and not operations & MAY_READ else 0
-        )
+        is_denied = operations >= 0 and not operations & MAY_READ
+        return Code.TOPIC_AUTHORIZATION_FAILED if is_denied else 0
 
     def registry_of_values(self, name: str, warn: Callable[[str], None]) -> SchemaRegistry | None:
         """Return the default registry if it has a schema for the values of a topic.
 
-        If that is hidden, the topic's values decide. It raises HiddenRegistry if they seem to have
-        a schema, and warns if it can read none.
+        If the user may not read the registry, sample the topic. Raise HiddenRegistry if its values
+        seem to have a schema, and warn if no value can be read.
         """
         try:
             found = self.registry(None)
@@ -194,10 +196,8 @@ class TableClient(RecordAdmin):
         return None
 
     def _seems_to_have_schemas(self, name: str) -> bool | None:
-        """Return None if the topic has no values that the user may read.
-
-        A survey asks for the registry only if a value names a schema.
-        """
+        """Return whether a value names a schema, or None if the user can read no values."""
+        # A survey asks for the registry only if a value names a schema, so record that call.
         asked: list[bool] = []
         values = Survey(name, "value", lambda: asked.append(True))
         self._sample(name, values)
@@ -221,16 +221,17 @@ class TableClient(RecordAdmin):
         values = Survey(topic.name, "value", find_registry)
         # Keys alone are no reason to look for a registry, because numbers and missing keys are too
         # common.
-        return Survey(
+        keys = Survey(
             topic.name, "key", lambda: find_registry() if is_named or values.has_schemas else None
-        ), values
+        )
+        return keys, values
 
     def commit_offsets(
         self, group: str, topic: Topic, offsets: Mapping[int, int], *, mark: str
     ) -> None:
         """Set the offsets of a group without members, with `mark` as their metadata.
 
-        Refuse a group that has any offset without it.
+        Refuse a group that has any offset with other metadata: it belongs to another program.
         """
         if committed_metadata(self._brokers, group) - {mark}:
             raise InvalidArgument(
@@ -274,12 +275,13 @@ class TableClient(RecordAdmin):
         values.declare(declared.of_values())
         with as_client_errors():
             scanner = Scanner(self.session(), topic, events)
+        sampled = within if within and any(within.values()) else topic.offsets
         with closing(scanner):
-            for raw in sample_of(
-                scanner, within if within and any(within.values()) else topic.offsets, sample
-            ):
+            for raw in sample_of(scanner, sampled, sample):
+                # Values come first, because they decide whether keys may look for a registry.
                 values.add(raw)
                 keys.add(raw)
+
         if hidden:
             events.warn(
                 f"{topic.name}: values that seem to have a schema stay bytes, because {hidden[0]}"
@@ -291,6 +293,7 @@ class TableClient(RecordAdmin):
                 else "the registry does not have it"
             )
             events.warn(f"{topic.name}: the values seem to have a schema, and stay bytes; {fix}")
+
         of_values = values.decoder(option=wanted.option, is_for_sql=is_for_sql, warn=events.warn)
         of_keys = keys.decoder(option=option_for_keys(wanted.option), is_for_sql=is_for_sql)
         table = TopicTable(self.session(), topic, values=of_values, keys=of_keys)

@@ -21,7 +21,7 @@ TOPIC_PARTITION: Final = "_topic_partition"
 
 # Records have milliseconds, but SQL, Delta and Iceberg have this type.
 TIMESTAMP_TYPE: Final = pa.timestamp("us", "UTC")
-# It is no map, because a key may occur twice.
+# Headers are a list and not a map, because a key may occur twice.
 HEADERS_TYPE: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))
 UNDECODED: Final = pa.schema(
     {
@@ -44,7 +44,7 @@ OF_RECORD: Final = (
     RAW_VALUE,
 )
 
-# The reader puts these into the metadata of a column, so that the writer can make a true copy.
+# The reader puts these into a column's metadata, so that the writer can rebuild the same value.
 ORIGINAL_NAME: Final = b"raftlog.name"  # The column is the field with this name.
 WHOLE_VALUE: Final = b"raftlog.whole"  # The column is the whole value.
 

@@ -1,8 +1,9 @@
-"""Finds the partitions, offsets and times outside which a condition of a query can't be true.
+"""Predicate pushdown: finds the partitions, offsets and times that a condition can match.
 
-Arrow skips the files of a data set if a condition contradicts what is known of them. This module
-asks it about files that do not exist. If Arrow can't prove a contradiction, more is read, and the
-result is the same.
+Arrow skips a file of a data set if the condition contradicts what is known about that file. This
+module describes files that do not exist, such as "partition 3, offsets up to 100", and asks Arrow
+whether it would skip them. If Arrow can't prove a contradiction, more records are read, and the
+result of the query is the same.
 """
 
 from __future__ import annotations
@@ -24,15 +25,14 @@ def cut_for(condition: pc.Expression | None, schema: pa.Schema, offsets: Offsets
     """Return a part of a topic that has all rows for which the condition is true."""
     if condition is None:
         return Cut(offsets)
-    files = ds.IpcFileFormat(), LocalFileSystem()
+    file_format = ds.IpcFileFormat()
+    file_system = LocalFileSystem()
 
     def is_possible(known: pc.Expression) -> bool:
-        return any(
-            True
-            for _ in ds.FileSystemDataset.from_paths(
-                ["unused"], schema, *files, [known]
-            ).get_fragments(condition)
+        dataset = ds.FileSystemDataset.from_paths(
+            ["unused"], schema, file_format, file_system, [known]
         )
+        return any(True for _ in dataset.get_fragments(condition))
 
     def narrowed(
         numbers: range,
@@ -40,23 +40,23 @@ def cut_for(condition: pc.Expression | None, schema: pa.Schema, offsets: Offsets
         scalar: Callable[[int], pa.Scalar],
         known: pc.Expression | None = None,
     ) -> range:
-        """Each bound is proven: the search ends next to a number for which Arrow has found the
-        contradiction.
+        """Remove from both ends of the range the numbers that the condition excludes.
+
+        This is safe, because each binary search ends next to a number for which Arrow has proven
+        the contradiction.
         """
 
-        def holds(bound: pc.Expression) -> bool:
+        def may_match(bound: pc.Expression) -> bool:
             return is_possible(bound if known is None else known & bound)
 
         def first(test: Callable[[int], bool], among: range) -> int:
             return 0 if not among or test(among[0]) else bisect_left(among, True, key=test)
 
-        numbers = numbers[
-            first(lambda number: holds(pc.field(column) <= scalar(number)), numbers) :
-        ]
-        return numbers[
-            : len(numbers)
-            - first(lambda number: holds(pc.field(column) >= scalar(number)), numbers[::-1])
-        ]
+        field = pc.field(column)
+        excluded_at_start = first(lambda number: may_match(field <= scalar(number)), numbers)
+        numbers = numbers[excluded_at_start:]
+        excluded_at_end = first(lambda number: may_match(field >= scalar(number)), numbers[::-1])
+        return numbers[: len(numbers) - excluded_at_end]
 
     by_partition = {
         partition: pc.field(PARTITION) == pa.scalar(partition, pa.int32()) for partition in offsets

@@ -1,6 +1,6 @@
-"""Confines a query of somebody who has no rights on this machine.
+"""A sandbox for the queries of users who have no rights on this machine.
 
-It reaches no file and no address, and changes no setting.
+Such a query can't reach a file or a network address, and can't change a setting.
 """
 
 from __future__ import annotations
@@ -38,19 +38,18 @@ def confine(database: Any, *, memory_bytes_max: int) -> None:
         "allow_persistent_secrets = false",
         "enable_external_access = false",
         "disabled_filesystems = 'LocalFileSystem'",
+        # This comes last, because no setting can be changed after it.
         "lock_configuration = true",
     ):
         database.execute(f"set {setting}").fetchall()
 
 
 def check_node(node: dict[str, Any]) -> None:
-    """Raise InvalidArgument if a node of a parsed query calls a table function that is not known to
-    be harmless.
-    """
-    if (
-        node.get("type") == "TABLE_FUNCTION"
-        and (name := str(node["function"].get("function_name")).lower()) not in TABLE_FUNCTIONS
-    ):
+    """Raise InvalidArgument if a parsed node calls a table function that is not allowed."""
+    if node.get("type") != "TABLE_FUNCTION":
+        return
+    name = str(node["function"].get("function_name")).lower()
+    if name not in TABLE_FUNCTIONS:
         raise InvalidArgument(
             f"a query here reads only topics, so it can't use {name}; "
             f"the table functions are {', '.join(TABLE_FUNCTIONS)}"

@@ -1,6 +1,6 @@
-"""Reads from many byte strings at once, with numpy.
+"""Parses many byte strings at once, with numpy.
 
-A string that is not as expected is marked, and its results are meaningless.
+A malformed string raises no error. It is marked in `is_bad`, and its results are meaningless.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ class Cursor:
     """
 
     def __init__(self, data: np.ndarray, starts: np.ndarray, ends: np.ndarray) -> None:
-        self.data, self.at, self.ends = data, starts.astype(np.int64), ends
+        self.data = data
+        self.at = starts.astype(np.int64)
+        self.ends = ends
         self.is_bad = np.zeros(len(starts), bool)
         self.passes = 1  # How often the loops around this cursor repeat what is read with it.
 
@@ -31,21 +33,21 @@ class Cursor:
     def over(cls, strings: pa.BinaryArray) -> Cursor:
         """Return a cursor at the start of each string. A null has no bytes."""
         _, offsets, data = strings.buffers()
-        bounds = np.frombuffer(offsets, np.int32, len(strings) + 1, 4 * strings.offset).astype(
-            np.int64
-        )
+        offsets = np.frombuffer(offsets, np.int32, len(strings) + 1, 4 * strings.offset)
+        bounds = offsets.astype(np.int64)
         return cls(np.frombuffer(data or b"\0", np.uint8), bounds[:-1], bounds[1:])
 
     def __len__(self) -> int:
         return len(self.at)
 
     def among(self, indexes: np.ndarray, read: Callable[[Cursor], T], *, passes: int = 1) -> T:
-        """Read only from some of the strings, as one of so many passes."""
+        """Call `read` for only some of the strings. `passes` is how often the caller does so."""
         some = Cursor(self.data, self.at[indexes], self.ends[indexes])
         some.is_bad = self.is_bad[indexes]
         some.passes = self.passes * passes
         found = read(some)
-        self.at[indexes], self.is_bad[indexes] = some.at, some.is_bad
+        self.at[indexes] = some.at
+        self.is_bad[indexes] = some.is_bad
         return found
 
     def numbers(self, allowed: range | None = None) -> np.ndarray:
@@ -78,7 +80,7 @@ class Cursor:
         return found
 
     def skip(self, sizes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Pass so many bytes. Return where they begin, and their numbers."""
+        """Skip `sizes` bytes. Return the starts and the sizes of what was skipped."""
         self.is_bad |= (sizes < 0) | (sizes > self.ends - self.at)
         starts = np.minimum(self.at, self.ends)
         sizes = np.where(self.is_bad, 0, sizes)
@@ -86,21 +88,20 @@ class Cursor:
         return starts, sizes
 
     def take(self, sizes: np.ndarray, is_null: np.ndarray | None = None) -> pa.BinaryArray:
-        """Read so many bytes.
-
-        An array with the wanted bytes and the gaps between them lies over the data, and every other
-        item is copied.
-        """
+        """Read `sizes` bytes from the strings."""
         starts, sizes = self.skip(sizes)
+        # Lay an array over the data whose items alternate between the wanted bytes and the gaps.
+        # Arrow can then copy the wanted bytes in one call, by taking every second item.
         bounds = np.full(2 * len(self) + 1, len(self.data), np.int32)
-        bounds[:-1:2], bounds[1::2] = starts, starts + sizes
+        bounds[:-1:2] = starts
+        bounds[1::2] = starts + sizes
         with_gaps = pa.Array.from_buffers(
             pa.binary(), 2 * len(self), [None, pa.py_buffer(bounds), pa.py_buffer(self.data)]
         )
         return with_gaps.take(pa.array(np.arange(0, 2 * len(self), 2), mask=is_null))
 
     def strings(self) -> pa.StringArray:
-        """Read a length, and so many bytes of UTF-8."""
+        """Read a length, and then that many bytes of UTF-8."""
         found, wrong = as_text(self.take(self.numbers()))
         self.is_bad[wrong] = True
         return found.fill_null("") if wrong else found

@@ -1,4 +1,4 @@
-"""Declared types as Arrow's types, for `read`, SQL and the sink."""
+"""Converts the types that the user has declared to Arrow types, for `read`, SQL and the sink."""
 
 from __future__ import annotations
 
@@ -53,7 +53,8 @@ AS_GIVEN: Final = (
 
 
 def as_option(declaration: str) -> str:
-    return shell_command("raftlog", "--types", declaration).partition(" ")[2]
+    _, _, arguments = shell_command("raftlog", "--types", declaration).partition(" ")
+    return arguments
 
 
 def as_argument(declaration: str) -> str:
@@ -65,7 +66,7 @@ def as_option_of_sql(declaration: str) -> str:
 
 
 def option_for_keys(option: Callable[[str], str]) -> Callable[[str], str]:
-    """A decoder has the key in the field `value`."""
+    """Adapt `option` to keys: their decoder calls its field `value`, but the user writes `_key`."""
     return lambda declaration: option(KEY + declaration.removeprefix(VALUE))
 
 
@@ -73,7 +74,7 @@ def option_for_keys(option: Callable[[str], str]) -> Callable[[str], str]:
 class Wanted:
     """What the user has declared, before a file or a registry was read.
 
-    `option` spells a declaration in advice.
+    `option` formats a declaration as the user would write it, for the advice in messages.
     """
 
     declaration: Declaration = field(default_factory=Declaration)
@@ -83,7 +84,7 @@ class Wanted:
     uses: TableUses = field(default_factory=TableUses)
 
     def resolve(self, find_registry: Callable[[], SchemaRegistry | None]) -> Declared:
-        """Raises ClientError."""
+        """Load the declared schema, and convert all types to Arrow. Raises ClientError."""
         columns = {place: _arrow_type(kind) for place, kind in self.declaration.columns.items()}
         columns |= self.arrow_columns
         for place in columns:
@@ -134,8 +135,9 @@ class Declared:
     def over(self, fields: Type) -> Type:
         """Return these fields with the declared types. Those that they lack are added."""
         fields = _overlaid(fields, self.schema_fields)
-        for place, kind in sorted(self.columns.items(), key=lambda column: len(column[0])):
-            fields = with_type_at(fields, place, kind)
+        # Outer places come first, so that they do not overwrite the types of their inner fields.
+        for place in sorted(self.columns, key=len):
+            fields = with_type_at(fields, place, self.columns[place])
         return fields
 
 
@@ -169,7 +171,7 @@ def _arrow_type(kind: ColumnType) -> Type:
 
 
 def wanted_in_python(given: Any) -> Wanted:
-    """Take the argument `types` of `read`. Raises InvalidArgument."""
+    """Parse the argument `types` of `raftlog.read`. Raises InvalidArgument."""
     texts = []
     columns: dict[Place, Type] = {}
     for each in given if isinstance(given, list | tuple) else [given]:
@@ -198,7 +200,7 @@ def _type_in_python(kind: Any) -> Type:
 
 
 def _supported(kind: Type) -> Type:
-    """Raises InvalidArgument."""
+    """Return the column type for an Arrow type that the user gave. Raises InvalidArgument."""
     if types.is_struct(kind):
         return pa.struct({name: _supported(each) for name, each in fields_of(kind).items()})
     if types.is_map(kind):
@@ -216,9 +218,9 @@ def _supported(kind: Type) -> Type:
 def wanted_by_topic(
     texts: Sequence[str], *, read: Sequence[str], topics: Sequence[str]
 ) -> dict[str, Wanted]:
-    """Sort the values of --types by the topics that a query reads.
+    """Group the values of --types by the topics that a query reads.
 
-    `TOPIC:` before one names its topic. Raises InvalidArgument.
+    A value that begins with `TOPIC:` is for that topic. Raises InvalidArgument.
     """
     by_topic: dict[str, list[str]] = {topic: [] for topic in read}
     for text in texts:

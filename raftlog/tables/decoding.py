@@ -1,6 +1,8 @@
-"""Turns the keys or the values of records into columns whose types are fixed.
+"""Decodes the keys or the values of records into columns whose types are fixed.
 
-Records are grouped by their schemas for that.
+The records of a batch are grouped by schema. Each group first goes through a vectorized fast path,
+if its format has one. What that path can't read is decoded one record at a time. At the end, the
+rows are put back into their original order.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ SCHEMAS_KEPT_MAX: Final = 100
 
 # Why records do not fit, by their row. Each completes "the value …", and may be a Misfit.
 Reasons: TypeAlias = dict[int, str]
-# It returns first which payloads it has read.
+# The result is a mask of the payloads that were read, their columns, and their problems.
 FastPath: TypeAlias = Callable[[pa.BinaryArray], tuple[np.ndarray, pa.StructArray, Problems]]
 
 
@@ -52,7 +54,7 @@ class Piece(NamedTuple):
 class Plan(NamedTuple):
     """How the records with one schema become columns."""
 
-    fields_of: Callable[[Any], Any]  # It makes a dict of a value.
+    fields_of: Callable[[Any], Any]  # It converts a value to a dict of fields.
     columns: Columns
     fast: FastPath | None
     schema_fields: Type
@@ -72,9 +74,11 @@ class Decoder:
         option: Callable[[str], str] | None = None,
         is_for_sql: bool = False,
     ) -> None:
-        """`is_whole` means that records without a schema are not JSON.
+        """Prepare to decode into the struct type `kind`.
 
-        `option` spells the declaration that a misfit needs.
+        Args:
+            is_whole: Records without a schema are text or bytes, and not JSON.
+            option: Formats a type declaration, for the advice about a value that does not fit.
         """
         # False if the one column is the whole value, also with a schema.
         self.has_fields = has_fields and not is_whole
@@ -106,10 +110,13 @@ class Decoder:
             for piece in self._pieces(*group, reasons)
             if len(piece.rows)
         ]
+
+        # For each row of the batch, find its index in the concatenated pieces. -1 becomes null.
         places = np.full(len(raw), -1)
         start = 0
         for rows, _, problems, schema_fields in pieces:
-            places[rows], start = np.arange(start, start + len(rows)), start + len(rows)
+            places[rows] = np.arange(start, start + len(rows))
+            start += len(rows)
             for index, problem in problems.items():
                 reasons[int(rows[index])] = explained(
                     problem, columns=self._kind, schema=schema_fields, option=self._option
@@ -119,6 +126,7 @@ class Decoder:
         )
         if len(pieces) != 1 or start < len(raw):
             found = found.take(pa.array(places, mask=places < 0))
+
         columns = [
             column.cast(field.type)
             for column, field in zip(found.flatten(), self.type, strict=True)
@@ -136,6 +144,7 @@ class Decoder:
         )
 
     def _within_sql(self, column: pa.Array, name: str, reasons: Reasons) -> pa.Array:
+        """Replace the times that DuckDB can't compute with by null, and give each row a reason."""
         rows = rows_beyond_sql(column)
         if not len(rows):
             return column
@@ -175,10 +184,12 @@ class Decoder:
             with suppress(pa.ArrowInvalid):
                 is_read, columns, problems = plan.fast(payloads)
                 yield Piece(rows[is_read], columns, problems, plan.schema_fields)
-                rows, payloads = rows[~is_read], payloads.filter(~is_read)
+                payloads = payloads.filter(~is_read)
+                rows = rows[~is_read]
         yield from self._one_by_one(schema_id, rows.tolist(), payloads.to_pylist(), reasons)
 
     def _whole(self, rows: np.ndarray, payloads: pa.BinaryArray) -> Piece:
+        """Decode records without a schema into a single column."""
         kind = self.type[0].type
         column, wrong = (payloads, []) if kind == pa.binary() else as_text(payloads)
         not_text = Mismatch("it is not UTF-8")
@@ -204,16 +215,13 @@ class Decoder:
         by_message: dict[Any, dict[int, Any]] = defaultdict(dict)
         for row, payload in zip(rows, payloads, strict=True):
             try:
-                value = (
-                    parsed(payload)
-                    if schema_id is None
-                    else self._origin.value_of(schema_id, payload)
-                )
-                message, value = (
-                    schema.typed(value)
-                    if schema is not None and kind_of(schema) == "Protobuf"
-                    else (None, value)
-                )
+                if schema_id is None:
+                    value = parsed(payload)
+                else:
+                    value = self._origin.value_of(schema_id, payload)
+                message = None
+                if schema is not None and kind_of(schema) == "Protobuf":
+                    message, value = schema.typed(value)
                 fields = {} if value is None else self._plan(schema_id, message).fields_of(value)
                 if type(fields) is not dict:
                     raise is_not(value, "object")
@@ -224,12 +232,11 @@ class Decoder:
                 reasons[row] = f"does not fit the columns: {problem}"
         for message, by_row in by_message.items():
             plan = self._plan(schema_id, message)
-            yield Piece(
-                np.array(list(by_row)), *plan.columns.of(list(by_row.values())), plan.schema_fields
-            )
+            columns, problems = plan.columns.of(list(by_row.values()))
+            yield Piece(np.array(list(by_row)), columns, problems, plan.schema_fields)
 
     def _make_plan(self, schema_id: SchemaId | None, message: Any) -> Plan:
-        """Raises Unconvertible."""
+        """Return the plan for a schema, or for one Protobuf message. Raises Unconvertible."""
         if schema_id is None:
             return Plan(same, self._json, self._objects, NO_FIELDS)
         schema = self._origin.format(schema_id)
@@ -251,11 +258,13 @@ class Decoder:
         return Plan(fields_of, Columns(fields, self._kind, self._declared), fast, fields.type)
 
     def _avro_path(self, schema_id: SchemaId, *, is_spread: bool) -> FastPath | None:
+        """Return the vectorized reader for an Avro schema, or None if it has none."""
         from .formats.avro_columns import Unsupported, reader_of
 
         root = self._origin.format(schema_id).root
-        # Such bytes come without their length.
-        if root.kind == "bytes" or not (is_spread or self.type.names == [VALUE]):
+        if root.kind == "bytes":  # Such a value is written without Avro's length prefix.
+            return None
+        if not (is_spread or self.type.names == [VALUE]):
             return None
         try:
             reader = reader_of(

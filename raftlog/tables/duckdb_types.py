@@ -27,10 +27,9 @@ def check_exportable(relation: Any) -> None:
 
 
 def with_json(kind: Type, sql_type: Any) -> Type:
-    """Return Arrow's type with JSON wherever DuckDB's type has it, because DuckDB exports JSON as
-    strings.
+    """Return the Arrow type with JSON wherever the DuckDB type has JSON.
 
-    The keys of a map stay strings.
+    DuckDB exports JSON as plain strings. The keys of a map stay strings.
     """
     if str(sql_type) == "JSON":
         return JSON
@@ -45,5 +44,6 @@ def with_json(kind: Type, sql_type: Any) -> Type:
             ]
         )
     if pa.types.is_map(kind):
-        return pa.map_(kind.key_type, with_json(kind.item_type, inner[1]))
+        _, item_type = inner
+        return pa.map_(kind.key_type, with_json(kind.item_type, item_type))
     return pa.list_(with_json(kind.value_type, inner[0]))

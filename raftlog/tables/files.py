@@ -1,6 +1,7 @@
-"""Tables from and to Parquet and CSV files.
+"""Writes tables to Parquet and CSV files, and reads Parquet files.
 
-A file gets its name only when it is complete, and never replaces another.
+A new file gets its name only when it is complete, and never replaces another file. The rows are
+written under a temporary name, flushed to disk, and then linked to the final name.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from .pandas_index import with_index
 from .rows import is_one_of, texts_of
 
 SUFFIXES: Final = (".parquet", ".csv")
-GROUP_BYTES: Final = 32 * 2**20  # So much is held in memory for one row group of a Parquet file.
+GROUP_BYTES: Final = 32 * 2**20  # One row group of a Parquet file is held in memory.
 READ_ROWS: Final = 4096
 READ_BUFFER_BYTES: Final = 2**20
 
@@ -38,11 +39,10 @@ def check_new(path: Path) -> None:
 def save(path: Path, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> int:
     """Write a new file, and return the number of rows. Raises ClientError."""
     check_new(path)
+    write = write_csv if path.suffix.lower() == ".csv" else _write_parquet
     try:
         with _new_file(path) as file:
-            return (write_csv if path.suffix.lower() == ".csv" else _write_parquet)(
-                file, schema, batches
-            )
+            return write(file, schema, batches)
     except (OSError, pa.ArrowException) as error:
         raise file_error(path, error) from None
 
@@ -68,17 +68,16 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
 def _write_parquet(file: BinaryIO, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> int:
     import pyarrow.parquet as pq
 
-    schema = _for_parquet(
-        pa.record_batch([pa.nulls(0, kind) for kind in schema.types], schema=schema)
-    ).schema
+    empty = pa.record_batch([pa.nulls(0, kind) for kind in schema.types], schema=schema)
+    schema = _for_parquet(empty).schema
     group = []
     size_bytes = 0
     count = 0
     with pq.ParquetWriter(file, schema, compression="zstd") as writer:
         for batch in batches:
             group.append(_for_parquet(batch))
-            size_bytes = size_bytes + batch.nbytes
-            count = count + len(batch)
+            size_bytes += batch.nbytes
+            count += len(batch)
             if size_bytes >= GROUP_BYTES:
                 writer.write_table(pa.Table.from_batches(group, schema))
                 group = []
@@ -107,7 +106,7 @@ def write_csv(
 ) -> int:
     """Write a header and the rows, and return their number.
 
-    Texts have quotes, so that only null is empty. Raises InvalidArgument.
+    Strings are quoted, so that only null is an empty cell. Raises InvalidArgument.
     """
     import pyarrow.csv as csv
 
@@ -136,7 +135,7 @@ def write_csv(
 
 
 def read_parquet(file: BinaryIO) -> pa.RecordBatchReader:
-    """Raises ClientError, and so does the reader."""
+    """Return the rows of a Parquet file. Raises ClientError, and so does the reader."""
     import pyarrow.parquet as pq
 
     def batches() -> Iterator[pa.RecordBatch]:
@@ -154,9 +153,10 @@ def read_parquet(file: BinaryIO) -> pa.RecordBatchReader:
 
     with _reading(file):
         parquet = opened("us")
-        if intervals := [
+        intervals = [
             column.path for column in parquet.schema if column.converted_type == "INTERVAL"
-        ]:
+        ]
+        if intervals:
             raise InvalidArgument(
                 f"column {intervals[0]}: Parquet's type INTERVAL is not supported; "
                 "convert the file with `raftlog sql --output`"
@@ -170,22 +170,18 @@ def read_parquet(file: BinaryIO) -> pa.RecordBatchReader:
 
 
 def _with_exact_times(in_us: Any, in_ns: Any, columns: list[str]) -> Any:
-    """Return the reading of a file that keeps its INT96 times, as Spark writes them.
+    """Choose the unit in which the INT96 times of a file, as Spark writes them, are read exactly.
 
-    Raises InvalidArgument.
+    `in_us` and `in_ns` are the same file, opened with each unit. In microseconds, Arrow silently
+    truncates the times. In nanoseconds, they overflow outside the years 1677 to 2262.
 
-    Arrow silently cuts them to microseconds, or lets nanoseconds overflow outside the years 1677 to
-    2262.
+    Raises InvalidArgument if neither unit is exact.
     """
-    too_fine = too_far = ""
+    too_fine = too_far = ""  # The names of such columns.
     for column in columns:
-        for coarse, fine in zip(
-            *(
-                each.iter_batches(READ_ROWS, columns=[column], use_threads=False)
-                for each in (in_us, in_ns)
-            ),
-            strict=True,
-        ):
+        coarse_batches = in_us.iter_batches(READ_ROWS, columns=[column], use_threads=False)
+        fine_batches = in_ns.iter_batches(READ_ROWS, columns=[column], use_threads=False)
+        for coarse, fine in zip(coarse_batches, fine_batches, strict=True):
             # This cast overflows in the same way.
             if not coarse.cast(fine.schema, safe=False).equals(fine):
                 too_fine = column

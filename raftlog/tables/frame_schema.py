@@ -1,9 +1,9 @@
 """Derives an Avro schema from a frame.
 
-Any program can read it, and its property `raftlog.frame` has the frame's own types.
+Any Avro reader can use the schema. Its property `raftlog.frame` keeps the frame's own types.
 
-That property is `{"version": 1, "arrow": BASE64}`, with an IPC stream of Arrow. The stream has no
-rows, but the names, types and categories of the columns, in the order of the fields.
+That property is `{"version": 1, "arrow": BASE64}`, with an Arrow IPC stream that is called the
+template. It has no rows, only the names, types and categories of the columns, in field order.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ PROPERTY: Final = "raftlog.frame"
 VERSION: Final = 1
 NAMESPACE: Final = "raftlog"
 CATEGORIES_BYTES_MAX: Final = 16_384  # More categories are kept only if their order matters.
-# With the second, Polars marks its Categorical and Enum.
+# Prefixes of the field metadata that is kept. Polars marks Categorical and Enum with `_PL_`.
 KEPT_METADATA: Final = (b"ARROW:extension:", b"_PL_")
 CONVERSION_ERRORS: Final = (ValueError, ArithmeticError, pa.ArrowException)
 
@@ -49,7 +49,7 @@ UNITS: Final = {"ms": "millis", "us": "micros", "ns": "nanos"}
 def derive_schema(schema: pa.Schema, first: pa.RecordBatch | None) -> Schema:
     """Return the schema for the fields of a table.
 
-    Its first batch has the categories. Raises InvalidArgument.
+    The categories are taken from `first`, the table's first batch. Raises InvalidArgument.
     """
     fields = [_kept_field(field) for field in schema if field.name not in OF_RECORD]
     columns = [_without_rows(field, first) for field in fields]
@@ -60,16 +60,17 @@ def derive_schema(schema: pa.Schema, first: pa.RecordBatch | None) -> Schema:
             raise InvalidArgument(
                 f"column {own.name}: a derived schema can't have more than {DEPTH_MAX} nested types"
             )
-    if (
-        any(types.is_nested(field.type) for field in stored)
-        and _field_count(pa.struct(stored)) > FIELDS_MAX
-    ):
+    has_nested = any(types.is_nested(field.type) for field in stored)
+    if has_nested and _field_count(pa.struct(stored)) > FIELDS_MAX:
         raise InvalidArgument(
             f"a derived schema with nested types can't have more than {FIELDS_MAX:,} fields"
         )
-    with pa.ipc.new_stream(sink := pa.BufferOutputStream(), template.schema) as writer:
+
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, template.schema) as writer:
         writer.write_batch(template)
     mark = {"version": VERSION, "arrow": base64.b64encode(sink.getvalue()).decode()}
+    # Read the template back, so that no schema is registered whose template is unreadable.
     if _template_in(mark) is None:
         raise InvalidArgument(
             "Arrow can't store the types of this table in a schema; "
@@ -109,16 +110,15 @@ def stored_batch(batch: pa.RecordBatch, *, keeps_times: bool = False) -> pa.Reco
             columns.append(to_stored(column, keeps_times=keeps_times))
         except CONVERSION_ERRORS as error:
             raise InvalidArgument(f"column {name}: {error}") from None
-    return (
-        pa.record_batch(columns, names=avro_names(batch.schema.names, reserved=OF_RECORD))
-        if columns
-        else batch
-    )
+    if not columns:
+        return batch
+    return pa.record_batch(columns, names=avro_names(batch.schema.names, reserved=OF_RECORD))
 
 
 def check_fits(batch: pa.RecordBatch, frame: pa.Schema) -> None:
-    """Raise InvalidArgument if Avro would take a value that could not be read with the type of the
-    schema's frame.
+    """Raise InvalidArgument for a value that could be written, but not read back.
+
+    Avro's types are wider than those of the `frame` from which the schema was derived.
     """
     kinds = dict(zip(frame.names, frame.types, strict=True))
     for name, column in zip(batch.schema.names, batch.columns, strict=True):
@@ -126,7 +126,7 @@ def check_fits(batch: pa.RecordBatch, frame: pa.Schema) -> None:
             continue
         try:
             stored = to_stored(column).cast(to_stored(pa.nulls(0, kinds[name])).type)
-        except CONVERSION_ERRORS:  # The codec will say why.
+        except CONVERSION_ERRORS:  # The codec will report this error.
             continue
         try:
             from_stored(stored, kinds[name])
@@ -138,7 +138,9 @@ def check_fits(batch: pa.RecordBatch, frame: pa.Schema) -> None:
 
 
 def _kept_field(field: pa.Field) -> pa.Field:
-    """Arrow's IPC can't keep categories of an extension type, such as the intervals of
+    """Return a field as the template stores it.
+
+    Arrow's IPC format can't store categories of an extension type, such as the intervals of
     `pandas.cut`, so these become plain values.
     """
     if types.is_dictionary(field.type) and isinstance(field.type.value_type, pa.BaseExtensionType):
@@ -153,9 +155,9 @@ def _kept_field(field: pa.Field) -> pa.Field:
 
 
 def _pandas_metadata(schema: pa.Schema, fields: list[pa.Field]) -> dict[str, str] | None:
-    """Keep what tells pandas its types, such as Int64.
+    """Return only the pandas metadata that describes column types, such as Int64.
 
-    The rest changes from frame to frame, and would add versions.
+    The rest changes from frame to frame, so each frame would register a new schema version.
     """
     names = {field.name for field in fields if field.type == schema.field(field.name).type}
     columns = [
@@ -168,7 +170,10 @@ def _pandas_metadata(schema: pa.Schema, fields: list[pa.Field]) -> dict[str, str
 
 
 def _without_rows(field: pa.Field, first: pa.RecordBatch | None) -> pa.Array:
-    """A slice would not do, because it keeps the buffers with the values."""
+    """Return an empty column that has the categories of the first batch.
+
+    An empty slice would keep the buffers with the values.
+    """
     kind = field.type
     if first is None or not types.is_dictionary(kind):
         return pa.nulls(0, kind)
@@ -182,9 +187,10 @@ def _without_rows(field: pa.Field, first: pa.RecordBatch | None) -> pa.Array:
 
 
 def _record(struct: Type, namespace: str) -> dict[str, Any]:
-    """All fields are optional, so that later frames may have more or fewer columns.
+    """Return the Avro record for a struct.
 
-    A record's name depends only on its place.
+    All fields are optional, so that later frames may have more or fewer columns. The record's full
+    name depends only on its place in the schema.
     """
     fields = [
         {
@@ -224,11 +230,9 @@ def _avro_type(kind: Type, namespace: str) -> Any:
 
 
 def _inner_types(kind: Type) -> list[Type]:
-    return (
-        [kind.item_type]
-        if types.is_map(kind)
-        else [kind.field(index).type for index in range(kind.num_fields)]
-    )
+    if types.is_map(kind):
+        return [kind.item_type]
+    return [kind.field(index).type for index in range(kind.num_fields)]
 
 
 def _depth_of(kind: Type) -> int:

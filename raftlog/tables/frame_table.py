@@ -1,5 +1,6 @@
-"""Gives the columns of a topic the names and types of the frames from which its schemas were
-derived, for `raftlog.read`.
+"""Restores the column names and types of the frames that were written to a topic.
+
+`raftlog.read` does this for the schemas that frame_schema.py has derived.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from .frame_schema import CONVERSION_ERRORS, template_of
 from .frame_values import avro_names, from_stored, to_stored, with_categories
 from .table import TopicTable
 
-# The start of the key in the metadata. Such a column can't get more categories.
+# The prefix of the metadata key of a Polars Enum. Such a column can't get more categories.
 POLARS_ENUM: Final = b"_PL_ENUM"
 
 
@@ -47,6 +48,7 @@ class FrameColumn(NamedTuple):
         return pa.nulls(len(array), self.field.type)
 
     def converted(self, array: pa.Array) -> pa.Array:
+        """Return the values in the type of the frame. Raises one of CONVERSION_ERRORS."""
         kind = self.field.type
         categories = self.categories
         if array.type == kind:
@@ -72,9 +74,10 @@ def as_frame(table: TopicTable) -> TopicTable:
     names = set(table.schema.names)
     for field in table.schema:
         column = _agreed(versions[field.name], field) if field.name in versions else None
-        if column is not None and (
-            column.field.name == field.name or column.field.name not in names
-        ):
+        if column is None:
+            continue
+        is_name_free = column.field.name == field.name or column.field.name not in names
+        if is_name_free:
             names.add(column.field.name)
             columns[field.name] = column
     return FrameTable(table, columns) if columns else table
@@ -90,19 +93,17 @@ class FrameTable(TopicTable):
         fields = []
         for field in table.schema:
             own = columns[field.name].field if field.name in columns else field
-            # A tombstone has only nulls.
+            # Every column is nullable, because the fields of a tombstone are null.
             fields.append(
                 own.with_nullable(True).with_metadata((field.metadata or {}) | (own.metadata or {}))
             )
         for_pandas = [
             column.for_pandas for column in columns.values() if column.for_pandas is not None
         ]
-        self.schema = pa.schema(
-            fields,
-            {"pandas": json.dumps({"index_columns": [], "columns": for_pandas})}
-            if for_pandas
-            else None,
-        )
+        metadata = None
+        if for_pandas:
+            metadata = {"pandas": json.dumps({"index_columns": [], "columns": for_pandas})}
+        self.schema = pa.schema(fields, metadata)
 
     def decoded(self, raw: pa.RecordBatch) -> pa.RecordBatch:
         batch = self._table.decoded(raw)
@@ -122,15 +123,15 @@ class FrameTable(TopicTable):
 
 
 def _versions_by_field(schemas: Sequence[Any]) -> dict[str, list[FrameColumn | None]]:
-    """Return for each field what each schema that has it says about its column.
+    """Return, for each field, its frame column in each schema that has the field.
 
-    None means that it says nothing.
+    An entry is None if that schema has no template for the field.
     """
     found: dict[str, list[FrameColumn | None]] = defaultdict(list)
     templates = [template_of(schema) for schema in schemas]
-    if all(template is None for template in templates) or any(
-        kind_of(schema) != "Avro" for schema in schemas
-    ):
+    if all(template is None for template in templates):
+        return {}
+    if any(kind_of(schema) != "Avro" for schema in schemas):
         return {}
     for schema, template in zip(schemas, templates, strict=True):
         columns = {} if template is None else _columns_of(template)
@@ -159,7 +160,7 @@ def _columns_of(template: pa.RecordBatch) -> dict[str, FrameColumn]:
 def _agreed(versions: Sequence[FrameColumn | None], read: pa.Field) -> FrameColumn | None:
     """Return the column that holds the values of all versions.
 
-    If they had different types, it keeps the type that it was `read` with.
+    If the versions have different types, the column keeps the type that it was `read` with.
     """
     known = [column for column in versions if column is not None]
     if len(known) < len(versions):
@@ -182,10 +183,10 @@ def _is_same(column: FrameColumn, other: FrameColumn) -> bool:
         )
     kind = column.field.type
     other_kind = other.field.type
-    if (kind.value_type, kind.ordered, column.field.metadata) != (
-        other_kind.value_type,
-        other_kind.ordered,
-        other.field.metadata,
+    if (
+        kind.value_type != other_kind.value_type
+        or kind.ordered != other_kind.ordered
+        or column.field.metadata != other.field.metadata
     ):
         return False
     return not kind.ordered or bool(column.categories.equals(other.categories))
@@ -202,8 +203,9 @@ def _with_all_categories(versions: Sequence[FrameColumn]) -> FrameColumn:
 
 
 def _is_stored_as(stored: Type, read: Type) -> bool:
-    """False if the column was read with another type than its frame gave it, such as a declared
-    one.
+    """True if a column was read with its stored type, and not with another, such as a declared one.
+
+    A stored column of nulls matches any type.
     """
     if not types.is_nested(stored):
         return bool(types.is_null(stored) or stored == read)

@@ -1,10 +1,9 @@
-"""Converts any column of Arrow to one of the few types that Avro has, and back.
+"""Converts any Arrow column to one of the few types that Avro has, and back, without loss.
 
-No value changes on the way.
+The stored types are those with which the reader decodes Avro. So SQL and the sink, which do not
+convert back, also get useful columns.
 
-The stored types are those that the reader gives to Avro, so that SQL and the sink, which do not
-convert back, get sensible columns. The functions raise ValueError, OverflowError and
-ArrowException.
+The functions raise ValueError, OverflowError and ArrowException.
 """
 
 from __future__ import annotations
@@ -40,7 +39,10 @@ NOT_IN_NAMES: Final = re.compile(r"^[0-9]|[^A-Za-z0-9_]")
 
 
 def avro_names(names: Iterable[str], *, reserved: Iterable[str] = ()) -> list[str]:
-    """Return names that Avro and SQL accept: `unit price` becomes `unit_x20price`, as in Iceberg."""
+    """Return names that Avro and SQL accept.
+
+    For example, `unit price` becomes `unit_x20price`, as in Iceberg.
+    """
     return distinct(
         (NOT_IN_NAMES.sub(lambda found: f"_x{ord(found[0]):X}", name) for name in names),
         reserved=reserved,
@@ -50,8 +52,8 @@ def avro_names(names: Iterable[str], *, reserved: Iterable[str] = ()) -> list[st
 def to_stored(array: pa.Array, *, keeps_times: bool = False) -> pa.Array:
     """Return the values in a type that Avro has. A column that has such a type stays as it is.
 
-    With `keeps_times`, so do durations and times of day. The schema that they are written with then
-    decides whether they become SECONDS.
+    With `keeps_times`, durations and times of day also stay as they are. The schema that they are
+    written with then decides whether they become SECONDS.
     """
     kind = array.type
     inner = partial(to_stored, keeps_times=keeps_times)
@@ -74,11 +76,9 @@ def to_stored(array: pa.Array, *, keeps_times: bool = False) -> pa.Array:
     if types.is_map(kind):
         entries = inner(_as_list(array))
         keys, items = entries.values.flatten()
-        return (
-            pa.MapArray.from_arrays(entries.offsets, keys, items, mask=array.is_null())
-            if keys.type == pa.string()
-            else entries
-        )
+        if keys.type != pa.string():  # The keys of an Avro map must be strings.
+            return entries
+        return pa.MapArray.from_arrays(entries.offsets, keys, items, mask=array.is_null())
     if is_one_of(kind, LISTS):
         return pa.ListArray.from_arrays(
             _offsets(array), inner(array.flatten()), mask=array.is_null()
@@ -88,12 +88,9 @@ def to_stored(array: pa.Array, *, keeps_times: bool = False) -> pa.Array:
             [None if span is None else tuple(span) for span in array.to_pylist()], INTERVAL
         )
     if _is_in_seconds(kind) and not keeps_times:
-        return (
-            array.view(pa.int64())
-            .cast(pa.decimal128(INT64_DIGITS))
-            .view(_in_unit(kind))
-            .cast(SECONDS)
-        )
+        # Viewing the digits with another scale moves the decimal point without rounding.
+        counts = array.view(pa.int64()).cast(pa.decimal128(INT64_DIGITS))
+        return counts.view(_in_unit(kind)).cast(SECONDS)
     if types.is_decimal(kind):
         return _stored_decimals(array)
     return array.cast(_stored_type(kind))
@@ -112,9 +109,9 @@ def _stored_type(kind: Type) -> Type:
 
 
 def _stored_decimals(array: pa.Array) -> pa.Array:
-    """Avro has no negative scale.
+    """Return decimals without a negative scale, which Avro does not allow.
 
-    Tables have no decimals with more than 38 digits, so these are strings.
+    Tables have no decimals with more than 38 digits, so these become strings.
     """
     scale = max(0, array.type.scale)
     precision = max(0, array.type.precision - array.type.scale) + scale
@@ -126,7 +123,10 @@ def _stored_decimals(array: pa.Array) -> pa.Array:
 
 
 def from_stored(array: pa.Array, kind: Type) -> pa.Array:
-    """Return the values of `to_stored` in their own type. It raises if one does not fit."""
+    """Convert the result of `to_stored` back to its original type.
+
+    A value that does not fit raises one of the module's errors.
+    """
     if types.is_null(kind):
         if array.null_count < len(array):
             raise ValueError("it is not null")
@@ -160,14 +160,17 @@ def from_stored(array: pa.Array, kind: Type) -> pa.Array:
         )
     if is_one_of(kind, LISTS):
         return _lists_from_stored(array, kind)
+    return _scalars_from_stored(array, kind)
+
+
+def _scalars_from_stored(array: pa.Array, kind: Type) -> pa.Array:
     if types.is_interval(kind):
         return pa.array(
             [None if span is None else tuple(span.values()) for span in array.to_pylist()], kind
         )
     if _is_in_seconds(kind):
-        return (
-            array.cast(_in_unit(kind)).view(pa.decimal128(INT64_DIGITS)).cast(pa.int64()).view(kind)
-        )
+        counts = array.cast(_in_unit(kind)).view(pa.decimal128(INT64_DIGITS))
+        return counts.cast(pa.int64()).view(kind)
     if types.is_decimal(kind) and array.type == pa.string():
         return pa.array(
             [None if text is None else Decimal(text) for text in array.to_pylist()], kind
@@ -198,7 +201,7 @@ def _lists_from_stored(array: pa.Array, kind: Type) -> pa.Array:
     if types.is_fixed_size_list(kind):
         if pc.not_equal(pc.list_value_length(array), kind.list_size).true_count:
             raise ValueError(f"a list does not have {kind.list_size} items")
-        # A null takes the room of a list.
+        # In an array of fixed-size lists, a null also occupies `list_size` items.
         is_missing = np.repeat(mask.to_numpy(zero_copy_only=False), kind.list_size)
         items = items.take(pa.array(np.cumsum(~is_missing) - 1, mask=is_missing))
         return pa.Array.from_buffers(
@@ -235,7 +238,5 @@ def _is_in_seconds(kind: Type) -> bool:
 
 
 def _in_unit(kind: Type) -> Type:
-    """Return the decimal type for seconds whose digits are the number that a duration or a time
-    stores.
-    """
+    """Return the decimal type whose scale turns the integer of a duration or time into seconds."""
     return pa.decimal128(INT64_DIGITS, UNIT_DIGITS[kind.unit])

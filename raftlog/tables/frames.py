@@ -1,5 +1,6 @@
-"""Takes the rows of a frame as Arrow batches, and refuses the columns that its library would change
-on the way.
+"""Reads the rows of a frame as Arrow batches.
+
+A column is refused if its library would change the values while it exports them.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def marked_for_pandas(schema: pa.Schema) -> pa.Schema:
 
     By default, pandas makes them plain strings.
     """
-    # False if the JSON is nested.
+    # A name maps to False if the column is not JSON itself, but has JSON nested in it.
     names = {field.name: field.type == JSON for field in schema if stored(field.type) != field.type}
     if not names:
         return schema
@@ -55,10 +56,8 @@ def stream_of(frame: Any) -> Iterator[pa.RecordBatchReader]:
             "frame must be a table of pyarrow, Polars, pandas or DuckDB, "
             f"or another Arrow stream, not {type(frame).__name__}"
         )
-    is_relation, is_pandas = (
-        _is_a(frame, "duckdb", "DuckDBPyRelation"),
-        _is_a(frame, "pandas", "DataFrame"),
-    )
+    is_relation = _is_a(frame, "duckdb", "DuckDBPyRelation")
+    is_pandas = _is_a(frame, "pandas", "DataFrame")
     with ExitStack() as stack:
         try:
             if is_relation:
@@ -68,15 +67,15 @@ def stream_of(frame: Any) -> Iterator[pa.RecordBatchReader]:
                 _check_objects(frame)
             elif _is_a(frame, "polars", "DataFrame") or _is_a(frame, "polars", "LazyFrame"):
                 frame = _exportable_polars(frame)
-            stream = (
-                frame
-                if isinstance(frame, pa.RecordBatchReader)
-                else stack.enter_context(pa.RecordBatchReader.from_stream(frame))
-            )
+            if isinstance(frame, pa.RecordBatchReader):
+                stream = frame
+            else:
+                stream = stack.enter_context(pa.RecordBatchReader.from_stream(frame))
         except ClientError:
             raise
         except Exception as error:  # Each library has its own types of errors.
             raise InvalidArgument(f"the frame can't be read as an Arrow table: {error}") from None
+
         schema = stream.schema
         if is_relation:
             schema = pa.schema(
@@ -92,16 +91,16 @@ def stream_of(frame: Any) -> Iterator[pa.RecordBatchReader]:
             except (OSError, pa.ArrowException) as error:
                 raise ClientError(f"the frame can't be read: {error}") from None
 
-        row_count = (
-            len(frame)
-            if isinstance(frame, Sized) and b"pandas" in (schema.metadata or ())
-            else None
-        )
+        has_pandas_metadata = b"pandas" in (schema.metadata or ())
+        row_count = len(frame) if isinstance(frame, Sized) and has_pandas_metadata else None
         yield with_index(pa.RecordBatchReader.from_batches(schema, batches()), row_count)
 
 
 def _is_a(frame: Any, package: str, name: str) -> bool:
-    """This imports no package. A frame can't come from one that is not imported."""
+    """True if the frame is an instance of `package.name`.
+
+    This imports nothing: a frame can't come from a package that is not imported yet.
+    """
     return isinstance(frame, getattr(sys.modules.get(package), name, ()))
 
 
@@ -135,9 +134,10 @@ def _exportable_polars(frame: Any) -> Any:
 
 
 def _with_plain_headers(frame: Any) -> Any:
-    """Give the headers of a pandas frame one form.
+    """Convert the headers of a pandas frame to HEADERS_TYPE.
 
-    Arrow would merge the names of dicts, and make bytes of names beside bytes.
+    Arrow's own conversion would merge the keys of all dicts into one struct, and would turn a name
+    into bytes if its value is bytes.
     """
     if list(frame.columns).count(HEADERS) != 1 or frame[HEADERS].dtype.name != "object":
         return frame
@@ -159,12 +159,8 @@ def _check_json(frame: Any, schema: pa.Schema) -> None:
     marked = frame.attrs.get(JSON_COLUMNS, {})
     for field in schema:
         is_parsed = marked.get(field.name) and pa.types.is_nested(field.type)
-        if (
-            field.name in marked
-            and not is_parsed
-            and "string" in str(field.type)
-            and JSON.extension_name not in str(field.type)
-        ):
+        has_strings = "string" in str(field.type) and JSON.extension_name not in str(field.type)
+        if field.name in marked and not is_parsed and has_strings:
             raise InvalidArgument(
                 f"column {field.name}: pandas has made strings of its JSON; "
                 "read it with read_pandas(types_mapper=pandas.ArrowDtype), "
@@ -192,7 +188,7 @@ def _seems_json(texts: Any) -> bool:
 def _check_objects(frame: Any) -> None:
     """Raise InvalidArgument unless Arrow keeps all Python objects of a pandas frame.
 
-    It forces them into one type for each column.
+    Arrow converts all objects of a column to one type.
     """
     levels = [frame.index.get_level_values(level) for level in range(frame.index.nlevels)]
     for column in (*(column for _, column in frame.items()), *levels):
@@ -214,6 +210,7 @@ def _check_objects(frame: Any) -> None:
 
 
 def _differs(given: Any, sent: Any) -> bool:
+    """True if the conversion to Arrow has changed a value."""
     if sent is None:  # pandas has several values that mean null.
         return False
     if isinstance(sent, dict):
@@ -228,9 +225,10 @@ def _differs(given: Any, sent: Any) -> bool:
     if given is np.ma.masked:
         return True
     if isinstance(given, datetime) and isinstance(sent, datetime) and given.tzinfo and sent.tzinfo:
-        # A time in a repeated hour equals none of another zone.
+        # During the repeated hour of a clock change, Python finds no time equal to one in another
+        # zone.
         return given.astimezone(UTC) != sent.astimezone(UTC)
-    is_nan = isinstance(sent, float) and math.isnan(sent)
-    return not is_nan and bool(
-        given != sent or isinstance(given, bool | np.bool_) != isinstance(sent, bool)
-    )
+    if isinstance(sent, float) and math.isnan(sent):
+        return False
+    # True equals 1 in Python, so also compare the types.
+    return bool(given != sent or isinstance(given, bool | np.bool_) != isinstance(sent, bool))

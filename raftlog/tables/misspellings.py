@@ -27,9 +27,7 @@ class Misspelling(NamedTuple):
 
 
 def misspellings(declared: Collection[Place], fields: Type) -> Iterator[Misspelling]:
-    """Yield the declared fields that are missing, if a field beside them has a similar name and is
-    not declared.
-    """
+    """Yield the declared fields that are missing, but resemble an undeclared sibling field."""
     with_outer = {place[:end] for place in declared for end in range(1, len(place) + 1)}
     for place in sorted(with_outer):
         *outer, name = place

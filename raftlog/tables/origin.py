@@ -45,7 +45,7 @@ FIRST_MESSAGE: Final = b"\0"  # In Confluent's format, this follows the id of a 
 class Origin(NamedTuple):
     """Where the schemas of keys or values come from.
 
-    Without a codec, none of them names a schema.
+    `codec` is None if the records are not expected to name a schema.
     """
 
     part: Part
@@ -63,27 +63,30 @@ class Origin(NamedTuple):
         """
         data = raw[self.part]
         is_left = data.is_valid().to_numpy(zero_copy_only=False)
-        if self.declared is not None and (is_bare := self._bare(raw, is_left)).any():
-            yield DECLARED, np.flatnonzero(is_bare), data.filter(is_bare)
-            is_left = is_left & ~is_bare
+        if self.declared is not None:
+            is_bare = self._bare(raw, is_left)
+            if is_bare.any():
+                yield DECLARED, np.flatnonzero(is_bare), data.filter(is_bare)
+                is_left = is_left & ~is_bare
+
         if self.codec is not None and is_left.any():
             cursor = Cursor.over(data)
             first = cursor.fixed(ID_BYTES)
+            # The usual prefix is a zero byte and a schema id of four bytes. Rarely, the first byte
+            # is 1 and a UUID follows, or a header names the schema.
             is_long = is_left & (cursor.at <= cursor.ends)
             is_rare = is_left & (has_header(raw, self.part) | (is_long & (first[:, 0] == 1)))
             is_usual = is_long & (first[:, 0] == 0) & ~is_rare
             numbers = np.ascontiguousarray(first[:, 1:]).view(">u4").ravel()
             for number in np.unique(numbers[is_usual]).tolist():
                 rows = np.flatnonzero(is_usual & (numbers == number))
-                yield (
-                    IdInSubject(number, self.subject),
-                    rows,
-                    cursor.among(rows, lambda rest: rest.take(rest.ends - rest.at)),
-                )
+                rests = cursor.among(rows, lambda rest: rest.take(rest.ends - rest.at))
+                yield IdInSubject(number, self.subject), rows, rests
             is_left = is_left & ~is_usual
             for schema_id, payloads in self._rare_groups(raw, np.flatnonzero(is_rare)).items():
                 is_left[list(payloads)] = False
                 yield schema_id, np.array(list(payloads)), pa.array(payloads.values(), pa.binary())
+
         if is_left.any():
             yield None, np.flatnonzero(is_left), data if is_left.all() else data.filter(is_left)
 
@@ -98,14 +101,9 @@ class Origin(NamedTuple):
             raw["headers"].take(rows).to_pylist(),
             strict=True,
         ):
-            if (
-                frame := frame_of(
-                    data,
-                    self.part,
-                    [(each["key"], each["value"]) for each in headers],
-                    self.subject,
-                )
-            ) is not None:
+            pairs = [(header["key"], header["value"]) for header in headers]
+            frame = frame_of(data, self.part, pairs, self.subject)
+            if frame is not None:
                 found[frame.schema_id][row] = frame.payload
         return found
 
@@ -114,12 +112,12 @@ class Origin(NamedTuple):
         data = raw[self.part]
         is_bare = is_valid & ~has_header(raw, self.part)
         rows = np.flatnonzero(pc.match_substring_regex(data, r"^\s*\{").fill_null(False))
-        is_bare[rows[np.array([_is_json(text) for text in data.take(rows).to_pylist()], bool)]] = (
-            False
-        )
+        is_json = np.array([_is_json(text) for text in data.take(rows).to_pylist()], bool)
+        is_bare[rows[is_json]] = False
         if self.codec is None:
             return is_bare
-        # Avro may begin with zeros by chance. A registry counts its ids from 1, so they are small.
+        # A prefix begins with two zero bytes, because schema ids are small. But so may an Avro
+        # value without a prefix. Decide once for each distinct start.
         rows = np.flatnonzero(is_bare & np.asarray(pc.starts_with(data, "\0\0").fill_null(False)))
         has_prefix: dict[bytes, bool] = {}
         for row, value in zip(rows.tolist(), data.take(rows).to_pylist(), strict=True):
@@ -130,6 +128,7 @@ class Origin(NamedTuple):
         return is_bare
 
     def _has_prefix(self, value: bytes) -> bool:
+        """True if a value's first bytes are a schema id, and not data of the declared schema."""
         frame = frame_of(value, self.part, (), self.subject)
         if frame is None:
             return False
@@ -205,19 +204,18 @@ class Origin(NamedTuple):
 
 def has_header(raw: pa.RecordBatch, part: Part) -> np.ndarray:
     """Return for each record whether a header names the schema of its key or value."""
+    headers = raw["headers"]
+    names_schema = pc.equal(headers.flatten().field("key"), header_of(part))
+    rows = pc.list_parent_indices(headers).filter(names_schema).to_numpy()
     found = np.zeros(len(raw), bool)
-    found[
-        pc.list_parent_indices(raw["headers"])
-        .filter(pc.equal(raw["headers"].flatten().field("key"), header_of(part)))
-        .to_numpy()
-    ] = True
+    found[rows] = True
     return found
 
 
 def kind_of(schema: Format) -> str:
     """Return `Avro`, `Protobuf` or `JsonSchema`.
 
-    Importing these classes would load the packages of all three.
+    `isinstance` would have to import these classes, which loads the packages of all three formats.
     """
     return type(schema).__name__
 
@@ -242,7 +240,7 @@ def shape_of(schema: Any, message: Any = None) -> Shape:
 
 
 def binary_format(schema: Schema | None) -> Format | None:
-    """Return a declared schema if values need it to be decoded. JSON does not."""
+    """Return the parsed schema, unless it is a JSON Schema, which decoding does not need."""
     return None if schema is None or schema.kind == "JSON" else format_of(schema)
 
 

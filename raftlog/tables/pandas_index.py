@@ -1,6 +1,7 @@
 """Makes the index of a pandas frame a column.
 
-Arrow keeps a regular index only in its metadata, and gives other ones made-up names.
+Arrow keeps a RangeIndex only in its metadata. Other indexes are columns, which may have generated
+names.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ def with_index(stream: pa.RecordBatchReader, row_count: int | None) -> pa.Record
             f"the pandas index {stale[0]!r} can't be matched with the rows; "
             "make it a column with reset_index()"
         )
+
     kept = {}
     for place, field in enumerate(stream.schema):
         if not field.name.startswith(MADE_UP):
@@ -52,7 +54,7 @@ def with_index(stream: pa.RecordBatchReader, row_count: int | None) -> pa.Record
                 f"the pandas index of type {field.type} has no name; name it with rename_axis(), "
                 "or use reset_index(drop=True)"
             )
-    # It still has the types of pandas.
+    # Keep the metadata, because it also describes the pandas types of the columns.
     metadata = {"pandas": json.dumps(described | {"index_columns": []})} if described else None
     schema = pa.schema([*kept.values(), *((name, pa.int64()) for name in ranges)], metadata)
 
@@ -67,8 +69,6 @@ def with_index(stream: pa.RecordBatchReader, row_count: int | None) -> pa.Record
             start += len(batch)
             yield found
 
-    return (
-        stream
-        if schema.names == stream.schema.names
-        else pa.RecordBatchReader.from_batches(schema, batches())
-    )
+    if schema.names == stream.schema.names:
+        return stream
+    return pa.RecordBatchReader.from_batches(schema, batches())

@@ -1,9 +1,10 @@
-"""The thread that waits for DuckDB, because Python handles a signal only while the main thread runs
-Python.
+"""The thread that waits for DuckDB, so that Ctrl+C can interrupt a query.
+
+Python handles a signal only while the main thread runs Python code, so the main thread must not
+wait inside DuckDB.
 
 KeyboardInterrupt can come between any two steps of the main thread. In `concurrent.futures`, it can
-leave a lock held for ever. So the threads share only `SimpleQueue`s, whose methods are single
-steps.
+leave a lock held forever. So the threads share only `SimpleQueue`s, whose methods are atomic.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ WAIT_S: Final = 0.2  # On Windows, a signal does not end a wait.
 
 T = TypeVar("T")
 Outcome: TypeAlias = tuple[Any, BaseException | None]
+Call: TypeAlias = tuple[Callable[[], Any], SimpleQueue[Outcome]]  # The queue gets its outcome.
 
 
 class QueryThread:
@@ -29,9 +31,7 @@ class QueryThread:
     def __init__(self, *, cancel: Callable[[], None], check: Callable[[], None]) -> None:
         self._cancel = cancel
         self._check = check
-        self._calls: SimpleQueue[tuple[Callable[[], Any], SimpleQueue[Outcome]] | None] = (
-            SimpleQueue()
-        )
+        self._calls: SimpleQueue[Call | None] = SimpleQueue()  # None ends the thread.
         self._thread = Thread(target=self._work, name="raftlog-sql", daemon=True)
         self._thread.start()
 
@@ -48,8 +48,8 @@ class QueryThread:
 
     def halt(self) -> None:
         """End the running call, and the work that DuckDB's own threads do between two calls."""
-        # It cancels repeatedly, because DuckDB forgets an interrupt that comes before the query has
-        # begun.
+        # Cancel repeatedly until an empty call has run, because DuckDB ignores an interrupt that
+        # comes before the query has begun.
         self._run(lambda: None, self._cancel)
         self._cancel()
 

@@ -1,7 +1,7 @@
-"""The columns that give a record its time, headers and partition, in the forms that people have
-them.
+"""Reads the columns that give a record its timestamp, headers and partition.
 
-The functions raise InvalidArgument.
+Each column may have several types, such as text or numbers for a timestamp. The functions raise
+InvalidArgument.
 """
 
 from __future__ import annotations
@@ -42,11 +42,8 @@ def parts_of(batch: pa.RecordBatch, warn: Callable[[str], None]) -> Iterator[Rec
     def column(name: str) -> pa.Array:
         if name not in batch.schema.names:
             return pa.nulls(len(batch))
-        return (
-            batch[name].dictionary_decode()
-            if types.is_dictionary(batch[name].type)
-            else batch[name]
-        )
+        array = batch[name]
+        return array.dictionary_decode() if types.is_dictionary(array.type) else array
 
     simple = {
         PARTITION: pa.int32(),
@@ -68,7 +65,10 @@ def _cast(column: pa.Array, name: str, kind: Type) -> pa.Array:
 
 
 def _times_ms(column: pa.Array, warn: Callable[[str], None]) -> list[int | None]:
-    """A record has milliseconds, so finer times are cut off, as every producer does with its clock."""
+    """Return the timestamps in milliseconds.
+
+    Finer times are truncated, as every producer does with its clock.
+    """
     if is_one_of(column.type, TEXTS):
         column = _cast(column, TIMESTAMP, pa.timestamp("us", "UTC"))
     elif types.is_integer(column.type) or types.is_floating(column.type):
@@ -84,7 +84,7 @@ def _times_ms(column: pa.Array, warn: Callable[[str], None]) -> list[int | None]
 
 
 def _warn_of_unit(numbers: pa.Array, warn: Callable[[str], None]) -> None:
-    """Such times are valid, and tests use them, so they are sent."""
+    """Warn if the numbers seem not to be milliseconds. They are valid, so they are still sent."""
     for number in numbers.drop_null().to_pylist():
         if number in SECONDS or number >= FINER_UNITS_MIN:
             unit = "seconds" if number in SECONDS else "microseconds or nanoseconds"
@@ -97,7 +97,7 @@ def _warn_of_unit(numbers: pa.Array, warn: Callable[[str], None]) -> None:
 
 def _all_headers(column: pa.Array) -> list[Headers]:
     rows = column.to_pylist()
-    # It has a field for each name of any row, so null means that this row lacks the header.
+    # A struct has a field for each header of any row, so null means that this row lacks the header.
     if types.is_struct(column.type):
         rows = [
             row and {name: value for name, value in row.items() if value is not None}
@@ -130,8 +130,10 @@ def _header(entry: Any) -> tuple[str, bytes | None]:
         raise _no_headers(entry)
     try:
         name = name.decode() if isinstance(name, bytes) else name
-        if isinstance(value, str | int | float):
-            value = str(value).lower().encode() if isinstance(value, bool) else str(value).encode()
+        if isinstance(value, bool):
+            value = str(value).lower().encode()
+        elif isinstance(value, str | int | float):
+            value = str(value).encode()
     except UnicodeError:
         raise _no_headers(entry) from None
     if not isinstance(name, str) or "\0" in name:

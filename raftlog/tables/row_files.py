@@ -28,21 +28,21 @@ from .pandas_index import with_index
 
 
 class RowFile(NamedTuple):
-    """`schema` is the file's own, if a registry can take it."""
+    """The rows of a file, and the file's own schema if a registry can store it."""
 
     rows: pa.RecordBatchReader
     schema: Schema | None = None
 
 
 def read_rows(file: BinaryIO, kind: str) -> RowFile:
-    """Raises ClientError, and so do the rows."""
+    """Open a Parquet, Arrow or Avro file. Raises ClientError, and so do the rows."""
     if kind == AVRO:
         return _read_avro(file)
     return RowFile(_read_arrow(file) if kind == ARROW else read_parquet(file))
 
 
 def _read_arrow(file: BinaryIO) -> pa.RecordBatchReader:
-    """Read Arrow's format for files, which is also Feather's, or that for streams."""
+    """Read Arrow's IPC file format, which is also Feather, or its IPC stream format."""
     is_stream = file.read(1) == b"\xff"
 
     def opened() -> pa.RecordBatchReader:
@@ -67,13 +67,14 @@ def _read_arrow(file: BinaryIO) -> pa.RecordBatchReader:
 
 
 def _read_avro(file: BinaryIO) -> RowFile:
-    """The rows have the columns that a topic with this schema has."""
+    """Read an Avro container file into the columns that a topic with its schema would have."""
     with _reading(file, "Avro"):
         container = Container(file)
         shape = shape_of(container.schema)
     has_fields = types.is_struct(shape.type)
     if has_fields and not shape.type.num_fields:
         raise ClientError(f"{file.name} can't be read as Avro: its records have no fields")
+
     row_shape = shape if has_fields else struct_shape({VALUE: shape})
     root = container.schema.root
     known = container.schema.types
@@ -84,7 +85,8 @@ def _read_avro(file: BinaryIO) -> RowFile:
 
     def json_value(value: Any) -> Any:
         text = json_of(value)
-        if has_long_decimals or b"NaN" in text or b"Infinity" in text:  # Few values need the time.
+        # The conversion is slow, and few values need it.
+        if has_long_decimals or b"NaN" in text or b"Infinity" in text:
             return with_json_numbers(root, parsed(text), known)
         return parsed(text)
 
@@ -111,7 +113,7 @@ def _read_avro(file: BinaryIO) -> RowFile:
 
 
 def _exact_type(avro: AvroType, kind: Type, known: Types) -> Type:
-    """Return the type that keeps all digits of decimals, and the branch of each value of a union."""
+    """Return a type that keeps all digits of decimals, and the union branch of each value."""
     branches = [branch for branch in avro.branches if branch.kind != "null"]
     if len(branches) > 1 or is_beyond_arrow(avro, known):
         return JSON

@@ -1,5 +1,6 @@
-"""What to send if a row does not fit its schema as it is: the row without its absent fields, or in
-an older version of the schema.
+"""The other encodings to try if a row does not fit its schema as it is.
+
+These are the row without its absent fields, and the row in an older version of the schema.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ class Version(NamedTuple):
 class Versions:
     """The schemas for the keys or the values of a topic.
 
-    In a table that `is_from_topic`, a null may be a field that the version of its record did not
-    have. Other tables mean their nulls, so only JSON Schema, which has optional fields without
-    null, may leave them out.
+    `is_from_topic` means that the table was read from a topic. There, a null may stand for a field
+    that the record's schema version did not have. In other tables, a null is a real value. It may
+    then be left out only for JSON Schema, whose optional fields need not allow null.
     """
 
     registry: SchemaRegistry
@@ -49,13 +50,11 @@ class Versions:
 
     @cached_property
     def older(self) -> list[Version]:
-        """The newest comes first. Raises ClientError."""
+        """The other versions that may be used, the newest first. Raises ClientError."""
+        if not (self.is_from_topic and self.may_be_older):
+            return []
         found = []
-        for schema_id in (
-            self.registry.versions(self.topic, self.part)
-            if self.is_from_topic and self.may_be_older
-            else ()
-        ):
+        for schema_id in self.registry.versions(self.topic, self.part):
             if schema_id != self.chosen_id:
                 with suppress(Unconvertible):
                     found.append(self._version(schema_id))
@@ -77,7 +76,7 @@ class RowForms:
     """
 
     def __init__(self, versions: Versions | None, convert: Callable[[Target], Texts]) -> None:
-        """Raises InvalidArgument."""
+        """Convert the batch for the chosen version. Raises InvalidArgument."""
         self._versions = versions
         self._convert = convert
         self.texts = convert(Target() if versions is None else versions.chosen.target)
@@ -101,10 +100,8 @@ class RowForms:
             yield from _forms(version, texts, row)
             text = texts.rows[row]
             if _has_avro_fields(chosen) and _has_avro_fields(version) and text is not None:
-                yield (
-                    version.id,
-                    without_later_fields(Cell(text, texts.type), version.schema, chosen.schema),
-                )
+                cell = Cell(text, texts.type)
+                yield version.id, without_later_fields(cell, version.schema, chosen.schema)
         # This comes last, because the row would be read with the default in place of its null.
         text = self.texts.rows[row]
         if _has_avro_fields(chosen) and text is not None:
@@ -127,7 +124,8 @@ def _forms(version: Version, texts: Texts, row: int) -> Iterator[tuple[SchemaId,
     text = texts.rows[row]
     if text is None:
         return
-    for form in (
-        [text] if version.target.is_bare else as_absent(Cell(text, texts.type), version.schema)
-    ):
+    if version.target.is_bare:
+        yield version.id, text
+        return
+    for form in as_absent(Cell(text, texts.type), version.schema):
         yield version.id, form

@@ -1,9 +1,9 @@
-"""Arrow's values as values of JSON that keep every digit, for records and for output."""
+"""Converts Arrow values to JSON values that keep every digit, for records and for output."""
 
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from itertools import islice
 from typing import Any, Final
@@ -53,20 +53,16 @@ def json_rows(
 
     The arguments are those of `json_values`. Raises InvalidArgument.
     """
-    fields, names, columns = (
-        fields_of(wanted) if types.is_struct(wanted) else {},
-        batch.schema.names,
-        [],
-    )
+    fields = fields_of(wanted) if types.is_struct(wanted) else {}
+    names = batch.schema.names
+    columns = []
     for name, column in zip(names, batch.columns, strict=True):
         try:
             columns.append(json_values(column, fields.get(name, UNKNOWN), is_avro=is_avro))
         except (ValueError, pa.ArrowException) as error:
             raise InvalidArgument(f"column {name}: {error}") from None
-    return (
-        dict(zip(names, row, strict=True))
-        for row in (zip(*columns, strict=True) if columns else [()] * len(batch))
-    )
+    rows = zip(*columns, strict=True) if columns else [()] * len(batch)
+    return (dict(zip(names, row, strict=True)) for row in rows)
 
 
 def json_values(array: pa.Array, wanted: Type = UNKNOWN, *, is_avro: bool = False) -> list[Any]:
@@ -79,49 +75,43 @@ def json_values(array: pa.Array, wanted: Type = UNKNOWN, *, is_avro: bool = Fals
     if isinstance(kind, pa.BaseExtensionType):
         if kind.extension_name == JSON.extension_name:
             return _each(array.storage, exact_json.loads_strictly)
-        return (
-            _each(array, str)
-            if kind == pa.uuid()
-            else json_values(array.storage, wanted, is_avro=is_avro)
-        )
+        if kind == pa.uuid():
+            return _each(array, str)
+        return json_values(array.storage, wanted, is_avro=is_avro)
     if types.is_dictionary(kind):
         values = json_values(array.dictionary, wanted, is_avro=is_avro)
         return _each(array.indices, values.__getitem__)
     if types.is_struct(kind):
-        rows = (
-            json_rows(
-                pa.RecordBatch.from_arrays(array.flatten(), kind.names), wanted, is_avro=is_avro
-            )
-            if kind.num_fields
-            else [{}] * len(array)
-        )
-        return [
-            row if is_valid else None
-            for row, is_valid in zip(rows, array.is_valid().to_pylist(), strict=True)
-        ]
+        return _structs(array, wanted, is_avro=is_avro)
     if types.is_map(kind):
-        entry = pa.struct(
-            [pa.field("key", kind.key_type, nullable=False), ("value", kind.item_type)]
-        )
-        inner = (
-            pa.list_(pa.struct({"value": wanted.item_type})) if types.is_map(wanted) else UNKNOWN
-        )
-        found = json_values(array.cast(pa.list_(entry)), inner, is_avro=is_avro)
-        return [None if entries is None else _object_of(entries) for entries in found]
+        return _maps(array, wanted, is_avro=is_avro)
     if is_one_of(kind, LISTS):
-        items = iter(
-            json_values(
-                array.flatten(),
-                wanted.value_type if types.is_list(wanted) else UNKNOWN,
-                is_avro=is_avro,
-            )
-        )
+        item_type = wanted.value_type if types.is_list(wanted) else UNKNOWN
+        items = iter(json_values(array.flatten(), item_type, is_avro=is_avro))
         return _each(pc.list_value_length(array), lambda count: list(islice(items, count)))
-    return (
-        _times(array, wanted, is_avro=is_avro)
-        if types.is_temporal(kind)
-        else _simple(array, wanted, is_avro=is_avro)
-    )
+    if types.is_temporal(kind):
+        return _times(array, wanted, is_avro=is_avro)
+    return _simple(array, wanted, is_avro=is_avro)
+
+
+def _structs(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
+    rows: Iterable[dict[str, Any]]
+    if array.type.num_fields:
+        fields = pa.RecordBatch.from_arrays(array.flatten(), array.type.names)
+        rows = json_rows(fields, wanted, is_avro=is_avro)
+    else:
+        rows = [{}] * len(array)
+    validity = array.is_valid().to_pylist()
+    return [row if is_valid else None for row, is_valid in zip(rows, validity, strict=True)]
+
+
+def _maps(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
+    """Convert each map as a list of entries, and then make an object of that list."""
+    kind = array.type
+    entry = pa.struct([pa.field("key", kind.key_type, nullable=False), ("value", kind.item_type)])
+    inner = pa.list_(pa.struct({"value": wanted.item_type})) if types.is_map(wanted) else UNKNOWN
+    found = json_values(array.cast(pa.list_(entry)), inner, is_avro=is_avro)
+    return [None if entries is None else _object_of(entries) for entries in found]
 
 
 def _each(array: pa.Array, convert: Callable[[Any], Any]) -> list[Any]:
@@ -148,14 +138,9 @@ def _simple(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
     if types.is_decimal(kind):
         return _each(array, lambda number: Raw(f"{number:f}".encode()))
     if is_one_of(kind, BYTES):
-        return _each(
-            array,
-            bytes.decode
-            if wanted == pa.string()
-            else _as_latin_1
-            if is_avro
-            else lambda data: base64.b64encode(data).decode(),
-        )
+        if wanted == pa.string():
+            return _each(array, bytes.decode)
+        return _each(array, _as_latin_1 if is_avro else _as_base64)
     raise ValueError(f"the type {kind} is not supported")
 
 
@@ -163,8 +148,15 @@ def _as_latin_1(data: bytes) -> str:
     return data.decode("latin-1")
 
 
+def _as_base64(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
 def _times(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
-    """Arrow's own texts need a database of time zones, which Windows lacks."""
+    """Return dates, times, durations and intervals as JSON values.
+
+    Arrow's own formatting needs a time zone database, which Windows lacks.
+    """
     kind = array.type
     if types.is_interval(kind) and types.is_duration(wanted):
         return _each(array, lambda span: f"{_seconds(length_ns(span))}s")
@@ -172,6 +164,7 @@ def _times(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
         return _each(
             array, lambda span: f"P{span.months}M{span.days}DT{_seconds(span.nanoseconds)}S"
         )
+
     numbers = array.view(pa.int32() if kind.bit_width == 32 else pa.int64())
     largest = 2 ** (kind.bit_width - 1) - 1
     # These numbers are DuckDB's infinite times. In nanoseconds they are real times, such as the
@@ -188,13 +181,14 @@ def _times(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
                 or Date().shown(number if kind == pa.date32() else number // DAY_MS)
             ),
         )
+
     unit_ns = 10**9 // PER_SECOND[kind.unit]
     if wanted == SECONDS and not types.is_timestamp(kind):
         return _each(numbers, lambda number: Raw(_seconds(number * unit_ns).encode()))
     zone = "Z" if getattr(kind, "tz", None) else ""
-    if (
-        types.is_timestamp(kind) and types.is_timestamp(wanted) and wanted.tz and not zone
-    ):  # The codec can't see this in a number, or with JSON Schema.
+    needs_zone = types.is_timestamp(kind) and types.is_timestamp(wanted) and wanted.tz
+    # Check this here. The codec can't detect it in a number, or with JSON Schema.
+    if needs_zone and not zone:
         raise ValueError("the schema needs times with a time zone, and these have none")
 
     def shown(number: int) -> str | int:
@@ -203,13 +197,10 @@ def _times(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
             return f"{_seconds(since_ns)}s"
         seconds, fraction = divmod(since_ns, 10**9)
         digits = next(count for count in (0, 3, 6, 9) if not fraction % 10 ** (9 - count))
-        text = (
-            MICROSECONDS.shown(seconds * 10**6)
-            + (f".{fraction:09}"[: digits + 1] if digits else "")
-            + zone
-        )
-        # SQL has 24:00:00.
-        text = f"{seconds // 3600:02}{text[text.index(':') :]}" if types.is_time(kind) else text
+        fraction_text = f".{fraction:09}"[: digits + 1] if digits else ""
+        text = MICROSECONDS.shown(seconds * 10**6) + fraction_text + zone
+        if types.is_time(kind):  # Compute the hour here, because SQL allows 24:00:00.
+            text = f"{seconds // 3600:02}{text[text.index(':') :]}"
         return since_ns if is_avro and types.is_timestamp(wanted) and wanted.unit == "ns" else text
 
     return _each(numbers, lambda number: infinite.get(number) or shown(number))

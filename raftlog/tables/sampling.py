@@ -1,5 +1,6 @@
-"""Chooses the columns of a topic before it is read: from all versions of its schemas, and from a
-sample of its records.
+"""Chooses the columns of a topic before it is read.
+
+The columns come from all versions of the topic's schemas, and from a sample of its records.
 """
 
 from __future__ import annotations
@@ -52,46 +53,46 @@ if TYPE_CHECKING:
 # A sample that does not cover the topic comes from the largest partitions.
 PARTITIONS_MAX: Final = 16
 BYTES_PER_RECORD: Final = 10_000  # A sample of larger records has fewer of them.
-# Other bytes may look like the id of a schema. After so many, the registry is not asked again.
+# Other bytes may look like a schema id. After this many unknown ids, no more are looked up.
 UNKNOWN_IDS_MAX: Final = 20
-# So many records of each batch are decoded to try a schema of another subject.
+# The number of records of each batch that are decoded to test a schema of another subject.
 PROBES_MAX: Final = 20
 
 
 def sample_of(scanner: Scanner, offsets: Offsets, count: int) -> Iterator[pa.RecordBatch]:
     """Yield about `count` records, half from the starts of partitions and half from their ends.
 
-    The same records give the same sample.
+    The sample is deterministic: the same topic content gives the same sample.
     """
     filled = {partition: each for partition, each in sorted(offsets.items()) if each}
     is_all = count_of(filled) <= count
-    chosen = (
-        list(filled)
-        if is_all
-        else sorted(sorted(filled, key=lambda partition: -len(filled[partition]))[:PARTITIONS_MAX])
-    )
+    chosen = list(filled)
+    if not is_all:
+        largest_first = sorted(filled, key=lambda partition: -len(filled[partition]))
+        chosen = sorted(largest_first[:PARTITIONS_MAX])
+
     for partition in chosen:
         rest = filled[partition]
         share = len(rest) if is_all else max(1, count // (2 * len(chosen)))
         for is_end in (False, True):
             rows_left = share
             bytes_left = (count if is_all else share) * BYTES_PER_RECORD
-            with closing(
-                scanner.chunks(
-                    {partition: rest[-share:] if is_end else rest}, rows_max=min(share, ROWS_MAX)
-                )
-            ) as chunks:
+            wanted = {partition: rest[-share:] if is_end else rest}
+            with closing(scanner.chunks(wanted, rows_max=min(share, ROWS_MAX))) as chunks:
                 for batch, covered in chunks:
                     yield batch
                     rest = range(covered[partition].stop, rest.stop)
-                    rows_left = rows_left - len(batch)
-                    bytes_left = bytes_left - batch.nbytes
+                    rows_left -= len(batch)
+                    bytes_left -= batch.nbytes
                     if bytes_left <= 0 or (rows_left <= 0 and not is_end):
                         break
 
 
 class Survey:
-    """The formats of a topic's keys or values, according to a sample and the registry."""
+    """The formats of a topic's keys or values, according to a sample and the registry.
+
+    Call `declare` if there are declared types, then `add` for each batch, and then `decoder`.
+    """
 
     def __init__(
         self, topic: str, part: Part, find_registry: Callable[[], SchemaRegistry | None]
@@ -107,9 +108,13 @@ class Survey:
         self._unfitting: Counter[SchemaId] = Counter()
         self._unknown_ids: set[SchemaId] = set()
         self._messages: dict[str, None] = {}  # The Protobuf messages that the sample has.
-        self._json, self._times = Guess(), Times()
+        self._json = Guess()
+        self._times = Times()
         self._plain_numbers = Guess()  # The values that are only a number.
-        self._count = self._objects = self._numbers = self._framed = 0
+        self._count = 0  # The keys or values in the sample that are not null.
+        self._objects = 0  # Those that are plain JSON objects.
+        self._numbers = 0  # Those that are plain JSON numbers.
+        self._framed = 0  # Those that seem to name a schema.
         self._is_text = True
         self._has_asked = False
         # Set it before `add` if the records are known not to be text or bytes. Then no majority is
@@ -120,7 +125,7 @@ class Survey:
         self._declared = Declared()
 
     def declare(self, declared: Declared) -> None:
-        """Call it before `add`."""
+        """Set the types that the user has declared. Call it before `add`."""
         self._declared = declared
         self._origin = self._origin._replace(declared=binary_format(declared.schema))
         self.is_structured |= declared.has_fields
@@ -135,10 +140,10 @@ class Survey:
 
     @property
     def _schemas(self) -> dict[SchemaId, Any]:
-        """Other bytes may look like an id.
+        """The schemas that the records really use.
 
-        So a schema of another subject must fit its records, and most of the sample must have
-        fields.
+        Other bytes may look like a schema id. So a schema of another subject counts only if it fits
+        its records, and if most of the sample has fields.
         """
         is_usual = self.is_structured or self.has_mostly_fields
         return {
@@ -167,9 +172,7 @@ class Survey:
 
     @property
     def lacks_schemas(self) -> bool:
-        """True if at least half of the records of the sample seem to name a schema, and no registry
-        was found for them.
-        """
+        """True if at least half of the sample seems to name a schema, but none was found."""
         return (
             0 < self._count <= 2 * self._framed
             and not self._schemas
@@ -177,7 +180,7 @@ class Survey:
         )
 
     def add(self, raw: pa.RecordBatch) -> None:
-        """Raises ClientError."""
+        """Add a batch of the sample. Raises ClientError."""
         part = self._origin.part
         data = raw[part].drop_null()
         is_named = bool(has_header(raw, part).any())
@@ -185,13 +188,10 @@ class Survey:
             pc.is_in(pc.binary_slice(data, 0, 1), pa.array([b"\0", b"\1"])),
             pc.greater_equal(pc.binary_length(data), ID_BYTES),
         )
-        self._count, self._framed = (
-            self._count + len(data),
-            self._framed + (len(data) if is_named else is_framed.true_count),
-        )
-        self._is_text = (
-            self._is_text and not pc.match_substring(data, "\0").true_count and not as_text(data)[1]
-        )
+        self._count += len(data)
+        self._framed += len(data) if is_named else is_framed.true_count
+        self._is_text = self._is_text and _is_all_text(data)
+
         if is_named or is_framed.true_count:
             self._ask_registry(is_named=is_named)
         for schema_id, _, payloads in self._origin.groups(raw):
@@ -214,43 +214,40 @@ class Survey:
         It keeps the answers of the registry.
         """
         part = Survey(self._topic, self._origin.part, self._find_registry)
-        part._origin, part._found, part._versions, part._has_asked = (
-            self._origin,
-            self._found,
-            self._versions,
-            self._has_asked,
-        )
+        part._origin = self._origin
+        part._found = self._found
+        part._versions = self._versions
+        part._has_asked = self._has_asked
         part.is_structured = True
         part.has_text_times = self.has_text_times
         part.add(raw)
         return part
 
     def _ask_registry(self, *, is_named: bool) -> None:
-        """Keys have schemas only if their subject exists, or a header says so: most keys that are
-        numbers begin with 0, too.
-        """
-        if (
-            self._origin.codec is None
-            and (is_named or not self._has_asked)
-            and (registry := self._find_registry()) is not None
-        ):
-            versions = registry.versions(self._topic, self._origin.part)
-            if versions or is_named or self._origin.part == "value":
-                self._origin = self._origin._replace(codec=registry.codec)
-            for schema_id in versions:
-                with suppress(Unconvertible):
-                    self._found[schema_id] = registry.codec.format(schema_id)
-            self._versions = set(versions)
-            self._has_asked = True
-            self._origin = self._origin._replace(
-                versions=tuple(each for each in versions if each in self._found)
-            )
+        """Load the versions of the subject. `is_named` means that a header names a schema."""
+        if self._origin.codec is not None or (self._has_asked and not is_named):
+            return
+        registry = self._find_registry()
+        if registry is None:
+            return
+
+        versions = registry.versions(self._topic, self._origin.part)
+        # Keys have schemas only if their subject exists, or if a header names one. Their first
+        # byte proves nothing, because most keys that are numbers also begin with 0.
+        if versions or is_named or self._origin.part == "value":
+            self._origin = self._origin._replace(codec=registry.codec)
+        for schema_id in versions:
+            with suppress(Unconvertible):
+                self._found[schema_id] = registry.codec.format(schema_id)
+        self._versions = set(versions)
+        self._has_asked = True
+        usable = tuple(schema_id for schema_id in versions if schema_id in self._found)
+        self._origin = self._origin._replace(versions=usable)
 
     def _add_with_schema(self, schema_id: SchemaId, payloads: pa.BinaryArray) -> None:
         assert self._origin.codec is not None
-        if schema_id not in self._found and (
-            self.is_structured or len(self._unknown_ids) < UNKNOWN_IDS_MAX
-        ):
+        may_look_up = self.is_structured or len(self._unknown_ids) < UNKNOWN_IDS_MAX
+        if schema_id not in self._found and may_look_up:
             try:
                 self._found[schema_id] = self._origin.codec.format(schema_id)
             except Unconvertible:
@@ -258,9 +255,9 @@ class Survey:
         schema: Any = self._found.get(schema_id)
         if schema is None:
             return
-        (self._fitting if self._fits(schema_id, payloads) else self._unfitting)[schema_id] += len(
-            payloads
-        )
+
+        counts = self._fitting if self._fits(schema_id, payloads) else self._unfitting
+        counts[schema_id] += len(payloads)
         if kind_of(schema) == "Protobuf":
             self._messages |= {
                 name: None for names in _decoded(schema.names_in, payloads) for name in names
@@ -276,11 +273,11 @@ class Survey:
             )
 
     def _add_times(self, schema_id: SchemaId, payloads: pa.BinaryArray) -> None:
-        """Decoding Protobuf is slow, so it is done only for a schema with a Timestamp."""
+        """Sample the Timestamps of Protobuf. Decoding is slow, so skip schemas without one."""
         schema = self._found[schema_id]
-        if self.has_text_times or not any(
-            str(TIME) in str(kind) for kind in self._messages_of(schema_id)
-        ):
+        if self.has_text_times:
+            return
+        if not any(str(TIME) in str(kind) for kind in self._messages_of(schema_id)):
             return
         by_message = defaultdict(list)
         for message, value in _decoded(
@@ -291,6 +288,7 @@ class Survey:
             self._times.add(self._origin.shape(schema_id, message), values)
 
     def _fits(self, schema_id: SchemaId, payloads: pa.BinaryArray) -> bool:
+        """True if the payloads seem to be written with this schema."""
         if schema_id in self._versions:
             return True
         decode = partial(self._origin.value_of, schema_id)
@@ -310,7 +308,7 @@ class Survey:
     ) -> Decoder:
         """Return the decoder for the columns that hold the sample.
 
-        `option` spells a declaration. Raises ClientError.
+        `option` formats a type declaration for the advice in warnings. Raises ClientError.
         """
         found = self.fields()
         whole = self.whole()
@@ -322,6 +320,7 @@ class Survey:
             if is_for_sql and option is not None and not self._declared.columns:
                 whole = self._with_plain_numbers(whole, option, warn)
             return decoder(self._declared.over(whole), is_whole=True)
+
         self._warn_of_misspelt(found, warn)
         found = self._with_json_for_query(found, warn)
         kinds = [kind for schema_id in self._schemas for kind in self._types_of(schema_id)]
@@ -337,6 +336,7 @@ class Survey:
                 for field in self._declared.over(found)
             }
         )
+
         kind = self._with_mixed_resolved(kind, option, warn, is_for_sql=is_for_sql)
         if is_for_sql and option is not None:
             self._warn_of_decimals(kind, option, warn)
@@ -346,9 +346,9 @@ class Survey:
     def _with_plain_numbers(
         self, whole: Type, option: Callable[[str], str], warn: Callable[[str], None]
     ) -> Type:
-        """Values that are mostly numbers are numbers for a query that uses them so.
+        """Return a number type if most values are numbers, and the query uses them as numbers.
 
-        Other queries get their text.
+        Other queries get the values as text.
         """
         if 2 * self._numbers <= self._count:
             return whole
@@ -364,9 +364,10 @@ class Survey:
     def _warn_of_numbers_in_strings(
         self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]
     ) -> None:
-        """Strings stay strings, because they may be codes.
+        """Warn if the query compares strings that hold numbers.
 
-        `produce --csv` sends all numbers so, unless they are declared.
+        They stay strings, because they may be codes such as zip codes. `produce --csv` sends all
+        numbers as strings, unless their types are declared.
         """
         for place, each in simple_types(kind):
             is_compared = each == pa.string() and self._declared.uses.may_compare(
@@ -393,7 +394,7 @@ class Survey:
     def _warn_of_decimals(
         self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]
     ) -> None:
-        """SQL would compare the bytes of these decimals without an error."""
+        """Warn of Kafka Connect decimals, whose bytes SQL would compare without an error."""
         places: set[Place] = set()
         for schema_id in self._schemas:
             with suppress(Mismatch):  # A Protobuf schema has no message.
@@ -410,8 +411,10 @@ class Survey:
                 )
 
     def _with_json_for_query(self, found: Type, warn: Callable[[str], None]) -> Type:
-        """A query that takes a field of no single type for JSON gets all its values as JSON."""
-        for place, kind in list(simple_types(found)) if self._declared.json_names else ():
+        """Give the type JSON to each field of no single type that the query uses as JSON."""
+        if not self._declared.json_names:
+            return found
+        for place, kind in list(simple_types(found)):
             is_open = kind in (UNKNOWN, MIXED) or (
                 kind != JSON and self._json.has_several_types(place)
             )
@@ -431,9 +434,9 @@ class Survey:
         *,
         is_for_sql: bool,
     ) -> Type:
-        """SQL gets text where there are also other values.
+        """Choose a type for each field that has both strings and other values.
 
-        `read` must keep their types, so that `write` can restore them.
+        SQL gets text. `read` must keep the types of the values, so that `write` can restore them.
         """
         places = [place for place, each in simple_types(kind) if each == MIXED]
         of_schemas = self._declared.over(self.declared()) if places else NO_FIELDS
@@ -442,7 +445,7 @@ class Survey:
                 effect = "its numbers are compared as text"
                 other = pa.float64()
             elif type_at(of_schemas, place) == UNKNOWN:
-                # The others are misfits, and keep their bytes.
+                # Records with other values are reported as not fitting, and keep their bytes.
                 kind = with_type_at(kind, place, pa.string())
                 continue
             else:
@@ -472,7 +475,7 @@ class Survey:
         return self._with_numbers_of_schemas(with_plain_json(self._evolved(), inferred))
 
     def _with_numbers_of_schemas(self, fields: Type) -> Type:
-        """A number of a schema stays one, unless most records are plain JSON with other values."""
+        """Keep a schema's number type, unless most records are plain JSON with other values."""
         for place, kind in simple_types(self._evolved()):
             is_lost = is_number(kind) and type_at(fields, place) in (MIXED, JSON)
             if is_lost and self._fitting.total() + self._json.surplus_of_numbers(place) >= 0:
@@ -491,14 +494,12 @@ class Survey:
         for schema_id in self.versions[1:]:
             with suppress(Mismatch):  # A Protobuf schema has no message.
                 own = shape_of(self._found[schema_id]).type
-                found += (
-                    renamings_between(own, self._origin.shape(schema_id).type)
-                    if self._origin.is_spread(own)
-                    else ()
-                )
+                if self._origin.is_spread(own):
+                    found += renamings_between(own, self._origin.shape(schema_id).type)
         return list(dict.fromkeys(found))
 
     def _evolved(self) -> Type:
+        """Return the combined fields of all Avro and Protobuf schemas."""
         is_protobuf = all(kind_of(schema) == "Protobuf" for schema in self._schemas.values())
         return reduce(
             partial(evolved_type, may_repeat=is_protobuf),
@@ -509,7 +510,7 @@ class Survey:
     def inferred(self) -> Type:
         """Return only the fields of the JSON objects.
 
-        An object with too many names, or beside other values, is JSON.
+        An object is JSON if it has too many names, or if other records have other values there.
         """
         return self._json.type(NO_FIELDS)
 
@@ -540,11 +541,9 @@ class Survey:
     def _types_of(self, schema_id: SchemaId) -> list[Type]:
         schema = self._found[schema_id]
         kinds = self._messages_of(schema_id)
-        return (
-            [self._times.type(kind, is_text=self.has_text_times) for kind in kinds]
-            if kind_of(schema) == "Protobuf"
-            else kinds
-        )
+        if kind_of(schema) != "Protobuf":
+            return kinds
+        return [self._times.type(kind, is_text=self.has_text_times) for kind in kinds]
 
     def _messages_of(self, schema_id: SchemaId) -> list[Type]:
         """Return the type of a schema.
@@ -564,8 +563,16 @@ class Survey:
             return [UNKNOWN]
 
 
+def _is_all_text(data: pa.BinaryArray) -> bool:
+    """True if all values are UTF-8 without a zero byte."""
+    if pc.match_substring(data, "\0").true_count:
+        return False
+    _, invalid_rows = as_text(data)
+    return not invalid_rows
+
+
 def _decoded(decode: Callable[[bytes], Any], payloads: pa.BinaryArray) -> list[Any]:
-    """Leave out what can't be decoded. The reader reports it later."""
+    """Decode the payloads, and skip those that fail. The reader reports them later."""
     found = []
     for payload in payloads.to_pylist():
         try:  # noqa: SIM105  # `suppress` would add half to the time.

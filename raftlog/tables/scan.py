@@ -1,5 +1,6 @@
-"""Fetches the committed records of a topic between offsets, in Arrow batches whose keys and values
-are still bytes.
+"""Fetches the committed records of a topic between offsets, as Arrow batches.
+
+Their keys and values are still bytes.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Topic(NamedTuple):
 class Chunk(NamedTuple):
     """Rows, and the offsets that they cover.
 
-    There is no other row in these offsets, and the chunks of one reading leave no gap.
+    These offsets have no other rows, and the chunks of one scan leave no gap between them.
 
     Offsets without a row are those of aborted transactions, markers, compacted records, and records
     that were not selected.
@@ -58,37 +59,30 @@ class Scanner:
     """Reads one topic. Call `close` at the end."""
 
     def __init__(self, session: Session, topic: Topic, events: Events) -> None:
-        """Raises Unreachable."""
+        """Open a reader of committed records. Raises Unreachable."""
         self._topic = topic
         self._reader = Reader(session, [topic.name], events=events, isolation=READ_COMMITTED)
-        # For each partition of the last reading: the offsets of each leader epoch.
+        # For each partition of the last scan: the offsets of each leader epoch.
         self._epochs: dict[int, dict[int, range]] = {}
 
     def close(self) -> None:
         self._reader.close()
 
     def epoch_before(self, partition: int, offset: int) -> int | None:
-        """Return the leader epoch of the offset before this one, if the last call of `chunks` has
-        read that.
-        """
-        return next(
-            (
-                epoch
-                for epoch, offsets in self._epochs.get(partition, {}).items()
-                if offset - 1 in offsets
-            ),
-            None,
-        )
+        """Return the leader epoch of `offset - 1`, if the last call of `chunks` has read it."""
+        for epoch, offsets in self._epochs.get(partition, {}).items():
+            if offset - 1 in offsets:
+                return epoch
+        return None
 
     def _note_epoch(self, batches: Batches) -> None:
-        """Note the batch that was opened last. It may be a marker, or of an aborted transaction."""
+        """Record the epoch of the batch that was opened last, even if it is a marker or aborted."""
         known = self._epochs.setdefault(batches.key.partition, {})
         if batches.leader_epoch != NO_LEADER_EPOCH:
-            start = (
-                known[batches.leader_epoch].start
-                if batches.leader_epoch in known
-                else min(batches.offset, batches.end_offset - 1)
-            )
+            if batches.leader_epoch in known:
+                start = known[batches.leader_epoch].start
+            else:
+                start = min(batches.offset, batches.end_offset - 1)
             known[batches.leader_epoch] = range(start, batches.end_offset)
 
     def chunks(
@@ -108,6 +102,7 @@ class Scanner:
             {key: each.stop for key, each in wanted.items()},
             self._topic.id,
         )
+
         covered = {key.partition: each.start for key, each in wanted.items()}
         self._epochs = {}
         parts: list[Packed | Consumed] = []
@@ -118,17 +113,13 @@ class Scanner:
                 parts.append(part)
                 self._note_epoch(batches)
                 if isinstance(part, Packed):
-                    ends[part.key.partition], rows, size_bytes = (
-                        part.end,
-                        rows + part.header.record_count,
-                        size_bytes + len(part.content),
-                    )
+                    ends[part.key.partition] = part.end
+                    rows += part.header.record_count
+                    size_bytes += len(part.content)
                 else:
-                    ends[part.partition], rows, size_bytes = (
-                        part.offset + 1,
-                        rows + 1,
-                        size_bytes + len(part.key or b"") + len(part.value or b""),
-                    )
+                    ends[part.partition] = part.offset + 1
+                    rows += 1
+                    size_bytes += len(part.key or b"") + len(part.value or b"")
                 if rows >= rows_max or size_bytes >= BYTES_MAX:
                     yield from _cut(unpack(parts), covered, ends, rows_max, part_bytes)
                     parts = []
@@ -136,11 +127,14 @@ class Scanner:
                     rows = 0
                     size_bytes = 0
             self._note_epoch(batches)
-        if ends := {
+
+        # The last chunk covers all remaining offsets, also those that have no record.
+        ends = {
             key.partition: each.stop
             for key, each in wanted.items()
             if covered[key.partition] < each.stop
-        }:
+        }
+        if ends:
             yield from _cut(unpack(parts), covered, ends, rows_max, part_bytes)
 
 
@@ -151,10 +145,9 @@ def _cut(
     rows_max: int,
     part_bytes: int | None,
 ) -> Iterator[Chunk]:
-    """Yield the batch in equal parts of at most `rows_max` rows, and advance `covered` to the
-    `ends`.
+    """Yield the batch in equal parts of at most `rows_max` rows.
 
-    A part also ends after each `part_bytes` of keys and values.
+    A part also ends after each `part_bytes` of keys and values. `covered` advances to `ends`.
     """
     count = max(1, -(-len(batch) // rows_max))
     starts = {len(batch) * index // count for index in range(count)}
@@ -162,24 +155,19 @@ def _cut(
         sizes = sum(
             pc.binary_length(batch[name]).fill_null(0).to_numpy() for name in ("key", "value")
         )
-        starts.update(
-            (np.flatnonzero(np.diff((np.cumsum(sizes) - sizes) // part_bytes)) + 1).tolist()
-        )
+        part_of_row = (np.cumsum(sizes) - sizes) // part_bytes
+        starts.update((np.flatnonzero(np.diff(part_of_row)) + 1).tolist())
+
     for start, end in pairwise([*sorted(starts), len(batch)]):
         part = batch[start:end]
-        reached = (
-            ends
-            if end == len(batch)
-            else dict(
-                zip(
-                    part["partition"].to_pylist(),
-                    (part["offset"].to_numpy() + 1).tolist(),
-                    strict=True,
-                )
-            )
-        )
-        yield Chunk(
-            part,
-            {partition: range(covered[partition], offset) for partition, offset in reached.items()},
-        )
+        if end == len(batch):
+            reached = ends
+        else:
+            # The dict keeps the last row of each partition.
+            next_offsets = (part["offset"].to_numpy() + 1).tolist()
+            reached = dict(zip(part["partition"].to_pylist(), next_offsets, strict=True))
+        offsets = {
+            partition: range(covered[partition], offset) for partition, offset in reached.items()
+        }
+        yield Chunk(part, offsets)
         covered.update(reached)

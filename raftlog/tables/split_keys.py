@@ -20,7 +20,7 @@ class SplitKeys:
     """
 
     def __init__(self, live_keys: Mapping[int, Collection[bytes]]) -> None:
-        """`live_keys` has for each partition the keys whose last record there is no tombstone."""
+        """`live_keys` has, for each partition, the keys whose last record is not a tombstone."""
         self._live_keys = live_keys
         self._hashes: np.ndarray | None = None  # They are kept only for a topic with tombstones.
         self._count = 0
@@ -34,7 +34,7 @@ class SplitKeys:
                 self._note(next(key for key in self._all_keys() if hash(key) == first))
 
     def add_tombstones(self, raw: pa.RecordBatch) -> None:
-        """Count the tombstones that miss their key, because it is in another partition."""
+        """Count the tombstones that delete nothing, because their key is in another partition."""
         if not raw["value"].null_count:
             return
         if self._hashes is None:
@@ -61,15 +61,11 @@ class SplitKeys:
         )
 
     def _note(self, key: bytes, *more_partitions: int) -> None:
-        """Keep a key as the example, if there is none yet and it really is in several partitions."""
+        """Keep the first key that really is in several partitions as the example."""
         if self._example:
             return
-        partitions = sorted(
-            {
-                *more_partitions,
-                *(partition for partition, keys in self._live_keys.items() if key in keys),
-            }
-        )
+        with_key = (partition for partition, keys in self._live_keys.items() if key in keys)
+        partitions = sorted({*more_partitions, *with_key})
         if len(partitions) > 1:
             self._example = (
                 f"{key[:100].decode(errors='backslashreplace')!r} in the partitions "

@@ -1,4 +1,9 @@
-"""Runs a query with DuckDB, in which topics are tables. DuckDB downloads nothing."""
+"""Runs a DuckDB query in which topics are tables. DuckDB downloads nothing.
+
+Each attempt opens a new database, finds the tables in the parsed query, rewrites the text, and
+registers the topics as data sets. If arithmetic overflows before the caller has seen a row, the
+next attempt computes with a wider type.
+"""
 
 from __future__ import annotations
 
@@ -98,13 +103,19 @@ def query(
 ) -> Iterator[pa.RecordBatchReader]:
     """Run one SELECT, and return its rows while they are computed.
 
-    The topics in `latest` have only the last record of each key.
+    The end offsets of all topics are fixed first, so a topic has the same rows wherever the query
+    names it.
 
-    The ends of all topics are fixed first, so a topic has the same rows wherever the query names
-    it. Raises ClientError, and so do the rows. With `confined_bytes`, the query reads only topics,
-    and DuckDB has that much memory. `check` is called for each batch, and several times a second
-    while DuckDB computes. It may raise to end the query. A query that `is_one_of_several` need not
-    read the topics in `latest`.
+    Args:
+        check: Called for each batch, and several times a second while DuckDB computes. It may
+            raise to end the query.
+        latest: The topics that have only the last record of each key.
+        is_one_of_several: The options are for several queries, so this one need not read the
+            topics in `latest`.
+        confined_bytes: If given, the query can read only topics, and DuckDB has this much memory.
+
+    Raises:
+        ClientError: The query has failed. The rows can raise this too.
     """
     warn = cache(warn)  # Each attempt has the same warnings.
     request = Request(text, registry, sample, latest, types, is_one_of_several, confined_bytes)
@@ -169,15 +180,11 @@ def _attempt(
     check: Callable[[], None],
 ) -> Iterator[pa.RecordBatchReader]:
     """Run a query, which computes with wider types for the `widened` fields. Raises Overflow."""
-    text = request.text
     confined_bytes = request.confined_bytes
-    warn = scans.warn
     with ExitStack() as stack:
-        spill = (
-            stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-sql-"))
-            if confined_bytes is None
-            else ""
-        )
+        spill = ""  # A confined query has no temporary directory.
+        if confined_bytes is None:
+            spill = stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-sql-"))
         stack.callback(scans.warn_of_misfits)
         database = stack.enter_context(duckdb.connect(config={**OFFLINE, "temp_directory": spill}))
 
@@ -188,49 +195,10 @@ def _attempt(
         thread = stack.enter_context(closing(QueryThread(cancel=cancel, check=check)))
         with scans.own_errors():
             database.execute("set enable_progress_bar = false").fetchall()
-            _check_time_zone(database, warn)
+            _check_time_zone(database, scans.warn)
             if confined_bytes is not None:
                 confine(database, memory_bytes_max=confined_bytes)
-            topics = scans.topic_names = client.topic_names()
-            if sql_text.is_show_tables(text):
-                text = sql_text.select_of_names(
-                    sorted(topic for topic in topics if not topic.startswith("__"))
-                )
-            tables = _tables_in(database, text, topics, is_confined=confined_bytes is not None)
-            names = _topics_among(tables.names, topics)
-            views = (
-                _views_of_files(database, text, tables, topics, Path(spill), warn) if spill else {}
-            )
-            for file, view in views.items():
-                _add_operands(
-                    database.sql(f"from {view}"), file, tables.uses, widened, scans.operands
-                )
-            text = _rewritten(database, text, tables, widened, views)
-            latest = [(_topics_among([[name]], topics) or [name])[0] for name in request.latest]
-            if unused := set(latest) - set(topics if request.is_one_of_several else names):
-                raise InvalidArgument(
-                    f"the latest records of {min(unused)!r} are wanted, "
-                    "but the query reads no such topic"
-                )
-            wanted = wanted_by_topic(request.types, read=names, topics=topics)
-            json_names = sql_text.names_used_as_json(sql_text.tokens_of(text))
-            for topic in [client.find(name) for name in names]:
-                of_topic = replace(
-                    wanted[topic.name], json_names=json_names, uses=tables.uses.of_table(topic.name)
-                )
-                table = client.open(
-                    topic,
-                    scans,
-                    registry=request.registry,
-                    sample=request.sample,
-                    wanted=of_topic,
-                    is_for_sql=True,
-                )
-                database.register(
-                    topic.name, TopicDataset(table, scans, is_latest=topic.name in latest)
-                )
-                scans.is_sampled |= count_of(topic.offsets) > request.sample
-                scans.operands.choose(topic.name, table.schema, tables.uses, widened)
+            text = _prepare(client, database, request, widened, scans, spill)
             result = thread.compute(lambda: with_bignums_as_text(database.sql(text)))
             check_exportable(result)
             sql_types = result.types
@@ -252,7 +220,8 @@ def _attempt(
                 while (batch := thread.compute(lambda: next(rows, None))) is not None:
                     yield batch.rename_columns(schema.names).cast(schema)
 
-        # A query can run again only while the caller has none of its rows.
+        # A query can run again only while the caller has none of its rows. So if it may overflow,
+        # compute rows ahead: all of them into a file, or the first ones into memory.
         batches = computed()
         if spill and scans.operands.has_wide_decimals:
             with scans.own_errors():
@@ -265,10 +234,62 @@ def _attempt(
         yield pa.RecordBatchReader.from_batches(schema, batches)
 
 
-def _check_time_zone(database: Any, warn: Callable[[str], None]) -> None:
-    """DuckDB knows zones only by their names.
+def _prepare(
+    client: TableClient,
+    database: Any,
+    request: Request,
+    widened: Sequence[Operand],
+    scans: Scans,
+    spill: str,
+) -> str:
+    """Register the files and topics of a query in the database, and return the text to run."""
+    text = request.text
+    topics = scans.topic_names = client.topic_names()
+    if sql_text.is_show_tables(text):
+        visible = sorted(topic for topic in topics if not topic.startswith("__"))
+        text = sql_text.select_of_names(visible)
+    tables = _tables_in(database, text, topics, is_confined=request.confined_bytes is not None)
+    names = _topics_among(tables.names, topics)
 
-    It takes UTC if the variable TZ has a rule, such as JST-9, or a path.
+    views = {}
+    if spill:
+        views = _views_of_files(database, text, tables, topics, Path(spill), scans.warn)
+    for file, view in views.items():
+        _add_operands(database.sql(f"from {view}"), file, tables.uses, widened, scans.operands)
+    text = _rewritten(database, text, tables, widened, views)
+
+    latest = [(_topics_among([[name]], topics) or [name])[0] for name in request.latest]
+    if unused := set(latest) - set(topics if request.is_one_of_several else names):
+        raise InvalidArgument(
+            f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic"
+        )
+
+    wanted = wanted_by_topic(request.types, read=names, topics=topics)
+    json_names = sql_text.names_used_as_json(sql_text.tokens_of(text))
+    # Fix the end offsets of all topics before the first one is sampled.
+    found = [client.find(name) for name in names]
+    for topic in found:
+        of_topic = replace(
+            wanted[topic.name], json_names=json_names, uses=tables.uses.of_table(topic.name)
+        )
+        table = client.open(
+            topic,
+            scans,
+            registry=request.registry,
+            sample=request.sample,
+            wanted=of_topic,
+            is_for_sql=True,
+        )
+        database.register(topic.name, TopicDataset(table, scans, is_latest=topic.name in latest))
+        scans.is_sampled |= count_of(topic.offsets) > request.sample
+        scans.operands.choose(topic.name, table.schema, tables.uses, widened)
+    return text
+
+
+def _check_time_zone(database: Any, warn: Callable[[str], None]) -> None:
+    """Warn if DuckDB's time zone is not the local one.
+
+    DuckDB knows zones only by name. It uses UTC if the variable TZ is a path, or a rule like JST-9.
     """
     days = [datetime(datetime.now().year, month, 15) for month in (1, 7)]
     seconds = ", ".join(f"epoch(timestamptz '{day}')" for day in days)
@@ -292,7 +313,7 @@ class Tables(NamedTuple):
 
 
 def _tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: bool) -> Tables:
-    """Raises InvalidArgument."""
+    """Parse a query, and return the tables and files that it names. Raises InvalidArgument."""
     found = Tables([], set(), ColumnUses(topics))
 
     def note(node: dict[str, Any]) -> dict[str, Any]:
@@ -304,13 +325,8 @@ def _tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: 
                 "only SHOW TABLES knows the topics, and only as a statement of its own"
             )
         if node.get("type") == "BASE_TABLE":
-            found.names.append(
-                [
-                    part
-                    for part in (node["catalog_name"], node["schema_name"], node["table_name"])
-                    if part
-                ]
-            )
+            parts = (node["catalog_name"], node["schema_name"], node["table_name"])
+            found.names.append([part for part in parts if part])
             found.starts.add(node.get("query_location", -1))
         if (
             node.get("type") == "TABLE_FUNCTION"
@@ -332,10 +348,8 @@ def _tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: 
                 ) from None
         raise
     try:
-        parsed = json.loads(
-            database.execute("select json_serialize_sql(?)", [text]).fetchall()[0][0],
-            object_hook=note,
-        )
+        ((tree,),) = database.execute("select json_serialize_sql(?)", [text]).fetchall()
+        parsed = json.loads(tree, object_hook=note)  # The hook visits every node.
     except RecursionError:
         raise InvalidArgument("the query is nested too deeply") from None
     if count != 1 or parsed["error"]:
@@ -367,7 +381,7 @@ def _views_of_files(
 ) -> dict[str, str]:
     """Return a view for each local CSV file of the query.
 
-    `folder` gets copies. Raises ClientError.
+    Copies of the files are written to `folder`. Raises ClientError.
     """
     files = [".".join(parts) for parts in tables.names if not _topics_among([parts], topics)]
     tokens = sql_text.tokens_of(text)
@@ -387,9 +401,8 @@ def _add_operands(
     schema = pa.schema([(name, pa.int64()) for name, kind in columns if kind == "BIGINT"])
     operands.choose(file, schema, uses, widened)
     if names := operands.columns_of(file):
-        for batch in rows.project(", ".join(map(sql_text.quoted_name, names))).to_arrow_reader(
-            RESULT_ROWS
-        ):
+        selected = rows.project(", ".join(map(sql_text.quoted_name, names)))
+        for batch in selected.to_arrow_reader(RESULT_ROWS):
             operands.add(file, batch)
 
 
@@ -419,11 +432,11 @@ def _topics_among(tables: Sequence[Sequence[str]], topics: Sequence[str]) -> lis
             raise InvalidArgument(
                 f'the name of the topic {table} has a dot, so it needs double quotes: "{table}"'
             )
-        for topic in (
-            [table]
-            if table in topics
-            else [topic for topic in topics if topic.lower() == table.lower()]
-        ):
+        if table in topics:
+            matching = [table]
+        else:
+            matching = [topic for topic in topics if topic.lower() == table.lower()]
+        for topic in matching:
             if found.setdefault(topic.lower(), topic) != topic:
                 raise InvalidArgument(
                     f"SQL ignores case, so one query can't tell the topics {found[topic.lower()]} "
@@ -433,9 +446,10 @@ def _topics_among(tables: Sequence[Sequence[str]], topics: Sequence[str]) -> lis
 
 
 class Scans(Events):
-    """All readings of one query.
+    """All scans of topics in one query.
 
-    DuckDB runs them in its own threads, and keeps only the text of their errors.
+    DuckDB runs them in its own threads, and keeps only the text of their errors. So this class
+    keeps the first error, and `own_errors` raises it.
     """
 
     def __init__(
@@ -451,7 +465,7 @@ class Scans(Events):
         self._misfits: list[Misfits] = []
         self._failure: BaseException | None = None
         self._is_stopped = False
-        self._lock = Lock()  # The readings take turns.
+        self._lock = Lock()  # Only one scan runs at a time.
         self._completed = self._total = 0  # Numbers of offsets.
 
     def polling(self) -> None:
@@ -462,10 +476,9 @@ class Scans(Events):
         self._warn(problem)
 
     def stop(self) -> None:
-        """End all readings.
-
-        DuckDB may still be in one, which then stops waiting for the cluster.
-        """
+        """End all scans."""
+        # Set this before taking the lock. A scan that holds the lock then stops waiting for the
+        # cluster, see `polling`.
         self._is_stopped = True
         with self._lock:
             while self._open:
@@ -477,7 +490,7 @@ class Scans(Events):
 
     @contextmanager
     def own_errors(self) -> Iterator[None]:
-        """Raise what has ended a reading, or else DuckDB's error as a ClientError."""
+        """Raise the error that has ended a scan, or else DuckDB's error as a ClientError."""
         try:
             yield
         except (duckdb.Error, OSError, pa.ArrowException) as error:
@@ -489,29 +502,32 @@ class Scans(Events):
                 raise Overflow(reason, self.operands.most_extreme(reason)) from None
             if reason.startswith(OUT_OF_MEMORY):
                 raise OutOfMemory(reason) from None
-            missing = NO_TABLE.match(reason)
-            if missing and missing[1] in self.topic_names:
-                reason = (
-                    f"the topic {missing[1]} must be named in the query itself, and not in a string"
-                )
-            elif missing:  # DuckDB would suggest one of its own tables.
-                reason = (
-                    f"the topic {missing[1]} does not exist, or you may not see it; "
-                    "`raftlog topics list` shows the topics"
-                )
-            elif missing := NO_EXTENSION.match(reason):  # DuckDB would advise INSTALL and LOAD.
-                reason = (
-                    f"{missing[1]}; `raftlog sql` loads no extensions, "
-                    "so use DuckDB itself with raftlog.read"
-                )
-            elif NO_COLUMN.match(reason) and self.is_sampled:
-                reason += (
-                    "\nIf only few records have this field, the sample may have missed it: "
-                    "raise --sample."
-                )
-            raise (InvalidArgument if isinstance(error, WRONG_QUERY) else ClientError)(
-                reason
-            ) from None
+            error_type = InvalidArgument if isinstance(error, WRONG_QUERY) else ClientError
+            raise error_type(self._with_advice(reason)) from None
+
+    def _with_advice(self, reason: str) -> str:
+        """Return DuckDB's error text with advice that applies to topics."""
+        if missing := NO_TABLE.match(reason):
+            table = missing[1]
+            if table in self.topic_names:
+                return f"the topic {table} must be named in the query itself, and not in a string"
+            # DuckDB would suggest one of its own tables.
+            return (
+                f"the topic {table} does not exist, or you may not see it; "
+                "`raftlog topics list` shows the topics"
+            )
+        if missing := NO_EXTENSION.match(reason):  # DuckDB would advise INSTALL and LOAD.
+            problem = missing[1]
+            return (
+                f"{problem}; `raftlog sql` loads no extensions, "
+                "so use DuckDB itself with raftlog.read"
+            )
+        if NO_COLUMN.match(reason) and self.is_sampled:
+            return (
+                f"{reason}\nIf only few records have this field, the sample may have missed it: "
+                "raise --sample."
+            )
+        return reason
 
     def start(
         self,
@@ -521,7 +537,9 @@ class Scans(Events):
         *,
         is_latest: bool,
     ) -> pa.RecordBatchReader:
-        self._open.append(batches := self._batches(table, columns, condition, is_latest=is_latest))
+        """Begin a scan that returns these columns of the rows that match the condition."""
+        batches = self._batches(table, columns, condition, is_latest=is_latest)
+        self._open.append(batches)
 
         def pull() -> pa.RecordBatch | None:
             try:
@@ -544,35 +562,36 @@ class Scans(Events):
         *,
         is_latest: bool,
     ) -> Generator[pa.RecordBatch]:
-        self._misfits.append(misfits := Misfits(table.topic.name))
-        # The last record of a key must be found among all records. The condition applies after
-        # that.
-        cut = (
-            Cut(table.topic.offsets, is_latest=True)
-            if is_latest
-            else cut_for(condition, table.schema, table.topic.offsets)
-        )
+        misfits = Misfits(table.topic.name)
+        self._misfits.append(misfits)
+        if is_latest:
+            # The last record of a key must be found among all records, before the condition.
+            cut = Cut(table.topic.offsets, is_latest=True)
+        else:
+            cut = cut_for(condition, table.schema, table.topic.offsets)
         cut = replace(
             cut, offsets=self._client.offsets_since(table.topic, cut.offsets, cut.since_ms)
         )
         self._total += count_of(cut.offsets)
-        with closing(
-            table.chunks(cut, self, is_decoded=_needs_values(columns, condition))
-        ) as chunks:
+
+        is_decoded = _needs_values(columns, condition)
+        with closing(table.chunks(cut, self, is_decoded=is_decoded)) as chunks:
             for batch, offsets in chunks:
-                # A field that does not fit is null, so the condition may leave out its row by
-                # mistake.
+                # Count before filtering. A field that does not fit is null, so the condition may
+                # leave out its row by mistake.
                 misfits.add(batch)
                 self.operands.add(table.topic.name, batch)
                 self._completed += count_of(offsets)
                 self._progress(progress_of(table.topic, self._completed, self._total))
-                if len(batch) and len(
-                    found := batch if condition is None else batch.filter(condition)
-                ):
+                if not len(batch):
+                    continue
+                found = batch if condition is None else batch.filter(condition)
+                if len(found):
                     yield found.select(columns)
 
 
 def _needs_values(columns: Sequence[str], condition: pc.Expression | None) -> bool:
+    """True if the columns or the condition use a column that has to be decoded."""
     try:
         if condition is not None:
             UNDECODED.empty_table().filter(condition)
@@ -584,7 +603,7 @@ def _needs_values(columns: Sequence[str], condition: pc.Expression | None) -> bo
 class Scan(NamedTuple):
     """The part of Arrow's scanner that DuckDB uses.
 
-    The real one reads ahead, so `limit` would not shorten it.
+    Arrow's own scanner reads ahead, so a LIMIT would not shorten the scan.
     """
 
     to_reader: Callable[[], pa.RecordBatchReader]
@@ -593,8 +612,8 @@ class Scan(NamedTuple):
 class TopicDataset(ds.Dataset):  # type: ignore[misc]
     """A topic for DuckDB.
 
-    It asks a data set for a new scanner at each place in the query, with the columns and the
-    condition of that place.
+    DuckDB asks for a new scanner for each place where the query names the topic, with the columns
+    and the condition of that place.
     """
 
     def __init__(self, table: TopicTable, scans: Scans, *, is_latest: bool) -> None:

@@ -1,6 +1,4 @@
-"""Completes the names of topics and columns, and the usual words of SQL, for the shell of
-`raftlog sql`.
-"""
+"""Tab completion of topics, columns and common keywords in the shell of `raftlog sql`."""
 
 from __future__ import annotations
 
@@ -16,30 +14,32 @@ from .sql_text import quoted_name, tokens_of
 WORD_BREAKS: Final = " \t\n,;()[]=<>+*/|:'"  # A quoted name may have dots and hyphens.
 BEFORE_TOPIC: Final = ("from", "join", "describe", "summarize")
 KEYWORDS: Final = (
-    *(
-        "select",
-        "from",
-        "where",
-        "group",
-        "order",
-        "having",
-        "limit",
-        "join",
-        "using",
-        "distinct",
-        "between",
-        "interval",
-    ),
-    *("describe", "summarize", "show", "tables"),
+    "select",
+    "from",
+    "where",
+    "group",
+    "order",
+    "having",
+    "limit",
+    "join",
+    "using",
+    "distinct",
+    "between",
+    "interval",
+    "describe",
+    "summarize",
+    "show",
+    "tables",
 )
 PLAIN_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 RECENT_TOPICS_MAX: Final = 5
 
 
 class Completer:
-    """`topics` and `columns` ask the cluster, and may raise ClientError.
+    """Completes the words of one shell session.
 
-    Their answers are kept until the next statement.
+    `topics` and `columns` ask the cluster, and may raise ClientError. Their results are cached
+    until the next statement.
     """
 
     def __init__(
@@ -68,9 +68,8 @@ class Completer:
             if earlier and earlier[-1] in BEFORE_TOPIC:
                 return _starting_with(word, self._topic_names())
             table, dot, start = word.rpartition(".")
-            topics = self._topics_in([f"{before} {after}"]) or self._topics_in(
-                self._recent_statements
-            )
+            named_topics = self._topics_in([f"{before} {after}"])
+            topics = named_topics or self._topics_in(self._recent_statements)
             columns = [
                 *OF_RECORD,
                 *(column for topic in topics for column in self._columns_of(topic)),
@@ -94,9 +93,8 @@ class Completer:
     def _topics_in(self, statements: Iterable[str]) -> list[str]:
         by_name = {topic.lower(): topic for topic in self._topic_names()}
         words = (token.name.lower() for statement in statements for token in tokens_of(statement))
-        return list(dict.fromkeys(by_name[word] for word in words if word in by_name))[
-            :RECENT_TOPICS_MAX
-        ]
+        topics = dict.fromkeys(by_name[word] for word in words if word in by_name)
+        return list(topics)[:RECENT_TOPICS_MAX]
 
     def _columns_of(self, topic: str) -> Sequence[str]:
         if topic not in self._columns:
@@ -105,9 +103,9 @@ class Completer:
 
 
 def _starting_with(word: str, names: Iterable[str]) -> list[str]:
-    """Names get quotes if they need them, or if the word has begun with one.
+    """Return the names that begin with the word, in quotes if they need them or the word has one.
 
-    Those with control characters are not for a terminal.
+    Names with control characters are left out, because they are not safe to print.
     """
     start = word.removeprefix('"').lower()
     found = sorted(

@@ -1,6 +1,7 @@
 """The local CSV files of a query.
 
-They are parsed as by `raftlog produce --csv`, and DuckDB only chooses the types of their columns.
+Each file is parsed as by `raftlog produce --csv`, and written to a temporary copy in plain CSV.
+DuckDB reads that copy, and only chooses the types of the columns.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ from .sql_uses import ColumnUses, TableUses
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
 # DuckDB's name for a first column without one, such as the index of pandas.
 UNNAMED: Final = "column0"
-PLAIN_CSV: Final = """header = false, delim = ',', quote = '"', escape = '"', comment = '', skip = 0, sample_size = -1"""
+PLAIN_CSV: Final = (
+    """header = false, delim = ',', quote = '"', escape = '"', comment = '', """
+    "skip = 0, sample_size = -1"
+)
 # A number as people write it, also with a currency or a decimal comma. Leading zeros mean a code.
 NUMBER: Final = re.compile(
     r" *([+-]?[$€£]|[$€£]?[+-])? ?"
@@ -37,16 +41,14 @@ NUMBER: Final = re.compile(
 )
 # A number would lose the zero of a zip code, and the plus of a phone number.
 CODE: Final = "^(0[0-9]|[+][0-9]+$)"
-VOTES_MAX: Final = 1000  # So many values decide whether a column is meant to have numbers.
+VOTES_MAX: Final = 1000  # This many values decide whether a column is meant to have numbers.
 
 
 class Copy(NamedTuple):
-    """The query that reads the copy of a file, and the columns in which at least half of the values
-    look like numbers.
-    """
+    """The temporary copy of a CSV file."""
 
-    query: str
-    number_columns: set[str]
+    query: str  # It selects the rows of the copy.
+    number_columns: set[str]  # At least half of their values look like numbers.
 
 
 def csv_views(
@@ -59,9 +61,8 @@ def csv_views(
 ) -> dict[str, str]:
     """Create a view for each name that is a CSV file, and return the views by these names.
 
-    Raises ClientError.
-
-    `words` are those of the query, in lower case. `folder` gets copies of the files.
+    `words` are the words of the query, in lower case. The copies of the files are written to
+    `folder`. Raises ClientError.
     """
     views = {}
     _keep_casts_from_reader(database)
@@ -95,7 +96,7 @@ def csv_views(
 
 
 def with_bignums_as_text(relation: Any) -> Any:
-    """Return a result whose BIGNUM columns are text, because no number of Arrow has so many digits."""
+    """Cast the BIGNUM columns of a result to text, because no Arrow type has enough digits."""
     casts = ["::varchar" if str(kind) == "BIGNUM" else "" for kind in relation.types]
     if not any(casts):
         return relation
@@ -106,7 +107,7 @@ def with_bignums_as_text(relation: Any) -> Any:
 
 
 def _warn_of_bignums(rows: Any, file: str, uses: ColumnUses, warn: Callable[[str], None]) -> None:
-    """DuckDB converts a BIGNUM to a double for most arithmetic, also in the rows with small values."""
+    """Warn of BIGNUM columns: most arithmetic converts them to doubles, even the small values."""
     for column, kind in zip(rows.columns, map(str, rows.types), strict=True):
         if kind == "BIGNUM" and uses.starts_in_expressions(column.lower(), file):
             warn(
@@ -148,8 +149,9 @@ def _with_numbers(
 
 
 def _keep_casts_from_reader(database: Any) -> None:
-    """DuckDB 2.0.1 moves `try_cast` into its reader of CSV, which then fails at a cell that it
-    can't convert.
+    """Disable the optimizer that moves `try_cast` into the CSV reader.
+
+    In DuckDB 2.0.1, the reader then fails at a cell that it can't convert.
     """
     if database.execute("from duckdb_optimizers() where name = 'type_pushdown'").fetchall():
         database.execute("set disabled_optimizers = 'type_pushdown'").fetchall()
@@ -160,9 +162,8 @@ def _number_type(
 ) -> str | None:
     """Return the type for the numbers in a column of text, or None if they are codes.
 
-    Warn of the other cells, which become null.
-
-    Raises InvalidArgument if one of those is a number, too.
+    Cells that are not numbers become null, with a warning. Raises InvalidArgument if such a cell is
+    a number in a form that DuckDB can't convert, such as `1,5`.
     """
     name = quoted_name(column)
     query = f"""
@@ -171,27 +172,37 @@ def _number_type(
             bool_and(is_odd or regexp_full_match(cell, ' *[+-]?[0-9]+ *')),
             bool_and(is_odd or try_cast(cell as bigint) is not null),
             bool_and(is_odd or try_cast(cell as hugeint) is not null),
-            bool_or(is_odd and regexp_matches(cell, '[\\pL\\pN]') and not list_contains(?, lower(trim(cell)))),
+            bool_or(
+                is_odd
+                and regexp_matches(cell, '[\\pL\\pN]')
+                and not list_contains(?, lower(trim(cell)))
+            ),
             any_value(cell) filter (is_odd and regexp_full_match(cell, ?)),
             count(*) filter (is_odd),
             min(place) filter (is_odd),
             arg_min(cell, place) filter (is_odd)
-        from (select row_number() over () as place, {name} as cell, try_cast({name} as double) is null as is_odd from ({rows}))
+        from (
+            select
+                row_number() over () as place,
+                {name} as cell,
+                try_cast({name} as double) is null as is_odd
+            from ({rows})
+        )
         where cell is not null
     """
+    (summary,) = database.execute(query, [sorted(NULL_WORDS), NUMBER.pattern]).fetchall()
     (
-        (
-            has_codes,
-            is_whole,
-            is_bigint,
-            is_hugeint,
-            has_other_text,
-            odd_number,
-            odd_count,
-            first_row,
-            first_cell,
-        ),
-    ) = database.execute(query, [sorted(NULL_WORDS), NUMBER.pattern]).fetchall()
+        has_codes,
+        is_whole,
+        is_bigint,
+        is_hugeint,
+        has_other_text,
+        odd_number,
+        odd_count,
+        first_row,
+        first_cell,
+    ) = summary
+
     if has_codes:
         return None
     if odd_number is not None:
@@ -248,7 +259,7 @@ class Votes:
 
 
 def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]) -> Copy | None:
-    """Write the rows as plain CSV. Return None to leave the file to DuckDB."""
+    """Write the rows to `copy` as plain CSV. Return None if DuckDB should parse the file itself."""
     notes: list[str] = []
     row_count = 0
     has_unnamed = False
@@ -271,14 +282,14 @@ def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]
             votes.add(row)
     for note in notes:
         warn(f"{path}: {note.partition('; if it is a record')[0]}")
+
     if not table.names:
         return None
     names = distinct([*table.names, UNNAMED])
     *columns, unnamed = map(quoted_name, names)
     if not row_count:
-        return Copy(
-            f"select {', '.join(f'null::varchar as {column}' for column in columns)} limit 0", set()
-        )
+        nulls = ", ".join(f"null::varchar as {column}" for column in columns)
+        return Copy(f"select {nulls} limit 0", set())
     selected = ", ".join([unnamed, *columns] if has_unnamed else columns)
     query = (
         f"select {selected} from read_csv({quoted_string(str(copy))}, {PLAIN_CSV}, "

@@ -31,7 +31,7 @@ OVERFLOW: Final = re.compile(
     r"|Conversion Error: (Could not cast|Casting) value .* DECIMAL\("
 )
 OF_INTEGERS: Final = re.compile(r"\bU?INT[0-9]+\b|Overflow on abs")
-# So much of a result waits in memory, in case a later row overflows.
+# This much of a result is held back in memory, in case a later row overflows.
 HELD_BYTES_MAX: Final = 2 * 2**20
 # DuckDB stores a decimal with more digits in its widest type, and has none to compare it in.
 NARROW_DIGITS_MAX: Final = 18
@@ -39,13 +39,13 @@ NARROW_DIGITS_MAX: Final = 18
 
 @dataclass
 class Operand:
-    """A field of numbers that a query computes with, and its largest value so far."""
+    """A numeric field that a query computes with, and its largest absolute value so far."""
 
     topic: str  # This may also be the name of a CSV file.
     place: Place
     type: Type
     largest: Decimal = Decimal(0)
-    record: str = ""  # It says where that value is.
+    record: str = ""  # The partition and offset of that value, for messages.
 
     @property
     def name(self) -> str:
@@ -92,7 +92,7 @@ class Operand:
 
 
 class Overflow(ClientError):
-    """DuckDB's error.
+    """An arithmetic overflow in DuckDB.
 
     `operand` is the likely cause, if the query has one that is not yet widened.
     """
@@ -128,7 +128,7 @@ class Operands:
     def choose(
         self, topic: str, schema: pa.Schema, uses: ColumnUses, widened: Sequence[Operand]
     ) -> None:
-        """Take the columns of one topic."""
+        """Add the fields of one topic or file that the query computes with, unless widened."""
         done = {(operand.topic, operand.name) for operand in widened}
         fields = [field for field in schema if field.name == KEY or field.name not in OF_RECORD]
         for place, kind in simple_types(pa.struct(fields)):
@@ -150,7 +150,7 @@ class Operands:
     def most_extreme(self, reason: str) -> Operand | None:
         """Return the likely cause of DuckDB's error.
 
-        A double comes last, because it has no wider type, and most operations take any.
+        Doubles are suspected last, because they have no wider type, and rarely overflow.
         """
         suspects = self._all
         if OF_INTEGERS.search(reason):

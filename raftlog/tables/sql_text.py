@@ -20,7 +20,8 @@ HEADER_FUNCTION: Final = "raftlog_header"
 # The last header with a name counts, as in Kafka's `lastHeader`. A map or a struct that is named
 # `_headers` keeps DuckDB's meaning.
 HEADER_MACRO: Final = f"""
-    create macro {HEADER_FUNCTION}(headers struct(key varchar, value blob)[], name) as list_transform(
+    create macro {HEADER_FUNCTION}(headers struct(key varchar, value blob)[], name)
+    as list_transform(
         list_filter(headers, lambda header: header.key = name),
         lambda header: coalesce(try(decode(header.value)), header.value::varchar)
     )[-1], (headers, name) as headers[name]
@@ -37,17 +38,18 @@ CAST_MACROS: Final = f"""
     create macro raftlog_hugeint{TO_HUGEINT}, (number) as number
 """
 CAST_CALL: Final = re.compile(r"""raftlog_(?:double|hugeint)\(((?:"[^"]*"|[^()"])*)\)""")
-# DuckDB takes such a string for a place in the list.
+# In brackets, DuckDB reads a string that holds a number as an index into the list.
 INDEX: Final = re.compile(r"'\s*[+-]?[0-9]+(\.[0-9]*)?\s*'")
 JSON_FUNCTION: Final = re.compile(
-    r"json_(extract\w*|value|type|keys|exists|contains|structure|array_length|transform\w*|each|tree)|from_json\w*"
+    r"json_(extract\w*|value|type|keys|exists|contains|structure|array_length|transform\w*"
+    r"|each|tree)|from_json\w*"
 )
-# DuckDB's parser does not say where the name after these is.
+# DuckDB's parser reports no position for a table name that follows one of these words.
 BEFORE_TABLE: Final = ("describe", "desc", "summarize", "show", "table")
 
 
 class Token(NamedTuple):
-    """`start` and `end` count the bytes of the text in UTF-8, as DuckDB does."""
+    """A token of a query. `start` and `end` count bytes of UTF-8, as DuckDB does."""
 
     start: int
     end: int
@@ -62,6 +64,8 @@ class Token(NamedTuple):
 
 
 class Edit(NamedTuple):
+    """Replaces the bytes of a query from `start` to `end` with `text`."""
+
     start: int
     end: int
     text: str
@@ -77,14 +81,8 @@ def tokens_of(text: str) -> list[Token]:
     for (start, kind), (next_start, _) in pairwise([*duckdb.tokenize(text), (len(data), None)]):
         word = data[start:next_start].rstrip()
         if word and kind != duckdb.token_type.comment:
-            found.append(
-                Token(
-                    start,
-                    start + len(word),
-                    word.decode(errors="replace"),
-                    kind == duckdb.token_type.string_const,
-                )
-            )
+            is_string = kind == duckdb.token_type.string_const
+            found.append(Token(start, start + len(word), word.decode(errors="replace"), is_string))
     return found
 
 
@@ -130,7 +128,7 @@ def quoted_name(name: str) -> str:
 
 
 def header_edits(tokens: Sequence[Token]) -> list[Edit]:
-    """Return the edits that make a call of HEADER_MACRO of each `_headers['name']`."""
+    """Return the edits that turn each `_headers['name']` into a call of HEADER_MACRO."""
     edits = []
     for place in range(len(tokens) - 3):
         column, opening, name, closing = tokens[place : place + 4]
@@ -142,7 +140,7 @@ def header_edits(tokens: Sequence[Token]) -> list[Edit]:
         if not is_look_up or column.is_string or column.name.lower() != HEADERS:
             continue
         first = place
-        # The column may have the name of its table.
+        # Include the qualifier of the column, as in `orders._headers`.
         while first >= 2 and tokens[first - 1].text == ".":
             first -= 2
         if tokens[first].text not in (")", "]"):
@@ -159,6 +157,7 @@ def names_used_as_json(tokens: Sequence[Token]) -> frozenset[str]:
         has_path = following.is_string or following.text.isdecimal()  # `->` may also be a lambda.
         if token.text == "->>" or (token.text == "->" and has_path):
             last = place - 1
+            # Step back over subscripts such as `[1]`, which have three tokens each.
             while last >= 3 and tokens[last].text == "]":
                 last -= 3
             names.add(tokens[last].name.lower())
@@ -173,7 +172,7 @@ def as_written(column: str) -> str:
 
 
 def cast_edits(tokens: Sequence[Token], starts: Collection[int], kind: str) -> list[Edit]:
-    """Return the edits that give the columns at these places to one of CAST_MACROS."""
+    """Return the edits that wrap the columns at these places in one of CAST_MACROS."""
     edits = []
     for place, token in enumerate(tokens):
         if token.start in starts:
@@ -209,6 +208,7 @@ def table_edits(
 
 def edited(text: str, edits: Iterable[Edit]) -> str:
     data = bytearray(text.encode())
+    # Apply the last edit first, so that the positions of the others stay valid.
     for edit in sorted(edits, reverse=True):
         data[edit.start : edit.end] = edit.text.encode()
     return data.decode()

@@ -1,6 +1,6 @@
 """Finds the columns that a query compares by size or computes with.
 
-Text that holds numbers would give it wrong answers.
+If such a column holds numbers as text, the query gives wrong results.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from .formats.simple_values import PLAIN_NUMBER
 Node: TypeAlias = dict[str, Any]  # A part of a query that DuckDB has parsed.
 
 NUMBER_FUNCTION: Final = re.compile(
-    r"[-+*/%^]|//|\*\*|min|max|least|greatest|sum|avg|mean|median|abs|round|floor|ceil|(approx_)?quantile\w*|stddev\w*|var_\w+|variance"
+    r"[-+*/%^]|//|\*\*|min|max|least|greatest|sum|avg|mean|median|abs|round|floor|ceil"
+    r"|(approx_)?quantile\w*|stddev\w*|var_\w+|variance"
 )
 ARITHMETIC: Final = re.compile(r"[-+*]|abs|stddev\w*|var_\w+|variance")  # These may overflow.
 SAME_VALUE: Final = ("nullif", "ifnull", "trim")
@@ -47,22 +48,25 @@ class Reference(NamedTuple):
 class TableUses(NamedTuple):
     """How a query may use the columns of one table, by their names in lower case."""
 
-    compared: frozenset[str] = frozenset()  # It sorts these, compares them by size, or computes.
-    numbers: frozenset[str] = frozenset()  # It does not also cast these, or use them as text.
-    has_unnamed: bool = False  # It also compares columns that it does not name, as with SUMMARIZE.
+    # The query sorts these, compares them by size, or computes with them.
+    compared: frozenset[str] = frozenset()
+    # The compared columns that the query does not also cast, or use as text.
+    numbers: frozenset[str] = frozenset()
+    # True if the query also compares columns that it does not name, as SUMMARIZE does.
+    has_unnamed: bool = False
 
     def may_compare(self, name: str) -> bool:
         return self.has_unnamed or name in self.compared
 
 
 def name_in_query(place: Place) -> str:
-    """Return the name by which the uses know a field. The items of a list have that of the list."""
+    """Return the name by which a query refers to a field. List items have their list's name."""
     names = [step for step in place if step != ITEM]
     return names[-1].lower() if names else ""
 
 
 class ColumnUses:
-    """How a query uses its columns. They are known by their names, and not by their scopes."""
+    """How a query uses its columns. Columns are identified by name only; scopes are ignored."""
 
     def __init__(self, topics: Iterable[str]) -> None:
         self._topics = {topic.lower() for topic in topics}
@@ -71,17 +75,24 @@ class ColumnUses:
         self._as_text: set[Reference] = set()
         self._in_arithmetic: set[str] = set()
         self._has_unnamed = False
-        self._originals: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
-        # By aliases that may have their values.
+        # For each alias: the columns that it renames.
+        self._originals: defaultdict[str, set[str]] = defaultdict(set)
+        # For each alias: the columns whose values it may have, as through CASE.
         self._choices: defaultdict[str, set[str]] = defaultdict(set)
-        # By the aliases of their results.
+        # For each alias: the columns from which it is computed.
         self._inputs: defaultdict[str, set[str]] = defaultdict(set)
-        self._tables: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
+        # For each table alias: the topics and files that it stands for.
+        self._tables: defaultdict[str, set[str]] = defaultdict(set)
         self._references: dict[int, Reference] = {}  # By their starts in the text.
+        # The starts of the columns that are only selected, grouped, sorted or cast.
         self._bare_starts: set[int] = set()
 
     def of_table(self, table: str) -> TableUses:
-        """The uses of a CASE, or of the alias of an expression, cause warnings but change no type."""
+        """Return how the query uses the columns of one table.
+
+        A use through CASE, or through the alias of an expression, counts only as `compared`. So it
+        can cause a warning, but changes no type.
+        """
         compared = _followed(set(self._names(self._compared, table)), self._choices)
         numbers = self._names(self._as_numbers, table) - self._names(self._as_text, table)
         return TableUses(compared=compared, numbers=numbers, has_unnamed=self._has_unnamed)
@@ -98,7 +109,7 @@ class ColumnUses:
         ]
 
     def _names(self, references: Iterable[Reference], table: str) -> frozenset[str]:
-        """Leave out the columns that the query takes from other topics and files."""
+        """Return the names of the columns, except those that come from other topics and files."""
         own = {table.lower()}
         return _followed(
             {each.name for each in references if own <= self._tables.get(each.table, own)},
@@ -106,7 +117,7 @@ class ColumnUses:
         )
 
     def add(self, node: Node) -> None:
-        """Take each node of the query, in any order."""
+        """Record the uses in one node. Call it for each node of the query, in any order."""
         self._add_names(node)
         self._add_starts(node)
         self._add_compared(list(_sorted_by(node)))
@@ -230,7 +241,7 @@ def _reference_of(column: Node) -> Reference:
 
 
 def _references_of(expressions: Iterable[Node], *, through_case: bool = False) -> list[Reference]:
-    """Return the columns whose values these expressions have, also through `coalesce` and its like."""
+    """Return the columns whose values these expressions may have, also through `coalesce`."""
     choices = ("OPERATOR_COALESCE", "CASE_EXPR") if through_case else ("OPERATOR_COALESCE",)
     found = []
     for expression in expressions:

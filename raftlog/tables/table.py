@@ -36,7 +36,7 @@ from .formats.types import VALUE, item_width_max
 from .scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic, count_of
 from .split_keys import SplitKeys
 
-# From the year 1 to 9999. Python and many databases have no others.
+# From the year 1 to 9999. Python and many databases support no other years.
 TIMES_MS: Final = range(-62_135_596_800_000, 253_402_300_800_000)
 NO_TIME: Final = -1
 CELLS_MAX: Final = 2**21  # A batch of a table with very many columns has fewer rows.
@@ -47,11 +47,10 @@ BYTE_CELLS_MAX: Final = 2**25
 
 @dataclass(frozen=True)
 class Cut:
-    """Which records to read: those at these offsets whose time is from `since_ms` and before
-    `until_ms`.
+    """The records to read: a selection by offset and by time.
 
-    With `is_latest`, only the last of them with each key in its partition is read, unless it is a
-    tombstone.
+    `since_ms` is inclusive and `until_ms` is exclusive. With `is_latest`, only the last selected
+    record of each key in its partition is read, unless it is a tombstone.
     """
 
     offsets: Offsets
@@ -61,7 +60,7 @@ class Cut:
 
 
 class TopicTable:
-    """A topic with fixed ends and fixed columns. It can be read several times, also at once."""
+    """A topic with fixed end offsets and columns. It can be read repeatedly, and concurrently."""
 
     value_formats: Sequence[Any] = ()  # The parsed schemas of the values, if they are known.
 
@@ -71,16 +70,13 @@ class TopicTable:
         self._keys = keys
         self._values = values
         self._fields = distinct(values.type.names, reserved=OF_RECORD)
+
         fields = []
         for name, field in zip(self._fields, values.type, strict=True):
             marks = {ORIGINAL_NAME: field.name} if values.has_fields else {WHOLE_VALUE: "true"}
-            fields.append(
-                pa.field(
-                    name,
-                    field.type,
-                    metadata=marks if name == VALUE or name != field.name else None,
-                )
-            )
+            # Only a renamed column, or one named `value`, is ambiguous for the writer.
+            needs_marks = name == VALUE or name != field.name
+            fields.append(pa.field(name, field.type, metadata=marks if needs_marks else None))
         own = dict(zip(UNDECODED.names, UNDECODED.types, strict=True))
         own |= {
             KEY: keys.type[0].type,
@@ -89,6 +85,7 @@ class TopicTable:
             RAW_VALUE: pa.binary(),
         }
         self.schema = pa.schema([*fields, *((name, own[name]) for name in OF_RECORD)])
+
         width = max(item_width_max(keys.type), item_width_max(values.type))
         # These two limit the memory of a decoded chunk.
         self.rows_max = min(ROWS_MAX, CELLS_MAX // len(self.schema))
@@ -104,22 +101,15 @@ class TopicTable:
         with closing(Scanner(self._session, self.topic, events)) as scanner:
 
             def selected() -> Iterator[Chunk]:
-                return (
-                    Chunk(_within(raw, cut), offsets)
-                    for raw, offsets in scanner.chunks(
-                        cut.offsets, rows_max=rows_max, part_bytes=part_bytes
-                    )
-                )
+                scanned = scanner.chunks(cut.offsets, rows_max=rows_max, part_bytes=part_bytes)
+                return (Chunk(_within(raw, cut), offsets) for raw, offsets in scanned)
 
-            for raw, offsets in (
-                _latest(selected, self.topic.name, events) if cut.is_latest else selected()
-            ):
-                yield Chunk(
-                    self.decoded(raw)
-                    if is_decoded
-                    else pa.record_batch(_undecoded(raw), schema=UNDECODED),
-                    offsets,
-                )
+            chunks = _latest(selected, self.topic.name, events) if cut.is_latest else selected()
+            for raw, offsets in chunks:
+                if is_decoded:
+                    yield Chunk(self.decoded(raw), offsets)
+                else:
+                    yield Chunk(pa.record_batch(_undecoded(raw), schema=UNDECODED), offsets)
 
     def decoded(self, raw: pa.RecordBatch) -> pa.RecordBatch:
         """Return one row for each record of a Scanner. Raises ClientError."""
@@ -130,6 +120,7 @@ class TopicTable:
         time_problems = {
             row: f"{times_ms[row]} is not within the years 1 to 9999" for row in odd_times
         }
+
         reasons: dict[int, list[str]] = {}
         for part, problems in (
             ("key", key_problems),
@@ -142,12 +133,11 @@ class TopicTable:
             "; ".join(reasons[row]).encode(errors="backslashreplace") if row in reasons else None
             for row in range(len(raw) if reasons else 0)
         ]
+
         columns = dict(zip(self._fields, values, strict=True)) | _undecoded(raw)
         columns |= {
             KEY: keys,
             ERROR: pa.array(texts, pa.string()) if reasons else pa.nulls(len(raw), pa.string()),
-        }
-        columns |= {
             RAW_KEY: _only(raw["key"], key_problems),
             RAW_VALUE: _only(raw["value"], value_problems),
         }
@@ -167,6 +157,7 @@ def _undecoded(raw: pa.RecordBatch) -> dict[str, pa.Array]:
 
 
 def _only(data: pa.BinaryArray, problems: Reasons) -> pa.BinaryArray:
+    """Return the bytes of the rows that have a problem, and null for the others."""
     is_null = np.ones(len(data), bool)
     is_null[list(problems)] = False
     return data.take(pa.array(np.arange(len(data)), mask=is_null))
@@ -177,19 +168,22 @@ def _has_time(times_ms: np.ndarray) -> np.ndarray:
 
 
 def _within(raw: pa.RecordBatch, cut: Cut) -> pa.RecordBatch:
-    """Check the time of each record, because times are not in order within a partition."""
+    """Filter by time. Each record is checked, because timestamps need not be in order."""
     if cut.since_ms is None and cut.until_ms is None:
         return raw
     times_ms = raw["timestamp_ms"].to_numpy()
-    since_ms, until_ms = (
-        TIMES_MS.start if cut.since_ms is None else cut.since_ms,
-        TIMES_MS.stop if cut.until_ms is None else cut.until_ms,
-    )
+    since_ms = TIMES_MS.start if cut.since_ms is None else cut.since_ms
+    until_ms = TIMES_MS.stop if cut.until_ms is None else cut.until_ms
     return raw.filter(_has_time(times_ms) & (times_ms >= since_ms) & (times_ms < until_ms))
 
 
 def _latest(selected: Callable[[], Iterator[Chunk]], topic: str, events: Events) -> Iterator[Chunk]:
-    """Read twice, so that only the keys have to be in memory. Records without a key all stay."""
+    """Yield the last record of each key in each partition, and all records without a key.
+
+    The first pass finds the last offset of each key, and the second yields the records at those
+    offsets. So only the keys have to be in memory. Compaction may remove such a record between the
+    passes, which causes a warning.
+    """
     last: dict[int, dict[bytes, int]] = {}
     for raw, _ in selected():
         for partition, key, offset, is_null in zip(*_lists(raw), strict=True):
@@ -197,6 +191,7 @@ def _latest(selected: Callable[[], Iterator[Chunk]], topic: str, events: Events)
                 last.get(partition, {}).pop(key, None)
             elif key is not None:
                 last.setdefault(partition, {})[key] = offset
+
     missing = sum(map(len, last.values()))
     split_keys = SplitKeys(last)
     for raw, offsets in selected():
@@ -209,6 +204,7 @@ def _latest(selected: Callable[[], Iterator[Chunk]], topic: str, events: Events)
         found = raw.filter(pa.array(is_last, pa.bool_()))
         missing -= len(found) - found["key"].null_count
         yield Chunk(found, offsets)
+
     if warning := split_keys.warning(topic):
         events.warn(warning)
     if missing:
@@ -226,7 +222,7 @@ def _lists(raw: pa.RecordBatch) -> Sequence[list[Any]]:
 
 
 class Misfits:
-    """Counts the records of one reading that do not fit their columns."""
+    """Counts the records of one scan that do not fit their columns."""
 
     def __init__(self, topic: str) -> None:
         self.count = 0
@@ -234,16 +230,14 @@ class Misfits:
         self._first = ""
 
     def add(self, batch: pa.RecordBatch) -> None:
-        if ERROR in batch.schema.names and (count := len(batch) - batch[ERROR].null_count):
-            row = (
-                batch.select([PARTITION, OFFSET, ERROR])
-                .filter(batch[ERROR].is_valid())[:1]
-                .to_pylist()[0]
-            )
-            self._first = (
-                self._first or f"partition {row[PARTITION]}, offset {row[OFFSET]}: {row[ERROR]}"
-            )
-            self.count += count
+        if ERROR not in batch.schema.names:
+            return
+        count = len(batch) - batch[ERROR].null_count
+        if count and not self._first:
+            misfits = batch.select([PARTITION, OFFSET, ERROR]).filter(batch[ERROR].is_valid())
+            (row,) = misfits[:1].to_pylist()
+            self._first = f"partition {row[PARTITION]}, offset {row[OFFSET]}: {row[ERROR]}"
+        self.count += count
 
     def __str__(self) -> str:
         records = "1 record does" if self.count == 1 else f"{self.count:,} records do"

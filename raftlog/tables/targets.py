@@ -20,7 +20,7 @@ from .formats.types import JSON, UNKNOWN, VALUE, Type
 from .frame_schema import check_fits, stored_batch, template_of
 from .rows import BYTES, TEXTS, is_one_of, json_rows, json_values
 
-# A float of each width keeps integers of so many bits.
+# For each width of float: the number of bits up to which it stores integers exactly.
 EXACT_BITS: Final = {16: 11, 32: 24, 64: 53}
 
 
@@ -57,11 +57,14 @@ class Target:
                 getattr(schema, "is_text", False),
                 frame,
             )
-        except Mismatch:  # A Protobuf schema has no message. The codec will say so.
+        except Mismatch:  # A Protobuf schema has no message. The codec will report this error.
             return cls()
 
     def values(self, batch: pa.RecordBatch, schema: pa.Schema) -> Texts:
-        """`schema` is that of the whole table, which has the metadata of the columns."""
+        """Return the value of each row.
+
+        `schema` is that of the whole table, which has the metadata of the columns.
+        """
         fields = [name for name in batch.schema.names if name not in OF_RECORD]
         if (
             fields == [VALUE]
@@ -73,6 +76,7 @@ class Target:
                 [b"null" if text is None and not self.is_bare else text for text in texts],
                 batch[VALUE].type,
             )
+
         selected = batch.select(fields)
         names = [_original_name(schema.field(name)) for name in fields]
         if self.frame is not None:
@@ -86,9 +90,10 @@ class Target:
         return Texts(list(map(exact_json.dumps, rows)), pa.struct(selected.schema))
 
     def keys(self, batch: pa.RecordBatch, columns: Sequence[str]) -> Texts:
-        """Several columns are the fields of the key.
+        """Return the key of each row.
 
-        So is one column, if the schema of the keys has one field.
+        Several columns become the fields of the key. So does a single column, if the key schema has
+        exactly one field.
         """
         first, *others = columns
         if others and self.is_bare:
@@ -113,12 +118,9 @@ class Target:
     def _texts(self, batch: pa.RecordBatch, column: str) -> list[bytes | None]:
         if self.is_bare and is_one_of(batch[column].type, BYTES):
             return list(batch[column].to_pylist())
-        values = [
-            row[column]
-            for row in json_rows(
-                batch.select([column]), pa.struct({column: self.type}), is_avro=self.is_avro
-            )
-        ]
+        wanted = pa.struct({column: self.type})
+        rows = json_rows(batch.select([column]), wanted, is_avro=self.is_avro)
+        values = [row[column] for row in rows]
         if self.is_bare:
             return [
                 None if value is None else exact_json.text_of(value).encode() for value in values
@@ -126,8 +128,10 @@ class Target:
         return [None if value is None else exact_json.dumps(value) for value in values]
 
     def _simple_keys(self, batch: pa.RecordBatch, column: str) -> list[bytes | None]:
-        """Equal numbers are the same key, because the other rows of a frame decide whether 1 is 1.0
-        or 1.00.
+        """Return the keys from one column, with one spelling for equal numbers.
+
+        The other rows of a frame decide whether 1 is stored as 1.0 or 1.00. That must not change
+        its key.
         """
         texts = self._texts(batch, column)
         array = _decoded(batch[column])
@@ -137,9 +141,9 @@ class Target:
                 text.rstrip(b"0").removesuffix(b".") if text and b"." in text else text
                 for text in texts
             ]
-        for row, number in enumerate(
-            array.cast(pa.float64()).to_pylist() if self.is_bare and types.is_floating(kind) else ()
-        ):
+        if not (self.is_bare and types.is_floating(kind)):
+            return texts
+        for row, number in enumerate(array.cast(pa.float64()).to_pylist()):
             if number is not None and number.is_integer():
                 if abs(number) >= 2 ** EXACT_BITS[kind.bit_width]:
                     raise InvalidArgument(
@@ -166,6 +170,7 @@ class Target:
 
 
 def _decoded(array: pa.Array) -> pa.Array:
+    """Decode a dictionary array, unless its values are strings or bytes."""
     is_number = types.is_dictionary(array.type) and not is_one_of(
         array.type.value_type, (*TEXTS, *BYTES)
     )
@@ -177,9 +182,8 @@ def _original_name(field: pa.Field) -> str:
 
     A column that the user has renamed keeps its new name.
     """
-    original: str = (
-        (field.metadata or {}).get(ORIGINAL_NAME, field.name.encode()).decode(errors="replace")
-    )
+    marks = field.metadata or {}
+    original: str = marks.get(ORIGINAL_NAME, field.name.encode()).decode(errors="replace")
     return original if original.rstrip("_") == field.name.rstrip("_") else str(field.name)
 
 
@@ -188,10 +192,10 @@ def _is_whole(schema: pa.Schema) -> bool:
 
     Raises InvalidArgument.
     """
-    marks = schema.field(VALUE).metadata or {}
-    if marks.get(ORIGINAL_NAME) == VALUE.encode() or not is_one_of(
-        schema.field(VALUE).type, (*TEXTS, *BYTES)
-    ):
+    field = schema.field(VALUE)
+    marks = field.metadata or {}
+    is_known_field = marks.get(ORIGINAL_NAME) == VALUE.encode()
+    if is_known_field or not is_one_of(field.type, (*TEXTS, *BYTES)):
         return False
     if WHOLE_VALUE not in marks and TOMBSTONE in schema.names:
         raise InvalidArgument(

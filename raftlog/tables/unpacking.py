@@ -1,6 +1,6 @@
 """Turns the records of many batches into Arrow arrays at once.
 
-`records.unpacking` takes over if anything in them is unusual.
+If anything in the batches is unusual, `records.fetching.unpacking` parses them record by record.
 """
 
 from __future__ import annotations
@@ -32,9 +32,10 @@ RAW: Final = pa.schema(
 
 
 def _steps_after(byte: int) -> tuple[int, ...]:
-    """Return the size of a record with this first byte, for each second byte.
+    """Return the size of a record that begins with this byte, for each possible second byte.
 
-    It is 0 if the length is negative or has more bytes.
+    A record begins with its length as a varint. The size includes that varint. It is 0 if the
+    length is negative, or if the varint has more than two bytes.
     """
     if byte & 1 or byte < 0x80:
         return (0 if byte & 1 else 1 + byte // 2,) * 256
@@ -49,11 +50,14 @@ STEPS: Final = tuple(map(_steps_after, range(256)))
 def unpack(parts: Sequence[Packed | Consumed]) -> pa.RecordBatch:
     """Return the wanted records, with the columns RAW. Raises ClientError."""
     batches = [part for part in parts if isinstance(part, Packed)]
-    try:
-        if parts and len(batches) == len(parts) and (found := _all_at_once(batches)) is not None:
+    if parts and len(batches) == len(parts):
+        try:
+            found = _all_at_once(batches)
+        except (IndexError, RaftlogError):
+            found = None
+        if found is not None:
             return found
-    except (IndexError, RaftlogError):
-        pass
+
     records = [
         record
         for part in parts
@@ -74,16 +78,19 @@ def unpack(parts: Sequence[Packed | Consumed]) -> pa.RecordBatch:
 
 
 def _wrapped(timestamp_ms: int | None) -> int:
-    """The sum of a batch's time and a record's difference overflows as in Java."""
+    """Wrap a timestamp to 64 bits: a base timestamp plus a delta overflows as it does in Java."""
     return -1 if timestamp_ms is None else (timestamp_ms + 2**63) % 2**64 - 2**63
 
 
 def _all_at_once(batches: Sequence[Packed]) -> pa.RecordBatch | None:
+    """Parse all records with numpy. Return None if one is not as expected."""
     content = b"".join(batch.content for batch in batches)
     bounds = _bounds(content, batches)
     if bounds is None or len(bounds) < 2:
         return None
     cursor = Cursor(np.frombuffer(content, np.uint8), bounds[:-1], bounds[1:])
+
+    # Repeat the fields of each batch header for all records of that batch.
     facts = [
         (
             key.partition,
@@ -101,7 +108,8 @@ def _all_at_once(batches: Sequence[Packed]) -> pa.RecordBatch | None:
     partitions, starts, ends, base_offsets, end_offsets, base_ms, max_ms, attributes = np.repeat(
         np.array(facts, np.int64).T, counts, axis=1
     )
-    cursor.numbers()
+
+    cursor.numbers()  # Skip the length of the record.
     cursor.at += 1  # The attributes of a record are unused.
     times_ms = np.where(attributes & LOG_APPEND_TIME, max_ms, base_ms + cursor.numbers())
     offsets = base_offsets + cursor.numbers()
@@ -110,6 +118,7 @@ def _all_at_once(batches: Sequence[Packed]) -> pa.RecordBatch | None:
     headers = _headers(content, cursor)
     if not (cursor.is_complete() & (base_offsets <= offsets) & (offsets < end_offsets)).all():
         return None
+
     found = pa.record_batch(
         [
             pa.array(partitions.astype(np.int32)),
@@ -128,7 +137,7 @@ def _all_at_once(batches: Sequence[Packed]) -> pa.RecordBatch | None:
 def _bounds(content: bytes, batches: Sequence[Packed]) -> np.ndarray | None:
     """Return where each record begins, and where the last one ends.
 
-    Only this needs a step for each record. Raises IndexError.
+    This is the only Python loop over all records. Raises IndexError.
     """
     bounds = [0]
     at = 0
@@ -157,7 +166,10 @@ def _nullable_bytes(cursor: Cursor) -> pa.BinaryArray:
 
 
 def _headers(content: bytes, cursor: Cursor) -> pa.ListArray:
-    """Raises IndexError, RaftlogError."""
+    """Read the headers, in Python for the records that have any.
+
+    Raises IndexError, RaftlogError.
+    """
     rows = np.flatnonzero(cursor.data.take(cursor.at, mode="clip"))
     found = [headers_at(content, at) for at in cursor.at[rows].tolist()]
     cursor.at += 1

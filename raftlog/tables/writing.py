@@ -32,7 +32,7 @@ from .targets import Target, Texts
 if TYPE_CHECKING:
     from raftlog.records.schemas.registry import SchemaRegistry
 
-ROWS_PER_STEP: Final = 4096  # Only so many rows are Python objects at a time.
+ROWS_PER_STEP: Final = 4096  # Only this many rows are Python objects at a time.
 # The stored values of other extension types may mean anything.
 EXTENSIONS: Final = ("arrow.json", "arrow.uuid")
 RAW_VALUE_WINS: Final = (
@@ -85,9 +85,8 @@ class Rows:
         """
         first = list(islice(filter(len, self.stream), 1))
         stream = pa.RecordBatchReader.from_batches(self.stream.schema, chain(first, self.stream))
-        return replace(self, stream=stream), derive_schema(
-            stream.schema, first[0] if first else None
-        )
+        schema = derive_schema(stream.schema, first[0] if first else None)
+        return replace(self, stream=stream), schema
 
     def encoded(
         self,
@@ -106,14 +105,13 @@ class Rows:
         def versions(
             part: Part, schema_id: SchemaId | None, *, may_be_older: bool
         ) -> Versions | None:
+            if schema_id is None:
+                return None
             is_from_topic = TOMBSTONE in self.stream.schema.names
-            return (
-                None
-                if schema_id is None
-                else Versions(registry, topic, part, schema_id, is_from_topic, may_be_older)
-            )
+            return Versions(registry, topic, part, schema_id, is_from_topic, may_be_older)
 
-        if isinstance(schema, Path):  # Register nothing for a table that is refused.
+        # Check the types first, so that no schema is registered for a table that is refused.
+        if isinstance(schema, Path):
             self._check_types(has_extensions=False)
         values = versions(
             "value", registry.id_for(topic, schema, argument=argument), may_be_older=schema is None
@@ -125,17 +123,17 @@ class Rows:
         return registry.encode(records, topic, schema, refuse, argument=argument, is_exact=True)
 
     def _with_checked_nulls(self, records: Iterator[Record], schema: Any) -> Iterator[Record]:
-        """The rows of a topic get only a warning, because there null also means that an older
+        """Yield the records, and raise ClientError at a null that Protobuf can't store.
+
+        Rows that were read from a topic get only a warning. There, null can also mean that an older
         version of the schema lacks the field.
         """
         warned: set[str] = set()
         for record in records:
-            if (
-                record.value is not None
-                and "value" not in record.as_bytes
-                and (path := lost_null(schema, record.value))
-                and path not in warned
-            ):
+            path = None
+            if record.value is not None and "value" not in record.as_bytes:
+                path = lost_null(schema, record.value)
+            if path and path not in warned:
                 problem = (
                     f"column {path}: Protobuf reads null as 0, false or empty, "
                     "because this field has no presence"
@@ -188,18 +186,14 @@ class Rows:
             record = self._record_of(
                 key, values.texts.rows[row], parts, is_own_key=key == own_keys[row]
             )
-            yield (
-                record._replace(other_forms=partial(_other_forms, forms, row))
-                if has_other_forms
-                else record
-            )
+            if has_other_forms:
+                record = record._replace(other_forms=partial(_other_forms, forms, row))
+            yield record
 
     def _keys(self, batch: pa.RecordBatch, target: Target) -> Texts:
-        return (
-            target.keys(batch, self._key_columns)
-            if self._key_columns
-            else Texts([self.key] * len(batch), UNKNOWN)
-        )
+        if self._key_columns:
+            return target.keys(batch, self._key_columns)
+        return Texts([self.key] * len(batch), UNKNOWN)
 
     def _own_keys(
         self, batch: pa.RecordBatch, keys: RowForms, versions: Versions | None
@@ -221,6 +215,7 @@ class Rows:
         headers = [*parts.headers, *self.headers]
         if any("\0" in name for name, _ in self.headers):
             raise ClientError("librdkafka can't send a header with a zero byte in its name")
+
         as_bytes: tuple[str, ...] = ()
         if parts.raw_key is not None and self.key_column is None and self._key_columns:
             key = parts.raw_key
@@ -233,6 +228,8 @@ class Rows:
                 f"column {VALUE}: null would be sent as a tombstone, "
                 f"but {TOMBSTONE} is false in its row"
             )
+
+        # A row returns to the partition that it was read from only if its key is unchanged.
         partition = self.partition
         if partition is None and is_own_key:
             partition = parts.partition
@@ -261,14 +258,13 @@ def _other_forms(
 
 
 def _check_type(field: pa.Field, column: str, *, has_extensions: bool) -> None:
-    """Raises InvalidArgument.
-
-    An extension type whose package is not imported has its name only in the metadata.
-    """
+    """Raise InvalidArgument for an unsupported extension type, or a struct with a repeated name."""
     kind = field.type.value_type if types.is_dictionary(field.type) else field.type
-    extension = getattr(kind, "extension_name", None) or (field.metadata or {}).get(
-        b"ARROW:extension:name", b""
-    ).decode(errors="replace")
+    extension = getattr(kind, "extension_name", None)
+    if not extension:
+        # An extension type whose package is not imported has its name only in the metadata.
+        metadata = field.metadata or {}
+        extension = metadata.get(b"ARROW:extension:name", b"").decode(errors="replace")
     if extension and extension not in EXTENSIONS and not has_extensions:
         raise InvalidArgument(
             f"column {column}: the type {extension} is not supported without a derived schema; "

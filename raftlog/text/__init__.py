@@ -1,23 +1,32 @@
-"""The door for text: what people type or bring in a file is decoded, recognised or refused here,
-with the line and the reason.
+"""Parses the text that people type or supply in files, and formats text for them.
 
-decoding.py        bytes to text: whole files (`read_text`, `decode`) and endless streams
-                   (`lines_of`)
+Input that is malformed or ambiguous is refused, with the line and the reason. The modules are
+mostly independent of each other. For files, start in decoding.py.
+
+Files:
+decoding.py        decodes bytes to text: whole files (`read_text`) and streams (`lines_of`)
 compression.py     the same for streams that may be compressed (`lines_in`)
-file_kinds.py      files that are not text, such as archives and spreadsheets
-tables.py          the rows of a CSV; table_layout.py finds out how it is written
+file_kinds.py      recognises files that are not text, such as archives and spreadsheets
+tables.py          reads the rows of a CSV file
+table_layout.py    detects the separator and the header line of a CSV file
+json_documents.py  splits a JSON file into its documents
 exact_json.py      JSON that keeps the digits of its numbers
-json_documents.py  the documents of a JSON file, however it is laid out
+properties.py      .properties and .conf files
+
+Values:
 times.py           times and durations
 numbers.py         numbers, sizes, and configs with units
-properties.py      .properties and .conf files; jaas.py: the value of `sasl.jaas.config`
 lists.py           settings that are lists, and paths with commas in them
-addresses.py       the servers of a cluster
-patterns.py        regular expressions that people type, whose search always ends
-linear_regex.py    regular expressions from clients, by RE2; portable_regex.py: the same without it
-names.py           what a misspelt name may mean
+addresses.py       the value of `bootstrap.servers`
+jaas.py            the value of `sasl.jaas.config`
+patterns.py        regular expressions that users type, with a time limit
+linear_regex.py    regular expressions from clients, matched by RE2
+portable_regex.py  the same for installations without RE2
+
+Output:
+display.py         formats counts, sizes and times
+names.py           suggests a known name for a misspelt one
 spelling.py        how a message names an argument: `--key-field` or `key_field`
-shell.py           commands that are printed for copying
-log_lines.py       the lines of a log, with the text of clients escaped
-display.py         counts, sizes, times and names as text for people
+shell.py           commands that are printed for copying into a shell
+log_lines.py       escapes the text of clients in log lines
 """

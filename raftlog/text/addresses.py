@@ -33,9 +33,8 @@ def parse_servers(text: str) -> list[Server]:
 
     IPv6 hosts are in brackets. The default port is Kafka's. Raises ValueError.
     """
-    servers = [
-        _parse_server(part) for part in filter(None, (part.strip() for part in text.split(",")))
-    ]
+    parts = (part.strip() for part in text.split(","))
+    servers = [_parse_server(part) for part in parts if part]
     if not servers:
         raise ValueError("no bootstrap server is given")
     return servers
@@ -47,8 +46,11 @@ def servers_text(servers: Iterable[Server]) -> str:
 
 
 def _parse_server(text: str) -> Server:
-    prefix = _PREFIX.fullmatch(text)
-    name, address = ("", text) if prefix is None else (prefix[1].upper(), prefix[2])
+    name = ""
+    address = text
+    if prefix := _PREFIX.fullmatch(text):
+        name, address = prefix.groups()
+        name = name.upper()
     if name in ("HTTP", "HTTPS"):
         raise ValueError(
             f"bootstrap server {text!r} is the address of a web page: write HOST:PORT of a broker"
@@ -57,21 +59,25 @@ def _parse_server(text: str) -> Server:
     if _BEFORE_IPV6.fullmatch(address):
         return Server(*_parse_ipv6(text, address), protocol)
     found = _ADDRESS.fullmatch(address)
-    if found is None or not 0 < int(found[2] or PORT_DEFAULT) < 65536:
-        raise ValueError(f"bootstrap server {text!r} is not HOST:PORT{_hint(address)}")
-    return Server(found[1].strip("[]"), int(found[2] or PORT_DEFAULT), protocol)
+    if found is not None:
+        host, digits = found.groups()
+        port = int(digits or PORT_DEFAULT)
+        if 0 < port <= PORT_MAX:
+            return Server(host.strip("[]"), port, protocol)
+    raise ValueError(f"bootstrap server {text!r} is not HOST:PORT{_hint(address)}")
 
 
 def _parse_ipv6(text: str, address: str) -> tuple[str, int]:
-    """Parse an IPv6 address without brackets: `::1` or `::1:9092`, in which the last part is the
-    port if it is one.
+    """Parse an IPv6 address without brackets, such as `::1` or `::1:9092`.
+
+    The last part is the port if it is a number from 1000 to 65535, and the rest is an address.
     """
     from ipaddress import IPv6Address  # Its import takes time.
 
     host, _, port = address.rpartition(":")
     for candidate, number in ((host, port), (address, str(PORT_DEFAULT))):
         try:
-            if number.isdigit() and 1000 <= int(number) < 65536:
+            if number.isdigit() and 1000 <= int(number) <= PORT_MAX:
                 return str(IPv6Address(candidate)), int(number)
         except ValueError:
             continue
@@ -90,9 +96,7 @@ def _hint(address: str) -> str:
         return ": a comment needs a line of its own"
     if re.search(r"[\s;]", address):
         return ": separate several servers with commas"
-    port = address.rpartition(":")[2]
-    return (
-        f": {port} is no port, which is 1 to 65535"
-        if port.isdigit() and not 0 < int(port[:9]) < 65536
-        else ""
-    )
+    _, _, port = address.rpartition(":")
+    if port.isdigit() and not 0 < int(port[:9]) <= PORT_MAX:
+        return f": {port} is no port, which is 1 to 65535"
+    return ""

@@ -1,4 +1,4 @@
-"""Compressed streams, read like others. Other files that are not text are refused."""
+"""Reads the lines of a stream that may be compressed. Other binary files are refused."""
 
 from __future__ import annotations
 
@@ -17,16 +17,14 @@ START_BYTES: Final = 512  # Longer than each signature.
 
 
 def lines_in(source: BinaryIO, name: str, *, encoding: str | None = None) -> Iterator[bytes]:
-    """The lines of a stream that may be compressed, like `lines_of`.
+    """Return the lines of a stream that may be compressed, like `lines_of`.
 
     The iterator raises NotText, also for files of other kinds.
     """
     kind = kind_of(source.peek(START_BYTES)) if isinstance(source, io.BufferedReader) else None
-    return (
-        lines_of(source, encoding=encoding)
-        if kind is None
-        else _decompressed(source, name, kind, encoding)
-    )
+    if kind is None:
+        return lines_of(source, encoding=encoding)
+    return _decompressed(source, name, kind, encoding)
 
 
 def _decompressed(source: BinaryIO, name: str, kind: str, encoding: str | None) -> Iterator[bytes]:
@@ -80,7 +78,7 @@ def _content(source: BinaryIO, kind: str, name: str) -> Any:
 
 
 def _only_member(source: BinaryIO, name: str) -> Any:
-    """The file in a ZIP archive.
+    """Open the only file in a ZIP archive.
 
     Raises NotText if there are several, or if the archive is a document.
     """
@@ -99,9 +97,10 @@ def _only_member(source: BinaryIO, name: str) -> Any:
         raise NotText(
             f"{name} is a ZIP archive with {len(files)} files: unpack it, and give one file"
         )
-    if files[0].flag_bits & 1:
+    (file,) = files
+    if file.flag_bits & 1:
         raise NotText(f"{name} is a ZIP archive with a password: unpack it first")
-    return archive.open(files[0])
+    return archive.open(file)
 
 
 def _unpacked(source: BinaryIO, kind: str) -> Any:
@@ -118,6 +117,7 @@ def _unpacked(source: BinaryIO, kind: str) -> Any:
 
 
 def _copied(source: BinaryIO) -> Any:
+    """Copy a stream into a temporary file, and return that file."""
     import shutil
     import tempfile
 

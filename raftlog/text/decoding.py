@@ -1,4 +1,4 @@
-"""Bytes to text: UTF-8 and UTF-16, with and without a byte order mark.
+"""Decodes bytes to text: UTF-8 and UTF-16, with and without a byte order mark.
 
 Other bytes are refused, with the line and the reason.
 
@@ -19,7 +19,8 @@ from .file_kinds import kind_of
 
 FIX: Final = "save the file as UTF-8"
 CHUNK_BYTES: Final = 64 * 1024
-UNITS_MIN: Final = 8  # UTF-16 without a mark and without line ends is recognised from this length.
+# UTF-16 without a byte order mark and without line ends is recognised from this length.
+UNITS_MIN: Final = 8
 
 
 class NotText(ValueError):
@@ -37,7 +38,8 @@ class Encoding(NamedTuple):
 
 
 UTF_8: Final = Encoding("utf-8", 0)
-MARKS: Final = {  # UTF-32 comes first, because its mark begins with the one of UTF-16.
+# UTF-32 comes first, because its byte order mark begins with that of UTF-16.
+MARKS: Final = {
     codecs.BOM_UTF32_LE: "utf-32-le",
     codecs.BOM_UTF32_BE: "utf-32-be",
     codecs.BOM_UTF8: "utf-8",
@@ -67,10 +69,8 @@ def decode(data: bytes, name: str, *, fallback: str | None = None, fix: str = FI
     except UnicodeDecodeError as error:
         if fallback is None or encoding != UTF_8:
             before = error.object[: error.start].decode(encoding.name, errors="replace")
-            raise NotText(
-                f"{name}, line {_with_newlines(before).count(chr(10)) + 1}: {reason_of(error)}; "
-                f"{fix}"
-            ) from None
+            line = _with_newlines(before).count("\n") + 1
+            raise NotText(f"{name}, line {line}: {reason_of(error)}; {fix}") from None
         text = data.decode(fallback)
     text = _with_newlines(text)
     if "\0" in text:
@@ -93,7 +93,7 @@ def encode_argument(text: str) -> bytes:
 def encoding_of(start: bytes) -> Encoding:
     """Return the encoding of a text that begins like this.
 
-    Without a mark, `start` needs the first line and one more byte.
+    Without a byte order mark, `start` must have the first line and one more byte.
     """
     for mark, name in MARKS.items():
         if start.startswith(mark):
@@ -107,22 +107,25 @@ def encoding_of(start: bytes) -> Encoding:
 
 
 def _is_certainly(units: bytes, name: str, *, is_line: bool) -> bool:
-    """True if bytes without a mark are text in this UTF-16: a line that ends right, most of it in
-    Latin letters, digits and signs.
+    """True if bytes without a byte order mark are text in this variant of UTF-16.
+
+    Most characters must be Latin letters, digits or signs. A line must end with a line feed.
     """
     try:
         text = units.decode(name)
     except UnicodeDecodeError:
         return False
     content = text.removesuffix("\n")
-    if (content == text) if is_line else (len(text) < UNITS_MIN):
+    if is_line and content == text:
+        return False
+    if not is_line and len(text) < UNITS_MIN:
         return False
     narrow = sum(character < "\u0100" for character in content)
     return narrow * 2 > len(content) and content.replace("\t", "").replace("\r", "").isprintable()
 
 
 def reason_of(error: UnicodeDecodeError) -> str:
-    """Why bytes are not text, such as "the byte 0xe9 is not UTF-8"."""
+    """Return why bytes are not text, such as "the byte 0xe9 is not UTF-8"."""
     encoding = error.encoding.upper()
     if error.start >= len(error.object) - 1 and encoding != "UTF-8":
         return f"the last character is not complete {encoding}"
@@ -134,14 +137,14 @@ def _with_newlines(text: str) -> str:
 
 
 def lines_of(source: BinaryIO, *, encoding: str | None = None) -> Iterator[bytes]:
-    r"""The lines of a stream in UTF-8, with their line ends, as they come.
+    r"""Return the lines of a stream in UTF-8, with their line ends, as they arrive.
 
-    Waits for the first line.
+    The call waits for the first line. The iterator raises NotText.
 
-    `encoding` is the one that the user gave; None recognises it. UTF-16 is converted, and a byte
-    order mark is left out. Bytes that are no text in either encoding are passed on unchanged: use
-    `decode_line` where text is needed. If \r is the only line end, as on old Macs, it becomes \n.
-    The iterator raises NotText.
+    `encoding` is the one that the user gave; with None, it is detected. UTF-16 is converted, and a
+    byte order mark is left out. Bytes that are neither UTF-8 nor UTF-16 are passed on unchanged:
+    use `decode_line` where text is needed. If \r is the only line end, as on old Macs, it becomes
+    \n.
     """
     start = source.readline()
     # In UTF-16, another byte may belong to the line end.
@@ -158,7 +161,8 @@ def lines_of(source: BinaryIO, *, encoding: str | None = None) -> Iterator[bytes
         return _lines_of_mac(line)
     if rest and rest != b"\n":
         rest += source.readline()
-    return chain([line + end, rest] if rest else [line + end], source)  # As fast as the source.
+    # Chain the source itself, so that the other lines pass through no Python code.
+    return chain([line + end, rest] if rest else [line + end], source)
 
 
 def decode_line(line: bytes, place: str, *, fix: str = FIX) -> str:
@@ -170,7 +174,7 @@ def decode_line(line: bytes, place: str, *, fix: str = FIX) -> str:
 
 
 def _lines_of_mac(text: bytes) -> Iterator[bytes]:
-    """The lines of a text whose only line ends are those of old Macs."""
+    """Yield the lines of a text whose only line ends are carriage returns, as on old Macs."""
     *lines, last = text.split(b"\r")
     yield from (line + b"\n" for line in lines)
     if last:
@@ -178,7 +182,7 @@ def _lines_of_mac(text: bytes) -> Iterator[bytes]:
 
 
 def _converted(start: bytes, source: BinaryIO, encoding: str) -> Iterator[bytes]:
-    """The lines of a stream in another encoding, in UTF-8. Raises NotText."""
+    """Yield the lines of a stream in another encoding, converted to UTF-8. Raises NotText."""
     decoder = codecs.getincrementaldecoder(encoding)()
     number = 1
     parts: list[str] = []  # The line that is not complete yet.

@@ -1,5 +1,6 @@
-"""JSON that keeps the digits of its numbers: `10.00`, `12345678901234567.5` and `1e400` are read
-and written as they are.
+"""JSON that keeps the digits of its numbers.
+
+`10.00`, `12345678901234567.5` and `1e400` are read and written as they are.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ DIGITS_MAX: Final = 40
 WHOLE_MAX: Final = 2**63
 SINGLE_WHOLE_MAX: Final = 2**24
 DOUBLE_WHOLE_MAX: Final = 2**53
-SINGLE_DIGITS: Final = range(6, 10)  # Nine digits tell all numbers of 32 bits apart.
-# Indenting may add so many bytes, and BLANKS_PER_BYTE for each byte of the text.
+SINGLE_DIGITS: Final = range(6, 10)  # Nine digits distinguish all 32-bit floats.
+# Indenting may add this many bytes, plus BLANKS_PER_BYTE for each byte of the text.
 BLANKS_FREE: Final = 4096
 BLANKS_PER_BYTE: Final = 16
 _SINGLE: Final = struct.Struct("<f")
@@ -35,7 +36,7 @@ _FRACTION: Final = re.compile(r"(-?)(\d+)(?:\.(\d+))?(?:[eE]([+-]?\d+))?")
 
 
 class LostDigits(Exception):
-    """A number would be stored as another one."""
+    """Storing a number as a float would change its value."""
 
 
 def _as_written(digits: str) -> msgspec.Raw:
@@ -61,9 +62,7 @@ def loads(text: bytes | str) -> Any:
 
 
 def loads_strictly(text: bytes | str) -> Any:
-    """Parse like `loads`, but refuse what JSON does not have, and an object that has two fields
-    with the same name.
-    """
+    """Parse like `loads`, but refuse NaN, Infinity, and an object with a repeated field name."""
     return json.loads(
         text,
         object_pairs_hook=_unique_fields,
@@ -86,7 +85,7 @@ def in_one_line(text: bytes) -> bytes:
 
 
 def text_of(value: Any) -> str:
-    """A value of `loads` as people write it: a string without quotes, anything else as JSON."""
+    """Return a value of `loads` for display: a string without quotes, anything else as JSON."""
     if isinstance(value, str):
         return value
     return (bytes(value) if isinstance(value, msgspec.Raw) else dumps(value)).decode()
@@ -108,11 +107,11 @@ def is_equal(value: Any, text: str) -> bool:
 
 
 def order(value: Any, text: str) -> int | None:
-    """Compare a value of `loads` with what the user wrote: -1 if it is less, 0, 1, or None if they
-    can't be compared.
+    """Compare a value of `loads` with what the user wrote.
 
-    Numbers are compared as such, also in texts, as in rows of CSV. Other texts are compared by
-    their characters, which is right for dates.
+    Return -1 if the value is less, 0 if it is equal, 1 if it is greater, and None if the two can't
+    be compared. Numbers are compared numerically, also in strings, such as the cells of a CSV file.
+    Other strings are compared by their characters, which is right for dates.
     """
     if isinstance(value, bool) or not isinstance(value, (str, int, msgspec.Raw)):
         return None
@@ -134,39 +133,33 @@ def _number(text: str) -> Decimal | None:
 
 
 def whole(value: Any) -> Any:
-    """Return a number like 2.0 as an integer, because programs write whole numbers like this, and
-    anything else as it is.
+    """Return a number like 2.0 as an integer, and anything else as it is.
+
+    Many programs write whole numbers with a decimal point.
     """
-    found = (
-        Decimal(text_of(value))
-        if isinstance(value, msgspec.Raw) and len(bytes(value)) < DIGITS_MAX
-        else None
-    )
-    return (
-        int(found)
-        if found is not None and abs(found) < WHOLE_MAX and found == int(found)
-        else value
-    )
+    if not isinstance(value, msgspec.Raw) or len(bytes(value)) >= DIGITS_MAX:
+        return value
+    number = Decimal(text_of(value))
+    if abs(number) < WHOLE_MAX and number == int(number):
+        return int(number)
+    return value
 
 
 def nearest(digits: str, *, is_single: bool = False) -> float:
     """Return the nearest floating-point number, of 32 bits if `is_single`.
 
-    Raises LostDigits if it is another number for people.
-
-    A fraction may be rounded. The digits before the point may not: they are often ids.
+    A fraction may be rounded. The digits before the point may not, because they are often ids.
+    Raises LostDigits if they would change.
     """
     found = _single(float(digits)) if is_single else float(digits)
-    if (
-        abs(found) < (SINGLE_WHOLE_MAX if is_single else DOUBLE_WHOLE_MAX)
-        and not found.is_integer()
-    ):
+    whole_max = SINGLE_WHOLE_MAX if is_single else DOUBLE_WHOLE_MAX
+    if abs(found) < whole_max and not found.is_integer():
         return found
     exact = Decimal(digits)
     if not math.isinf(found):
-        is_shown_so = Decimal(repr(shortest_single(found) if is_single else found)) == exact
+        prints_the_same = Decimal(repr(shortest_single(found) if is_single else found)) == exact
         if (
-            is_shown_so
+            prints_the_same
             or int(found) == int(exact)
             or Decimal(f"{found:.{len(exact.as_tuple().digits) - 1}e}") == exact
         ):
@@ -178,7 +171,7 @@ def nearest(digits: str, *, is_single: bool = False) -> float:
 
 
 def shortest_single(value: float) -> float:
-    """Return a number of 32 bits as people write it: 0.1, which is 0.10000000149011612 in 64 bits."""
+    """Return the shortest form of a 32-bit float: 0.1 instead of 0.10000000149011612."""
     for digits in SINGLE_DIGITS:
         found = float(f"{value:.{digits}g}")
         if _single(found) == value:
@@ -204,15 +197,13 @@ def indented(text: bytes) -> bytes:
     """
     found: bytes = msgspec.json.format(text, indent=0)
     signs = _STRING.sub(b"", found).translate(None, _NO_SIGNS)  # A line begins at each of them.
-    if 2 * sum(accumulate(map(_STEPS.__getitem__, signs))) <= BLANKS_FREE + BLANKS_PER_BYTE * len(
-        text
-    ):
+    depths = accumulate(map(_STEPS.__getitem__, signs))
+    blanks = 2 * sum(depths)
+    if blanks <= BLANKS_FREE + BLANKS_PER_BYTE * len(text):
         found = msgspec.json.format(text, indent=2)
-    return (
-        _ESCAPE.sub(_unescaped, found.decode()).encode()
-        if b"\\u" in found or b"\\/" in found
-        else found
-    )
+    if b"\\u" in found or b"\\/" in found:
+        return _ESCAPE.sub(_unescaped, found.decode()).encode()
+    return found
 
 
 def canonical(text: bytes | str) -> bytes:
@@ -225,9 +216,9 @@ def canonical(text: bytes | str) -> bytes:
 
 
 def _shortest(digits: str) -> msgspec.Raw:
-    """One spelling for all that mean the same number, such as 1.50 and 15e-1.
+    """Return one spelling for all forms of the same number, such as 1.50 and 15e-1.
 
-    It differs from an integer, as in Python.
+    The result always differs from that of an integer: 1.0 is not 1.
     """
     found = _FRACTION.fullmatch(digits)
     assert found is not None, digits
@@ -246,14 +237,14 @@ def _shortest(digits: str) -> msgspec.Raw:
 
 
 def _unescaped(found: re.Match[str]) -> str:
-    if found[0][1] not in "u/":
-        return found[0]
-    character = json.loads(f'"{found[0]}"')
-    return (
-        found[0]
-        if "\ud800" <= character <= "\udfff"
-        else json.dumps(character, ensure_ascii=False)[1:-1]
-    )
+    """Return the character of an escape, if JSON allows it without the escape."""
+    escape = found[0]
+    if not escape.startswith(("\\u", "\\/")):
+        return escape
+    character = json.loads(f'"{escape}"')
+    if "\ud800" <= character <= "\udfff":  # UTF-8 can't encode a lone surrogate.
+        return escape
+    return json.dumps(character, ensure_ascii=False)[1:-1]
 
 
 def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -50,9 +50,9 @@ TAR_PLACE: Final = slice(257, 262)
 
 
 def kind_of(start: bytes) -> str | None:
-    """Complete the sentence "The file is …" for a file with these first bytes.
+    """Return the kind of a file with these first bytes, or None if it may be text.
 
-    None if it may be text.
+    The result completes the sentence "The file is …".
     """
     if start[TAR_PLACE] == TAR_SIGNATURE and b"\0" in start[: TAR_PLACE.start]:
         return "a tar archive"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-# Java's StreamTokenizer: texts are in double or single quotes, with the escapes of C.
+# As in Java's StreamTokenizer, strings are in double or single quotes, with the escapes of C.
 _OPTION: Final = re.compile(
     r"""\s*([^\s="';]+)\s*=\s*(?:"((?:\\.|[^"\\])*)"|'((?:\\.|[^'\\])*)'|([^\s;"'][^\s;"]*))""",
     re.DOTALL,
@@ -23,7 +23,8 @@ def parse_jaas(text: str) -> dict[str, str] | None:
 
 def jaas_problem(text: str) -> str | None:
     """Return what is wrong with a value of `sasl.jaas.config`, or None."""
-    rest = _options(text)[1].strip()
+    _, rest = _options(text)
+    rest = rest.strip()
     if rest == ";":
         return None
     if not rest:
@@ -45,15 +46,14 @@ def _options(text: str) -> tuple[dict[str, str], str]:
     position = head.end()
     while (found := _OPTION.match(text, position)) is not None:
         name, double, single, word = found.groups()
-        options[name] = (
-            _ESCAPE.sub(_character, double if double is not None else single)
-            if word is None
-            else word
-        )
+        if word is None:
+            options[name] = _ESCAPE.sub(_character, single if double is None else double)
+        else:
+            options[name] = word
         position = found.end()
     return options, text[position:]
 
 
 def _character(escape: re.Match[str]) -> str:
-    code = escape[1]
+    (code,) = escape.groups()
     return chr(int(code, 8)) if code[0] in "01234567" else _CONTROLS.get(code, code)

@@ -1,4 +1,4 @@
-"""The documents of a JSON file: one on each line, or an array, or laid out on several lines."""
+"""Splits a JSON file into documents: JSON Lines, one array, or documents that span lines."""
 
 from __future__ import annotations
 
@@ -12,21 +12,23 @@ from . import exact_json
 
 # A string has no line break, so it ends with its line at the latest.
 _STRUCTURE: Final = re.compile(rb'"(?:[^"\\]++|\\.?)*+"?|[][{},]')
-LINES_AHEAD: Final = 50  # So many tell a broken first line from the beginning of a document.
+# This many lines are read ahead, to tell a broken first line from the start of a long document.
+LINES_AHEAD: Final = 50
 
 
 def documents_in(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
-    """The documents with the numbers of their first lines, as they come. Blank lines are left out.
+    """Yield each document with the number of its first line. Blank lines are left out.
 
-    If the first line is a document, or a broken one before whole ones, each line is one. Otherwise,
-    documents end where their brackets close, and an array has a document in each element. Text that
-    is not JSON is passed on, so that its parser names the mistake.
+    If the first line is a document, or is broken and followed by whole documents, each line is one
+    document. Otherwise, a document ends where its brackets close, and each element of an array is a
+    document. Text that is not JSON is passed on, so that the parser reports the error.
     """
     numbered = numbered_lines(lines)
     first = next(numbered, None)
     if first is None:
         return
-    if first[1].lstrip()[:1] not in b"[{" or _is_document(first[1]):
+    _, first_line = first
+    if first_line.lstrip()[:1] not in b"[{" or _is_document(first_line):
         yield from chain([first], numbered)
         return
     ahead = [first]
@@ -42,7 +44,8 @@ def _begins_broken(ahead: list[tuple[int, bytes]], numbered: Iterator[tuple[int,
     Within a larger document, a line with a whole object or array is followed by a comma or a
     closing bracket.
     """
-    if ahead[0][1].strip() == b"[":
+    _, first_line = ahead[0]
+    if first_line.strip() == b"[":
         return False
 
     def lines() -> Iterator[tuple[int, bytes]]:
@@ -53,20 +56,23 @@ def _begins_broken(ahead: list[tuple[int, bytes]], numbered: Iterator[tuple[int,
 
     reading = lines()
     _, document = next(_over_lines(reading), (0, b"[]"))
-    if _is_document(document):  # A pipe is not kept waiting for more than this one.
+    if _is_document(document):  # Read no further, because a pipe may have no more lines yet.
         return False
-    deque(reading, maxlen=0)
-    starts = [line.lstrip()[:1] for _, line in ahead] + [b"," if len(ahead) > LINES_AHEAD else b""]
+
+    deque(reading, maxlen=0)  # This fills `ahead`.
+    texts = [line for _, line in ahead]
+    # If the lines continue after these, assume that a comma follows the last one.
+    starts = [line.lstrip()[:1] for line in texts] + [b"," if len(ahead) > LINES_AHEAD else b""]
     return any(
         starts[index] in (b"{", b"[")
         and starts[index + 1] not in (b",", b"]", b"}")
-        and _is_document(ahead[index][1])
+        and _is_document(texts[index])
         for index in range(1, len(ahead))
     )
 
 
 def numbered_lines(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
-    """The lines with their numbers, but without their line ends. Blank lines are left out."""
+    """Return the lines that are not blank, with their numbers and without their line ends."""
     return (
         (number, line.rstrip(b"\r\n"))
         for number, line in enumerate(lines, 1)
@@ -84,8 +90,10 @@ def _is_document(line: bytes) -> bool:
 
 
 def _over_lines(numbered: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
-    depth = outside = 0  # Brackets that are open, and those around all documents: 1 in an array.
-    start = 0  # The line of the document's beginning.
+    """Yield documents that may span lines, by counting the brackets outside of strings."""
+    depth = 0  # The number of open brackets.
+    outside = 0  # The depth between two documents: 1 in an array, and otherwise 0.
+    start = 0  # The first line of the current document.
     parts: list[bytes] = []
     is_first = True
     for number, line in numbered:
@@ -100,6 +108,7 @@ def _over_lines(numbered: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, by
                 depth += 1
             elif sign in b"]}":
                 depth -= 1
+
             is_end = depth == outside and sign in (b"]", b"}")
             is_between = (depth == outside and sign == b",") or depth < outside
             if is_end or is_between:
@@ -112,6 +121,7 @@ def _over_lines(numbered: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, by
                 if depth < outside:
                     outside = 0  # Another array may follow.
                     is_first = True
+
         rest = line[begin:].strip()
         if rest:
             parts.append(rest)

@@ -23,14 +23,14 @@ def name_matcher(source: str, *, is_whole: bool = True) -> Callable[[str], bool]
     Raises ValueError with the reason.
     """
     if re2 is None:
-        # It takes 9 MiB, and most nodes never need it.
+        # Import it late: it takes 9 MiB, and most nodes never need it.
         from .portable_regex import compile_portable
 
         return compile_portable(source, is_whole=is_whole)
     options = re2.Options()
-    # Capturing makes it much slower.
     options.max_mem = MEMORY_BYTES_MAX
     options.log_errors = False
+    # Capturing groups make matching much slower.
     options.never_capture = True
     try:
         compiled = re2.compile(source, options)
@@ -51,11 +51,9 @@ def bytes_searcher(source: bytes) -> Callable[[bytes], bool]:
         is_in = compile_portable(source.decode("latin-1"), is_whole=False)
         return lambda data: is_in(data.decode("latin-1"))
     options = re2.Options()
-    options.encoding, options.log_errors, options.never_capture = (
-        re2.Options.Encoding.LATIN1,
-        False,
-        True,
-    )
+    options.encoding = re2.Options.Encoding.LATIN1
+    options.log_errors = False
+    options.never_capture = True
     try:
         compiled = re2.compile(source, options)
     except re2.error as error:

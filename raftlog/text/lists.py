@@ -18,12 +18,8 @@ _ENTRY: Final = re.compile(r'\s*+"((?:[^",]|"")*+,(?:[^"]|"")*+)"\s*+(?=,|\Z)|([
 
 def split_paths(text: str) -> list[str]:
     """Return the entries of a list that are not empty, without the blanks around them."""
-    return list(
-        filter(
-            None,
-            (quoted.replace('""', '"') or plain.strip() for quoted, plain in _ENTRY.findall(text)),
-        )
-    )
+    entries = (quoted.replace('""', '"') or plain.strip() for quoted, plain in _ENTRY.findall(text))
+    return [entry for entry in entries if entry]
 
 
 def join_list(entries: Iterable[object]) -> str:

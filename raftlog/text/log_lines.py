@@ -1,6 +1,7 @@
-"""Formats the events of a log.
+"""Formats log events safely.
 
-Their text may come from clients, so it can neither begin a line nor send commands to a terminal.
+Their text may come from clients. It is escaped, so that it can neither forge a log line nor send
+commands to a terminal.
 """
 
 from __future__ import annotations

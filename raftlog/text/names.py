@@ -1,4 +1,4 @@
-"""Names that people type: the known name that a misspelt one is most like."""
+"""Suggests the known name that is most similar to a misspelt one."""
 
 from __future__ import annotations
 
@@ -9,15 +9,14 @@ LIKENESS_MIN: Final = 0.8  # From 0 to 1. With less, names of other settings are
 
 
 def nearest(name: str, known: Iterable[str], *, likeness_min: float = LIKENESS_MIN) -> str | None:
-    """Return the known name that `name` is most like, None if it is like no other.
+    """Return the known name that is most similar to `name`, or None if none is similar.
 
     `security_protocol` is like `security.protocol`.
     """
     from difflib import get_close_matches  # Its import takes time, and most names are right.
 
-    found = get_close_matches(
-        name.strip().lower().replace("_", ".").replace("-", "."), list(known), 1, likeness_min
-    )
+    normalized = name.strip().lower().replace("_", ".").replace("-", ".")
+    found = get_close_matches(normalized, list(known), 1, likeness_min)
     return found[0] if found else None
 
 

@@ -1,8 +1,8 @@
 """Numbers, and configs whose names say their unit, such as `retention.ms=7d`.
 
-What is certain is accepted. `1,000` may be 1 in some countries, and `10MB` has two meanings, so
-these are refused with advice. Each function raises ValueError, whose message goes on after the name
-of the value.
+Only unambiguous input is accepted. `1,000` means 1 in some countries, and `10MB` has two meanings,
+so these are refused with advice. Each function raises ValueError. The caller puts the name of the
+value before its message.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _TIME_UNITS: Final = {"ms": "ms", "seconds": "s", "minutes": "m", "hours": "h"}
 
 
 def plain_number(text: str) -> str:
-    """Return a number without blanks around it and without marks between the thousands.
+    """Return a number without surrounding spaces and without thousands separators.
 
     Any other text stays as it is.
     """
@@ -29,8 +29,10 @@ def plain_number(text: str) -> str:
         return trimmed.replace(",", "").replace("_", "")
     found = re.fullmatch(_ONE_COMMA, trimmed)
     if found is not None:
-        whole = f"{found[1]}{found[2]} or " if len(found[2]) == 3 else ""
-        raise ValueError(f"{text!r} has a comma: write {whole}{float(f'{found[1]}.{found[2]}'):g}")
+        before, after = found.groups()
+        as_thousands = f"{before}{after} or " if len(after) == 3 else ""
+        as_fraction = float(f"{before}.{after}")
+        raise ValueError(f"{text!r} has a comma: write {as_thousands}{as_fraction:g}")
     return trimmed
 
 
@@ -40,25 +42,29 @@ def parse_size(text: str) -> int:
     found = re.fullmatch(_SIZE, number)
     if found is None or len(number) > NUMBER_LENGTH_MAX:
         raise ValueError(f"{text!r} is not a number of bytes, such as 1048576 or 1MiB")
-    amount = float(found[1])
-    power = _POWERS[found[2].upper()]
-    binary = bool(found[3])
-    if power and not binary:
-        unit = found[2].upper()
+    digits, prefix, binary_marker = found.groups()
+    unit = prefix.upper()
+    amount = float(digits)
+    power = _POWERS[unit]
+    if not power:
+        whole, _, _ = digits.partition(".")
+        return int(whole)
+    if not binary_marker:
         raise ValueError(
             f"{text!r} may be {amount * 1000**power:.0f} or {amount * 1024**power:.0f} bytes: "
-            f"write the number, or {found[1]}{unit}iB"
+            f"write the number, or {digits}{unit}iB"
         )
-    return round(amount * 1024**power) if power else int(found[1].partition(".")[0])
+    size_bytes: float = amount * 1024**power
+    return round(size_bytes)
 
 
 def config_value(name: str, text: str) -> str:
-    """Return the value of a config as Kafka expects it, in the unit that the config's name ends
-    with.
+    """Convert the value of a config to the unit that its name ends with, as Kafka expects.
 
     Values without a unit stay as they are.
     """
-    unit = _TIME_UNITS.get(name.rpartition(".")[2])
+    _, _, suffix = name.rpartition(".")
+    unit = _TIME_UNITS.get(suffix)
     is_size = ".bytes" in name or "byte_rate" in name
     if unit is None and not is_size:
         return text
@@ -69,5 +75,5 @@ def config_value(name: str, text: str) -> str:
         return str(parse_size(number))
     total, rest = divmod(parse_duration(number), UNIT_MS[unit])
     if rest:
-        raise ValueError(f"{text!r} is not a whole number of {name.rpartition('.')[2]}")
+        raise ValueError(f"{text!r} is not a whole number of {suffix}")
     return str(total)

@@ -1,6 +1,6 @@
 """Regular expressions that people type, in Python's syntax, for searching bytes.
 
-None of them makes a search run without end.
+A search takes linear time, or has a time limit where a timer is available.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ READ_OTHERWISE: Final = ("{,", "[:")  # RE2 accepts these, with another meaning.
 
 
 class TooSlow(ValueError):
-    """A search was stopped."""
+    """A search has exceeded its time limit."""
 
 
 def searcher(pattern: bytes, *, may_signal: bool = True) -> Callable[[bytes], bool]:
-    """Return a function that is true for the texts with a match.
-
-    Raises ValueError; the function raises TooSlow.
+    """Return a function that is true for the bytes that contain a match.
 
     UTF-8 is searched both as bytes and as characters, so that `.` also matches `é`.
 
-    RE2 searches in linear time. It has no backreferences and no lookarounds: Python searches for
-    those, with a timer where the system has one. The timer needs a signal handler, so there is none
-    unless the search `may_signal`.
+    RE2 searches in linear time, but has no backreferences and no lookarounds. Python's `re` handles
+    those, with a timer where the system has one. The timer needs a signal handler, so it is used
+    only if `may_signal`.
+
+    Raises ValueError for an invalid pattern. The returned function raises TooSlow.
     """
     in_bytes = _searcher(pattern, bytes_searcher, may_signal=may_signal)
     try:
@@ -44,7 +44,8 @@ def searcher(pattern: bytes, *, may_signal: bool = True) -> Callable[[bytes], bo
     is_ascii = pattern.isascii()
 
     def is_in(data: bytes) -> bool:
-        if (is_found := in_bytes(data)) or (is_ascii and data.isascii()):
+        is_found = in_bytes(data)
+        if is_found or (is_ascii and data.isascii()):
             return is_found
         try:
             return in_string(data.decode())
@@ -62,16 +63,16 @@ def _searcher(
 ) -> Callable[[AnyStr], bool]:
     try:
         with warnings.catch_warnings():
-            # About what later versions of Python may read differently.
+            # These warn of syntax that later versions of Python may read differently.
             warnings.simplefilter("ignore")
             slow = re.compile(pattern)
     except (re.error, OverflowError, ValueError) as error:
         raise ValueError(str(error)) from None
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
-    source, line_break = (
-        (pattern, "\n") if isinstance(pattern, str) else (pattern.decode("latin-1"), b"\n")
-    )
+
+    source = pattern if isinstance(pattern, str) else pattern.decode("latin-1")
+    line_break = "\n" if isinstance(pattern, str) else b"\n"
     try:
         fast = None if any(part in source for part in READ_OTHERWISE) else compile_linear(pattern)
     except ValueError:

@@ -1,6 +1,6 @@
 """Regular expressions in the syntax of RE2, for installations without google-re2.
 
-It has no wheels for Alpine.
+That package has no wheels for Alpine.
 
 An expression is translated for Rust's `regex`, which also matches in linear time, and comes with
 pydantic-core for every system. The tests compare the two engines.
@@ -48,15 +48,15 @@ CLASS: Final = re.compile(r"\\(?:([dsw])|([DSW])|([pP])(?:\{(\^?)([A-Za-z_]+)\}|
 POSIX: Final = re.compile(rf"\[:\^?(?:{POSIX_NAMES}):\]|(\[:.*?:\])", re.DOTALL)
 RANGE: Final = re.compile(r"-(?=[^\]])")
 ESCAPE: Final = re.compile(
-    r"\\(?:(0[0-7]{0,2}|[1-7][0-7]{1,2})|x\{([0-9a-fA-F]+)\}|x([0-9a-fA-F]{2})|([afnrtv])|([\0-/:-@\[-`{-\x7f]))"
+    r"\\(?:(0[0-7]{0,2}|[1-7][0-7]{1,2})|x\{([0-9a-fA-F]+)\}|x([0-9a-fA-F]{2})"
+    r"|([afnrtv])|([\0-/:-@\[-`{-\x7f]))"
 )
 
 
 def compile_portable(source: str, *, is_whole: bool) -> Callable[[str], bool]:
-    """Return a function that is true if the expression matches a whole string, or else a part of
-    it.
+    """Return a function that is true for the strings that match the expression.
 
-    Raises ValueError with the reason.
+    With `is_whole`, the whole string must match. Raises ValueError with the reason.
     """
     text = _Translator(source).translate()
     try:
@@ -75,9 +75,10 @@ def compile_portable(source: str, *, is_whole: bool) -> Callable[[str], bool]:
 
 
 class _Translator:
-    """Writes each character as a number, and with the flags that apply to it.
+    """Translates an expression from RE2's syntax to Rust's.
 
-    The reasons of errors are those of Kafka's RE2/J.
+    It writes each character as its code point, with the flags that apply to it. The error messages
+    are those of RE2/J, which Kafka uses.
     """
 
     def __init__(self, source: str) -> None:
@@ -118,10 +119,12 @@ class _Translator:
                     raise ValueError("missing argument to repetition operator")
                 parts[-1] = self._repeated(*parts[-1], found)
             elif found := self._take(QUOTATION):
-                parts += [_atom(_written(ord(character)), flags) for character in found[1]]
+                (literal,) = found.groups()
+                parts += [_atom(_written(ord(character)), flags) for character in literal]
             elif found := self._take(GROUP):
-                inner = flags.union(found[1] or "").difference(found[2] or "")
-                if found[3] == ")":
+                added, removed, terminator = found.groups(default="")
+                inner = flags.union(added).difference(removed)
+                if terminator == ")":  # `(?i)` opens no group, but sets flags in this one.
                     flags = inner
                     continue
                 parts.append(self._group(inner, depth + 1))
@@ -133,21 +136,19 @@ class _Translator:
                 parts.append(_atom(SPECIALS[found[0]], flags))
             else:
                 self._span = 0
-                parts.append(
-                    _atom(
-                        self._brackets()
-                        if self._skip("[")
-                        else self._class() or _written(self._character()),
-                        flags,
-                    )
-                )
+                if self._skip("["):
+                    atom = self._brackets()
+                else:
+                    atom = self._class() or _written(self._character())
+                parts.append(_atom(atom, flags))
                 self._folded += self._span * ("i" in flags)
         text = "|".join("".join(text for text, _ in parts) for parts in choices)
         return f"(?:{text})", len(choices) + sum(size for parts in choices for _, size in parts)
 
     def _repeated(self, text: str, size: int, repeat: re.Match[str]) -> tuple[str, int]:
-        fewest = int(repeat[1] or 0)
-        most = int(repeat[2] or repeat[1] or 0)
+        lower, upper = repeat.groups()
+        fewest = int(lower or 0)
+        most = int(upper or lower or 0)
         if not fewest <= most <= REPEATS_MAX:
             raise ValueError("invalid repeat count")
         if self._take(REPEAT):
@@ -161,7 +162,8 @@ class _Translator:
             if self._at == len(self._source):
                 raise ValueError("missing closing ]")
             if found := self._take(POSIX):
-                if found[1]:
+                (unknown_class,) = found.groups()
+                if unknown_class:
                     raise ValueError("invalid character class range")
                 members += found[0]
                 self._span += CODE_MAX * ("^" in found[0])
@@ -180,10 +182,13 @@ class _Translator:
     def _class(self) -> str | None:
         if (found := self._take(CLASS)) is None:
             return None
-        if found[3]:
+        perl, negated_perl, letter, caret, long_name, short_name = found.groups()
+        if letter:
             self._span += CODE_MAX  # The size of a Unicode class is not known here.
-            return f"\\{found[3].swapcase() if found[4] else found[3]}{{{found[5] or found[6]}}}"
-        return f"[{CLASSES[found[1]]}]" if found[1] else f"[^{CLASSES[found[2].lower()]}]"
+            if caret:  # `\p{^L}` means `\P{L}`.
+                letter = letter.swapcase()
+            return f"\\{letter}{{{long_name or short_name}}}"
+        return f"[{CLASSES[perl]}]" if perl else f"[^{CLASSES[negated_perl.lower()]}]"
 
     def _character(self) -> int:
         if self._source[self._at] != "\\":
@@ -191,15 +196,14 @@ class _Translator:
             return ord(self._source[self._at - 1])
         if found := self._take(ESCAPE):
             octal, long, short, control, sign = found.groups()
-            code = (
-                int(octal, 8)
-                if octal
-                else CONTROLS[control]
-                if control
-                else ord(sign)
-                if sign
-                else int(long or short, 16)
-            )
+            if octal:
+                code = int(octal, 8)
+            elif control:
+                code = CONTROLS[control]
+            elif sign:
+                code = ord(sign)
+            else:
+                code = int(long or short, 16)
             if code <= CODE_MAX:
                 return code
         raise ValueError("invalid escape sequence")
@@ -217,8 +221,7 @@ def _written(code: int) -> str:
 
 
 def _range(first: int, last: int) -> str:
-    start, end = (
-        0xE000 if 0xD800 <= first <= 0xDFFF else first,
-        0xD7FF if 0xD800 <= last <= 0xDFFF else last,
-    )
+    """Return a range of characters, with both ends moved out of the surrogates."""
+    start = 0xE000 if 0xD800 <= first <= 0xDFFF else first
+    end = 0xD7FF if 0xD800 <= last <= 0xDFFF else last
     return _written(first) if first == last or end < start else f"{_written(start)}-{_written(end)}"

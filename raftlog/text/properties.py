@@ -72,23 +72,24 @@ def parse_properties(text: str) -> dict[str, str]:
     for number, _, line in _logical_lines(text):
         pair = _PAIR.fullmatch(line)
         assert pair is not None  # Every line matches.
+        name, value = pair.groups()
         try:
-            pairs[_unescaped(pair[1])] = _unescaped(pair[2]).strip()
+            pairs[_unescaped(name)] = _unescaped(value).strip()
         except ValueError as error:
             raise ValueError(f"line {number}: {error}") from None
     return pairs
 
 
 def parse_conf(text: str) -> dict[str, str]:
-    r"""Return the values in a file for Python or kcat by name: a line is `name=value`, `\` is no
-    escape, and `#` begins a comment.
+    r"""Return the values by name, from a file for Python clients or kcat.
 
-    Raises ValueError, which names the line.
+    A line is `name=value`, `\` is not an escape, and `#` begins a comment. Raises ValueError, which
+    names the line.
     """
     pairs: dict[str, str] = {}
     for number, line in enumerate(map(str.strip, _LINE_END.split(text)), 1):
         if line and line[0] != "#":
-            # kcat accepts these two.
+            # kcat accepts these two escapes.
             name, separator, value = line.replace(r"\=", "=").replace(r"\:", ":").partition("=")
             if not (separator and name.strip()):
                 raise ValueError(f"line {number}: it is not name=value")
@@ -112,13 +113,13 @@ def in_ascii(text: str) -> str:
 
     Java reads such a file as Latin-1.
     """
-    lines = _LINE.findall(text)
-    return "".join(
-        line
-        if line.lstrip()[:1] in "#!"
-        else re.sub(r"[^\x00-\x7f]", lambda found: json.dumps(found[0])[1:-1], line)
-        for line in lines
-    )
+    lines = []
+    for line in _LINE.findall(text):
+        if line.lstrip()[:1] in "#!":
+            lines.append(line)
+        else:
+            lines.append(re.sub(r"[^\x00-\x7f]", lambda found: json.dumps(found[0])[1:-1], line))
+    return "".join(lines)
 
 
 def edit_properties(text: str, changes: Mapping[str, str | None]) -> str:
@@ -132,19 +133,25 @@ def edit_properties(text: str, changes: Mapping[str, str | None]) -> str:
     present = parse_properties(text)
     wanted = {name: value for name, value in changes.items() if present.get(name) != value}
     lines = _LINE.findall(text)
-    end = found[0] if (found := _LINE_END.search(text)) else "\n"
+    first_end = _LINE_END.search(text)
+    end = first_end[0] if first_end else "\n"
+
     unwritten = {name: value for name, value in wanted.items() if value is not None}
+    # Go backwards: the last value of a name is the one that counts, and an edit does not change the
+    # numbers of earlier lines.
     for first, last, line in reversed(list(_logical_lines(text))):
         (name,) = parse_properties(line) or ("",)
         if name in unwritten:
             lines[first - 1 : last] = [format_properties({name: unwritten.pop(name)})[:-1] + end]
         elif name in wanted and wanted[name] is None:
             del lines[first - 1 : last]
+
     edited = "".join(lines)
     if unwritten and edited:
-        edited += "" if edited.endswith(("\r", "\n")) else end
-        # Otherwise the last line would continue.
-        edited += end if edited.rstrip("\r\n").endswith("\\") else ""
+        if not edited.endswith(("\r", "\n")):
+            edited += end
+        if edited.rstrip("\r\n").endswith("\\"):
+            edited += end  # Without an empty line, the last value would continue into the new one.
     return edited + format_properties(unwritten).replace("\n", end)
 
 
@@ -162,7 +169,7 @@ def edit_conf(text: str, changes: Mapping[str, str | None]) -> str:
 
 
 def _in_utf_8(line: bytes) -> bytes:
-    """Two programs may have written lines of a file, each in its own encoding."""
+    """Return one line in UTF-8. Programs with different encodings may have written the file."""
     try:
         line.decode()
     except UnicodeDecodeError:
@@ -171,9 +178,9 @@ def _in_utf_8(line: bytes) -> bytes:
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, int, str]]:
-    r"""The lines without comments, and with those that follow a `\`.
+    r"""Yield the lines that are not comments, joined with their continuations after a `\`.
 
-    Each has the numbers of its first and its last line.
+    Each comes with the numbers of its first and its last line.
     """
     begun: str | None = None
     first = number = 0
@@ -199,14 +206,14 @@ def _unescaped(text: str) -> str:
         return text
     found = _ESCAPE.sub(_character, text)
     try:
-        # Two escapes may be one character.
+        # Two escapes may be the surrogate pair of one character.
         return found.encode("utf-16-le", "surrogatepass").decode("utf-16-le")
     except UnicodeDecodeError:
         raise ValueError(r"a \u escape is half of a character") from None
 
 
 def _character(escape: re.Match[str]) -> str:
-    code = escape[1]
+    (code,) = escape.groups()
     if code == "u":
         raise ValueError(r"\u needs four hexadecimal digits; write \\ for a backslash")
     return chr(int(code[1:], 16)) if len(code) > 1 else _CONTROLS.get(code, code)

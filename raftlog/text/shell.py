@@ -26,12 +26,11 @@ def shell_command(*words: Word, names: Iterable[Word] = ()) -> str:
 
 
 def with_options(names: Iterable[Word], *options: Word) -> list[Word]:
-    """Return positional arguments and options as words for `shell_command`: the names first, unless
-    one looks like an option.
+    """Return positional arguments and options as words for `shell_command`.
+
+    The names come first. If one of them looks like an option, they come last, after `--`.
     """
     words = list(names)
-    return (
-        [*options, "--", *words]
-        if any(str(word).startswith("-") for word in words)
-        else [*words, *options]
-    )
+    if any(str(word).startswith("-") for word in words):
+        return [*options, "--", *words]
+    return [*words, *options]

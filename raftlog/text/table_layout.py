@@ -1,7 +1,7 @@
-"""Finds out how a CSV is written: which character separates its columns, and which line names them.
+"""Detects the layout of a CSV file: its separator, and the line that names its columns.
 
-What is certain is recognised. If a table could mean two things, a TableProblem names the line and
-the option of `raftlog produce` that decides.
+If a table can be read in two ways, a TableProblem names the line, and the option of
+`raftlog produce` that resolves it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ REASONS: Final = {  # By the beginning of the error of `csv`.
     "field larger than": "a field is too long; is a quotation mark missing?",
     "new-line character": "a single carriage return is in a field without quotation marks",
 }
-# Excel reads and removes it.
+OTHER_REASON: Final = (
+    "text follows the closing quotation mark of a field; double the quotation marks in fields"
+)
+# A first line such as `sep=;` names the separator, as in Excel.
 _SEPARATOR_LINE: Final = re.compile(r'"?sep=(.|\\t)"?[;,\t]*[\r\n]*', re.IGNORECASE)
 _NUMBER: Final = re.compile(r"[-+]?[\d.,:/' -]*\d[\d.,:/' TZ-]*%?")  # Also matches dates and times.
 
@@ -37,7 +40,7 @@ class TableProblem(ValueError):
 
 
 class Options(NamedTuple):
-    """What the user says about a table. None is recognised."""
+    """What the user has specified about a table. Options that are None are detected."""
 
     separator: str | None = None
     names: Sequence[str] | None = None
@@ -68,7 +71,7 @@ class Row(NamedTuple):
 
     @property
     def is_title(self) -> bool:
-        """True if the row has one text only."""
+        """True if exactly one field is not empty."""
         return sum(map(bool, self.fields)) == 1
 
 
@@ -92,7 +95,7 @@ class Ahead:
             yield self.lines[index]
 
     def rows(self, separator: str, line: int, *, skips_spaces: bool = False) -> Iterator[Row]:
-        """The rows from a line on, without empty ones. Raises TableProblem."""
+        """Yield the rows from a line on, without empty ones. Raises TableProblem."""
         reader = csv.reader(
             self.lines_from(line - 1), delimiter=separator, skipinitialspace=skips_spaces
         )
@@ -108,7 +111,7 @@ class Ahead:
 
 
 def recognise(ahead: Ahead, options: Options) -> Layout:
-    """Raises TableProblem."""
+    """Detect the layout from the first lines. Raises TableProblem."""
     spell = options.spell
     line = options.names_line or 1
     separator = options.separator
@@ -118,6 +121,7 @@ def recognise(ahead: Ahead, options: Options) -> Layout:
         separator = separator or marked[1].replace("\\t", "\t")
     if options.names_line is not None and not next(ahead.lines_from(line - 1), "").strip():
         raise TableProblem(f"{spell('header_line')} {line}: this line is empty, or does not exist")
+
     separators = [separator] if separator else list(SEPARATORS)
     separator, row = _first_row(ahead, line, separators, spell)
     if row is None:
@@ -126,14 +130,17 @@ def recognise(ahead: Ahead, options: Options) -> Layout:
         return Layout(
             separator, options.names, row.last_line if options.names_line else row.line - 1
         )
+
     note = None
     if row.is_title and options.names_line is None:
-        title, (separator, row) = row, _below_title(ahead, row, separator, separators, spell)
+        title = row
+        separator, row = _below_title(ahead, title, separator, separators, spell)
         if row.line != title.line:
             note = (
                 f"line {row.line} names the columns: {listed(row.fields)}; "
                 "the text above it is left out"
             )
+
     skips_spaces = len(row.fields) > 1 and all(name.startswith(" ") for name in row.fields[1:])
     if skips_spaces:
         row = next(ahead.rows(separator, row.line, skips_spaces=True))
@@ -160,7 +167,8 @@ def _first_row(
         for separator, row in firsts.items()
         if row is not None and len(row.fields) > 1
     }
-    if len(found) > 1:  # A name may contain one of the separators.
+    # A name may contain a separator. The real one gives all rows the same number of fields.
+    if len(found) > 1:
         tables = {
             separator: list(islice(ahead.rows(separator, line), ROWS_COMPARED))
             for separator in found
@@ -171,7 +179,8 @@ def _first_row(
             if len({len(row.fields) for row in rows}) == 1
         ]
         if len(even) != 1:
-            place = place_of(*next(iter(found.values()))[:2])
+            first = next(iter(found.values()))
+            place = place_of(first.line, first.last_line)
             raise TableProblem(
                 f"{place}: {' or '.join(SEPARATORS[each] for each in found)} may separate the "
                 f"columns; choose with {spell('delimiter')}"
@@ -183,10 +192,9 @@ def _first_row(
 def _below_title(
     ahead: Ahead, title: Row, separator: str, separators: Sequence[str], spell: Spelling
 ) -> tuple[str, Row]:
-    """Return the row that names the columns, and its separator: one below a title, or the first
-    one.
+    """Return the separator and the row that names the columns, if the first row may be a title.
 
-    Raises TableProblem.
+    That is a row below the title, or else the first row itself. Raises TableProblem.
     """
     below = title
     for _ in range(ROWS_COMPARED):
@@ -198,6 +206,7 @@ def _below_title(
         below = row
     else:
         return separator, title
+
     following = next(ahead.rows(found, row.last_line + 1), None)
     has_values = following is not None and any(map(_NUMBER.fullmatch, following.fields))
     has_names = (
@@ -219,7 +228,7 @@ def _below_title(
 
 
 def _check(names: Sequence[str], row: Row, spell: Spelling) -> None:
-    """Raises TableProblem if the names of the columns are none."""
+    """Raise TableProblem if these can't be the names of columns."""
     place = place_of(row.line, row.last_line)
     if names[0].startswith(("{", "[")):
         raise TableProblem(f"{place} is JSON, not the names of the columns")
@@ -243,18 +252,17 @@ def _check(names: Sequence[str], row: Row, spell: Spelling) -> None:
 
 
 def problem_of(error: csv.Error, place: str) -> TableProblem:
-    reason = next((reason for start, reason in REASONS.items() if str(error).startswith(start)), "")
-    return TableProblem(
-        f"{place}: "
-        f"{reason or 'text follows the closing quotation mark of a field; double the quotation marks in fields'}"
-    )
+    """Return an error of the `csv` module as a TableProblem with a clearer reason."""
+    for start, reason in REASONS.items():
+        if str(error).startswith(start):
+            return TableProblem(f"{place}: {reason}")
+    return TableProblem(f"{place}: {OTHER_REASON}")
 
 
 def listed(names: Sequence[str]) -> str:
-    """The names for a message. There may be line breaks in them."""
-    return ", ".join(" ".join(name.split()) for name in names[:NAMES_SHOWN]) + (
-        ", …" if len(names) > NAMES_SHOWN else ""
-    )
+    """Return the first names for a message, without the line breaks that they may contain."""
+    shown = ", ".join(" ".join(name.split()) for name in names[:NAMES_SHOWN])
+    return f"{shown}, …" if len(names) > NAMES_SHOWN else shown
 
 
 def place_of(first: int, last: int) -> str:

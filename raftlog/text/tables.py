@@ -1,6 +1,6 @@
-"""The rows of a CSV, as spreadsheets, databases and people write it.
+"""Reads the rows of a CSV file, as spreadsheets, databases and people write it.
 
-`table_layout` finds out which line names the columns, and so on.
+table_layout.py detects the separator and the line that names the columns.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from .table_layout import (
 
 
 class Table:
-    """The rows of a CSV as texts by column, as they come."""
+    """The rows of a CSV file. Iterating yields each row as it arrives, as strings by column."""
 
     def __init__(
         self,
@@ -36,9 +36,18 @@ class Table:
         fix: str = FIX,
         refuse: Callable[[list[str], TableProblem], None] | None = None,
     ) -> None:
-        """`lines` are in UTF-8. `note` gets what the user should know about the table. `refuse`
-        gets the rows that do not fit the columns; without it, the first one ends the table. Raises
-        TableProblem, NotText.
+        """Read the first lines, and detect the layout.
+
+        Args:
+            lines: The lines in UTF-8.
+            note: Called with remarks for the user about the table.
+            fix: The advice for a line that is not UTF-8.
+            refuse: Called with each row that does not fit the columns. Without it, the first such
+                row raises TableProblem.
+
+        Raises:
+            TableProblem: The layout is invalid or ambiguous.
+            NotText: A line is not text.
         """
         self._refuse = refuse
         self._note = note
@@ -56,7 +65,7 @@ class Table:
             note(self._layout.note)
 
     def __iter__(self) -> Iterator[dict[str, str]]:
-        """Raises TableProblem, NotText."""
+        """Yield the rows. Raises TableProblem, NotText."""
         layout = self._layout
         names = layout.names
         width = len(layout.names)
@@ -68,7 +77,7 @@ class Table:
             skipinitialspace=layout.skips_spaces,
             strict=True,
         )
-        line = 1  # The first one of the row.
+        line = 1  # The first line of the current row.
         # With one column, an empty line is a row whose cell is empty, unless no other row follows.
         blanks = 0
         try:
@@ -82,8 +91,8 @@ class Table:
                     blanks += width == 1
                 elif len(row) == width and is_plain and row[0].strip():
                     yield dict(zip(names, row, strict=True))
+                # Spreadsheets write an empty row as separators only. Such a row is skipped.
                 elif any(map(str.strip, row)) or width == 1:
-                    # Spreadsheets write an empty row as separators only.
                     try:
                         fields = self._fitted(row, place_of(before + line, before + rows.line_num))
                     except TableProblem as problem:
@@ -102,7 +111,7 @@ class Table:
             )
 
     def _fitted(self, row: list[str], place: str) -> dict[str, str]:
-        """The texts of a row that is not plain, by column.
+        """Return the cells by column, for a row that is short or long, or has unnamed columns.
 
         A column without a name is left out where it is empty. Raises TableProblem.
         """
@@ -119,18 +128,17 @@ class Table:
         fields = [(name, text) for name, text in zip(names, row, strict=True) if name or text]
         unnamed = [text for name, text in fields if not name]
         if len(unnamed) > 1:
+            first, second = unnamed[:2]
             raise TableProblem(
-                f"{place}: {unnamed[0]!r} and {unnamed[1]!r} are in columns without a name; "
+                f"{place}: {first!r} and {second!r} are in columns without a name; "
                 f"say which line names them with {self._spell('header_line')}"
             )
         return dict(fields)
 
     def _mismatch(self, row: Sequence[str]) -> str:
-        """Say that a row has another number of fields than there are columns."""
-        names, separator = (
-            self._layout.names,
-            SEPARATORS.get(self._layout.separator, repr(self._layout.separator)),
-        )
+        """Return the message for a row with too many or too few fields."""
+        names = self._layout.names
+        separator = SEPARATORS.get(self._layout.separator, repr(self._layout.separator))
         count = f"{len(row)} field{'s' if len(row) > 1 else ''}"
         return (
             f"it has {count}, separated by {separator}, "
@@ -144,15 +152,16 @@ def _decoded(lines: Iterable[bytes], fix: str) -> Iterator[str]:
     try:
         for line in lines:
             number += 1
-            # Python's `csv` writes these on Windows.
+            # On Windows, Python's `csv` can end a line with two carriage returns.
             yield line.decode() if line[-3:] != b"\r\r\n" else line[:-3].decode() + "\n"
     except UnicodeDecodeError:
-        decode_line(line, f"line {number}", fix=fix)
+        decode_line(line, f"line {number}", fix=fix)  # This raises NotText with the reason.
 
 
 def _lines_with_newlines(text: Iterator[str]) -> Iterator[str]:
-    r"""The same lines, also if rows end with \r and only line breaks in fields are \n, as Excel
-    writes them on a Mac.
+    r"""Return the lines, split at \r too if that is how the rows end.
+
+    Excel on a Mac ends rows with \r, and writes \n only for line breaks in fields.
     """
     first = next(text, None)
     if first is None:

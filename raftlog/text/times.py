@@ -2,7 +2,7 @@
 
 A number is a time in milliseconds. A number in another unit is refused, because it would be a valid
 time thousands of years away, or in 1970. So is a date that can be read in two ways. Each function
-raises ValueError, whose message goes on after the name of the value.
+raises ValueError. The caller puts the name of the value before its message.
 """
 
 from __future__ import annotations
@@ -10,9 +10,18 @@ from __future__ import annotations
 import re
 import time
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.system.clocks import with_local_zone
+
+
+class NumberUnit(NamedTuple):
+    """A unit in which a number counts the time since 1970."""
+
+    per_second: int
+    # The smallest number that is taken for a time: March 1973. Smaller ones are counters.
+    number_min: int
+
 
 UNIT_MS: Final = {
     "ms": 1,
@@ -26,25 +35,25 @@ DAYS_AGO: Final = {"today": 0, "yesterday": 1}
 TIMESTAMP_MS_MAX: Final = 253_402_300_800_000  # The year 10000.
 MILLISECONDS: Final = "milliseconds"
 LIKELY_S_MAX: Final = 4_102_444_800  # The year 2100.
-# Databases mean "never" by it.
+# Databases use the year 9999 to mean "never".
 YEAR_9999_S: Final = range(253_370_764_800, TIMESTAMP_MS_MAX // 1000)
-# Units per second, and the smallest number taken for a time: March 1973. Smaller ones are counters.
 UNITS_OF_NUMBERS: Final = {
-    "seconds": (1, 10**8),
-    MILLISECONDS: (10**3, 10**11),
-    "microseconds": (10**6, 10**14),
-    "nanoseconds": (10**9, 10**17),
+    "seconds": NumberUnit(1, 10**8),
+    MILLISECONDS: NumberUnit(10**3, 10**11),
+    "microseconds": NumberUnit(10**6, 10**14),
+    "nanoseconds": NumberUnit(10**9, 10**17),
 }
-# With its unit. Longer ones overflow a float, and take quadratic time.
+# The longest number, including its unit. Longer ones overflow a float, and take quadratic time.
 NUMBER_LENGTH_MAX: Final = 200
 EXAMPLES: Final = "2026-01-31T12:00:00, 12:30, -10m, yesterday or 1769860800000"
 
-# Patterns are texts: each is compiled when it is first used, so that this module is imported fast.
+# The patterns are strings. Each is compiled on first use, so that this module imports quickly.
 _TIME: Final = (
     r"(?P<hour>[0-9]{1,2})(?::?(?P<minute>[0-9]{2})(?::?(?P<second>[0-9]{2}(?:[.,][0-9]+)?))?)?"
 )
 _ABSOLUTE: Final = (
-    r"(?i)(?P<date>[0-9]{8}|[0-9]{4}(?P<mark>[-/.])[0-9]{1,2}(?P=mark)[0-9]{1,2}|[0-9]{4}-?W[0-9]{2}(?:-?[1-7])?)"
+    r"(?i)(?P<date>[0-9]{8}|[0-9]{4}(?P<mark>[-/.])[0-9]{1,2}(?P=mark)[0-9]{1,2}"
+    r"|[0-9]{4}-?W[0-9]{2}(?:-?[1-7])?)"
     rf"(?:[T_ ]\s*{_TIME}\s*(?P<zone>Z|UTC|GMT|[+-][0-9]{{2}}(?::?[0-9]{{2}})?)?)?"
 )
 MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
@@ -60,7 +69,10 @@ _TIME_OF_DAY: Final = r"[0-9]{1,2}:[0-9]{2}(?::[0-9]{2})?"
 _BEFORE_NOW: Final = r"(?i)(?:now *)?-(.+)|(.+) ago"
 _DIGITS: Final = "[0-9]+"
 _FRACTION: Final = r"(?::[0-9]{2}|(?:^|[Tt_ ])[0-9]{6})[.,]([0-9]+)"
-_DATE_AND_TIME_DIGITS: Final = r"(?:19|20)[0-9]{2}(?:0[1-9]|1[0-2])[0-3][0-9](?:[01][0-9]|2[0-3])[0-5][0-9](?:[0-5][0-9](?:[0-9]{3})?)?"
+_DATE_AND_TIME_DIGITS: Final = (
+    r"(?:19|20)[0-9]{2}(?:0[1-9]|1[0-2])[0-3][0-9]"
+    r"(?:[01][0-9]|2[0-3])[0-5][0-9](?:[0-5][0-9](?:[0-9]{3})?)?"
+)
 _DAY_OR_MONTH_FIRST: Final = r"([0-9]{1,2})[-/.]([0-9]{1,2})[-/.]([0-9]{4}|[0-9]{2})(?!\d)"
 
 _UNIT_NAMES: Final = {
@@ -75,7 +87,10 @@ _UNITS: Final = {name: unit for unit, names in _UNIT_NAMES.items() for name in n
 _PART: Final = (
     rf"(?i)([0-9]+(?:\.[0-9]+)?) *({'|'.join(sorted(_UNITS, key=len, reverse=True))})(?![a-z]) *"
 )
-_ISO_DURATION: Final = r"(?i)P(?=.)(?:(?P<w>[0-9]+)W)?(?:(?P<d>[0-9]+)D)?(?:T(?=.)(?:(?P<h>[0-9]+)H)?(?:(?P<m>[0-9]+)M)?(?:(?P<s>[0-9]+(?:\.[0-9]+)?)S)?)?"
+_ISO_DURATION: Final = (
+    r"(?i)P(?=.)(?:(?P<w>[0-9]+)W)?(?:(?P<d>[0-9]+)D)?"
+    r"(?:T(?=.)(?:(?P<h>[0-9]+)H)?(?:(?P<m>[0-9]+)M)?(?:(?P<s>[0-9]+(?:\.[0-9]+)?)S)?)?"
+)
 
 
 def parse_time(text: str) -> int:
@@ -94,7 +109,8 @@ def parse_time(text: str) -> int:
         return _ms_of(midnight - timedelta(days=DAYS_AGO[word]))
     before_now = re.fullmatch(_BEFORE_NOW, trimmed)
     if before_now is not None:
-        return max(0, time.time_ns() // 1_000_000 - parse_duration(before_now[1] or before_now[2]))
+        after_minus, before_ago = before_now.groups()
+        return max(0, time.time_ns() // 1_000_000 - parse_duration(after_minus or before_ago))
     if re.fullmatch(_DIGITS, trimmed) and not _is_day(trimmed):
         return _of_number(trimmed)
     moment = parse_moment(
@@ -119,9 +135,7 @@ def parse_moment(text: str) -> datetime:
 
 
 def timestamp_of(value: object) -> int:
-    """Return the timestamp in a field of a file, which is a number of milliseconds or a text like
-    those of `parse_time`.
-    """
+    """Return the timestamp in a field of a file: milliseconds, or a string for `parse_time`."""
     if isinstance(value, str):
         return parse_time(value)
     if type(value) is not int:  # A bool is an int too.
@@ -131,8 +145,9 @@ def timestamp_of(value: object) -> int:
 
 
 def moment_or_number(value: str | int, unit: str) -> datetime | int:
-    """Return the value of a field for a time: a date as text, or a number in `unit`, which may be
-    text as well, as in CSV.
+    """Return the value of a time field: a date from a string, or a number in `unit`.
+
+    The number may also be a string, as in CSV.
     """
     if isinstance(value, str) and (
         not re.fullmatch(_DIGITS, value.strip()) or _is_day(value.strip())
@@ -145,12 +160,12 @@ def moment_or_number(value: str | int, unit: str) -> datetime | int:
             f"{digits} may be a date or a number: write {digits[:8]}T{digits[8:14]}, "
             "or a time like 2026-01-31T12:00:00Z"
         )
-    seconds, other = (
-        number // UNITS_OF_NUMBERS[unit][0],
-        UNITS_OF_NUMBERS[_unit_of(number) or unit][0],
-    )
-    # Than in the other unit.
-    is_likelier = seconds < YEAR_9999_S.start and number // other > LIKELY_S_MAX
+
+    seconds = number // UNITS_OF_NUMBERS[unit].per_second
+    apparent_unit = _unit_of(number) or unit
+    apparent_seconds = number // UNITS_OF_NUMBERS[apparent_unit].per_second
+    # The given unit is the likelier one if the number's apparent unit gives a time after 2100.
+    is_likelier = seconds < YEAR_9999_S.start and apparent_seconds > LIKELY_S_MAX
     if not (is_likelier or seconds in YEAR_9999_S or number == 2**63 - 1):
         check_unit(number, unit)
     return number
@@ -171,17 +186,17 @@ def check_unit(number: int, wanted: str = MILLISECONDS) -> None:
     Numbers that are small in any unit are accepted.
     """
     found = _unit_of(number)
-    if found in (None, wanted) or (
-        wanted == MILLISECONDS and found == "microseconds" and number < TIMESTAMP_MS_MAX
-    ):
+    if found is None or found == wanted:
         return
-    assert found is not None
-    per_second = UNITS_OF_NUMBERS[found][0]
+    # Milliseconds after the year 5138 look like microseconds, but are valid up to the year 9999.
+    if wanted == MILLISECONDS and found == "microseconds" and number < TIMESTAMP_MS_MAX:
+        return
+    per_second = UNITS_OF_NUMBERS[found].per_second
     try:
         moment = datetime.fromtimestamp(number / per_second, UTC)
     except (ValueError, OverflowError, OSError):
         raise ValueError(f"{number} is not a time in {wanted}: it is after the year 9999") from None
-    converted = number * UNITS_OF_NUMBERS[wanted][0] // per_second
+    converted = number * UNITS_OF_NUMBERS[wanted].per_second // per_second
     raise ValueError(
         f"{number} is in {found} ({moment:%Y-%m-%dT%H:%M:%SZ}): give {wanted}, {converted}"
     )
@@ -216,11 +231,12 @@ def _not_a_duration(text: str) -> str:
 
 
 def _ms_of(moment: datetime) -> int:
-    """No record is older than 1970.
+    """Return the milliseconds since 1970, and 0 for an earlier time.
 
     Kafka's protocol gives negative numbers other meanings: -1 is the end of a partition.
     """
-    return max(0, round((moment if moment.tzinfo else with_local_zone(moment)).timestamp() * 1000))
+    with_zone = moment if moment.tzinfo else with_local_zone(moment)
+    return max(0, round(with_zone.timestamp() * 1000))
 
 
 def _with_month_number(found: re.Match[str]) -> str:
@@ -232,15 +248,21 @@ def _with_month_number(found: re.Match[str]) -> str:
 
 
 def _in_iso(found: re.Match[str]) -> str:
-    """The text for `datetime.fromisoformat`, which accepts less, or in older Pythons something
-    else.
+    """Return a match of _ABSOLUTE in the one form that is given to `datetime.fromisoformat`.
+
+    That function accepts fewer forms, and they differ between versions of Python.
     """
     date = found["date"].upper()
     zone = (found["zone"] or "").upper()
     if found["mark"]:
         year, month, day = date.split(found["mark"])
         date = f"{year}-{month:0>2}-{day:0>2}"
-    return f"{date}T{found['hour'] or '00':0>2}:{found['minute'] or '00'}:{found['second'] or '00'}{'Z' if zone in ('UTC', 'GMT') else zone}"
+    if zone in ("UTC", "GMT"):
+        zone = "Z"
+    hour = found["hour"] or "00"
+    minute = found["minute"] or "00"
+    second = found["second"] or "00"
+    return f"{date}T{hour:0>2}:{minute}:{second}{zone}"
 
 
 def _is_day(digits: str) -> bool:
@@ -249,26 +271,28 @@ def _is_day(digits: str) -> bool:
 
 
 def _unit_of(number: int) -> str | None:
-    """The unit in which a number is a time between 1973 and 5138. None for smaller ones."""
-    return next(
-        (name for name, (_, least) in reversed(UNITS_OF_NUMBERS.items()) if number >= least), None
-    )
+    """Return the unit in which a number is a time from 1973 to 5138, or None if it is too small."""
+    for name, unit in reversed(UNITS_OF_NUMBERS.items()):
+        if number >= unit.number_min:
+            return name
+    return None
 
 
 def _of_number(digits: str) -> int:
-    number = int(digits[:30])  # Bounded: the digits of a hostile text cost quadratic time.
+    number = int(digits[:30])  # Limit the length, because `int` takes quadratic time.
     if re.fullmatch(_DATE_AND_TIME_DIGITS, digits):
         raise ValueError(
             f"{digits} may be a date or a number: write {digits[:8]}T{digits[8:14]}, "
             f"or a time like {EXAMPLES}"
         )
     check_unit(number)
-    if 0 < number < UNITS_OF_NUMBERS["seconds"][1]:
+    if 0 < number < UNITS_OF_NUMBERS["seconds"].number_min:
         raise ValueError(f"{digits} would be in 1970: write a time like {EXAMPLES}")
     return number
 
 
 def _problem(text: str) -> str:
+    """Return why a text is not a time, with advice."""
     trimmed = text.strip()
     found = re.match(_DAY_OR_MONTH_FIRST, trimmed)
     if found is not None:
