@@ -1,15 +1,21 @@
-"""TCP connections of a node.
+"""The TCP connections of a node, incoming and outgoing. Start reading in `listener.py`.
 
-listener.py                     accepts connections: start here. address_limits.py limits them
-connection_budget.py            keeps all listeners together within the limit of open files
-connection.py, peers.py         the server's end of a connection, and the client's end;
-                                frame_connection.py is what they share
-file_transport.py               sends records straight from their files; full_sockets.py waits for
-                                slow clients
-gate.py, session.py             what a new connection has to pass, and the login of a client
-peer_login.py                   how this node is admitted by others
-security/                       TLS, SASL and tokens
-servers.py                      connects to a cluster by its bootstrap servers
-addresses.py, refusals.py       addresses as text; limits what is logged about strangers
-latencies.py                    the response times by API, for the metrics
+listener.py            accepts connections, and closes idle ones
+address_limits.py      limits the connections per IP address
+connection_budget.py   keeps all listeners together within the limit of open files
+gate.py                the TLS handshake and the login of a new connection
+session.py             the SASL authentication and re-authentication of one client
+connection.py          the server's end of a connection: takes requests, orders responses
+file_transport.py      sends records with zero-copy (sendfile)
+full_sockets.py        waits until the socket of a slow client is writable, for file_transport.py
+refusals.py            logs refused connections, with a rate limit
+latencies.py           the response times by API, for the metrics
+
+peers.py               the client's end of a connection to another node
+peer_login.py          how this node authenticates to other nodes
+servers.py             connects to a cluster by its bootstrap servers
+
+frame_connection.py    what both ends share: framing and back-pressure
+addresses.py           formats addresses and socket errors
+security/              TLS, SASL and OAuth tokens
 """

@@ -24,33 +24,30 @@ class AddressLimits:
         self.names: dict[str, int] = {}  # Host names that are not resolved yet.
         for host, limit in connection_overrides(settings.max_connections_per_ip_overrides).items():
             if _is_address(host):
-                self._by_address[_written_as_peers(host)] = limit
+                self._by_address[_normalized(host)] = limit
             else:
                 self.names[host] = limit
 
     def of(self, peer: str) -> int:
         """Return the limit for the address in `ip:port`."""
-        return (
-            self._by_address.get(host_of(peer), self.default) if self._by_address else self.default
-        )
+        if not self._by_address:
+            return self.default
+        return self._by_address.get(host_of(peer), self.default)
 
     def resolve(self) -> None:
         """Look up the host names. This may wait for the network, so it runs in a thread."""
         found = {}
         for name, limit in self.names.items():
             try:
-                found.update(
-                    {
-                        _written_as_peers(str(entry[4][0])): limit
-                        for entry in socket.getaddrinfo(name, None)
-                    }
-                )
+                for *_, (address, *_) in socket.getaddrinfo(name, None):
+                    found[_normalized(str(address))] = limit
             except OSError as error:
                 logger.warning(
                     "max.connections.per.ip.overrides: can't find the address of %s: %s",
                     name,
                     error,
                 )
+        # An override for an address takes precedence over one for a host name.
         self._by_address = {**found, **self._by_address}
 
 
@@ -64,5 +61,6 @@ def _is_address(host: str) -> bool:
     return False
 
 
-def _written_as_peers(address: str) -> str:
+def _normalized(address: str) -> str:
+    """Return an IP address in the form that `host_of` gives for a client."""
     return host_of(f"{address}:0")

@@ -1,4 +1,4 @@
-"""Addresses of clients and listeners as text, and why a socket can't use one."""
+"""Formats the addresses of clients and listeners, and the errors of sockets."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from typing import Any, Final
 
 from raftlog.system.sockets import error_text
 
-HOSTS_MAX: Final = 10_000  # Addresses of clients that are kept in the form of `host_of`.
+HOSTS_MAX: Final = 10_000  # The size of the cache of `host_of`.
 
 
 @functools.lru_cache(HOSTS_MAX)
 def host_of(peer: str) -> str:
-    """Return the address in `ip:port`.
+    """Return the IP address in `ip:port`.
 
-    IPv6 has all eight parts, except for a client with IPv4 on a listener for both.
+    An IPv6 address is written with all eight groups. An IPv4-mapped one is written as IPv4.
     """
     host = peer.rpartition(":")[0].strip("[]").partition("%")[0]
     return kafka_address(host) if ":" in host else host
@@ -43,9 +43,9 @@ def format_address(address: Any) -> str:
 
 
 def socket_problem(error: OSError) -> str:
-    """Say why a socket can't listen or connect.
+    """Return why a socket can't listen or connect.
 
-    asyncio and uvloop have longer texts, which repeat the address.
+    The messages of asyncio and uvloop are longer, and repeat the address.
     """
     if isinstance(error, socket.gaierror):
         return "this name can't be resolved"

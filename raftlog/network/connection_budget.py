@@ -1,8 +1,9 @@
 """Keeps the connections to all listeners of a node within its limit of open files.
 
-Clients get what the node's files do not need. When that is used up, a few more connections are
-accepted as guests, because only the first request tells who has connected. Other nodes then stay,
-and clients are refused. The oldest guest makes room for a new one, so silent ones lock nobody out.
+Clients get the file descriptors that the node's files do not need. When those are used up, a few
+more connections are accepted provisionally, as *guests*, because only the first request shows what
+has connected. Another node then *settles*: it becomes a regular connection. A client is refused.
+The oldest guest is aborted to make room for a new one, so idle guests can't lock other nodes out.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from raftlog.environment import ConnectionSlots
 from raftlog.network.connection import RequestContext, Response, ServerConnection
 from raftlog.protocol.frames import MalformedFrame
 
-NODES_SHARE: Final = 8  # One in so many connections is reserved for other nodes.
+NODES_SHARE: Final = 8  # One in this many connections is reserved for other nodes.
 NODES_MAX: Final = 1024
 WARNING_EVERY_S: Final = 60.0
 
@@ -26,21 +27,21 @@ WARNING_EVERY_S: Final = 60.0
 NODE_CLIENT_ID: Final = re.compile(
     r"raftlog-.+-\d+|broker-\d+(-.+)?|raft-(client-)?\d+|\d+|raftlog-volume"
 )
-# They are served as guests.
+# These tools are served while they remain guests, so an operator can still reach a full node.
 TOOL_CLIENT_IDS: Final = frozenset({"raftlog-cli", "raftlog-recovery"})
 
 logger = logging.getLogger(__name__)
 
 
 class ConnectionBudget:
-    """See `environment.ConnectionSlots`."""
+    """Counts the connections of a node. `environment.ConnectionSlots` describes the methods."""
 
     def __init__(self, connections_max: int) -> None:
         self.refused_count = 0
         self._connections_max = connections_max
         self._clients_max = connections_max - min(connections_max // NODES_SHARE, NODES_MAX)
         self._settled: set[object] = set()
-        # Oldest first, each with what closes it.
+        # The guests, oldest first, each with the function that aborts it.
         self._guests: dict[object, Callable[[], None]] = {}
         self._warned_s: float | None = None
 

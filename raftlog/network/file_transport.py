@@ -1,9 +1,11 @@
-"""Sends responses whose records are still in their files, so that the node does not copy them
-(sendfile).
+"""Sends the records of a response straight from their files, with zero-copy (sendfile).
 
 The event loops can't do this: uvloop has no `sendfile`, and asyncio's waits for the disk. So
-`FileTransport` writes such a response to the socket itself, when the loop's transport has sent all
-that it had.
+`FileTransport` writes such a response to the socket itself. To keep the bytes in order, it begins
+only when the loop's transport has an empty write buffer.
+
+A range that is no longer in the page cache is *cold*. It is read in the background and sent as a
+buffer, so that the event loop does not wait for the disk.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from raftlog.network import full_sockets
 
 BYTES_PER_TURN_MAX: Final = 2 * 1024 * 1024  # Per connection. Then other connections come first.
 JOINED_BYTES_MAX: Final = 16 * 1024
-# A full socket is tried this often if the process has no descriptor left to wait with.
+# A full socket is polled at this interval if no file descriptor is left for a selector.
 RETRY_S: Final = 0.02
 
 _log = logging.getLogger(__name__)
@@ -35,9 +37,7 @@ def has_range(parts: Sequence[Records]) -> bool:
 
 
 class FileTransport:
-    """A transport in front of that of a plain TCP socket.
-
-    Its `writelines` also takes ranges of files.
+    """Wraps the transport of a plain TCP socket, so that `writelines` also takes file ranges.
 
     The connection is paused while a part is unsent. If a range can't be read, the frame stays
     incomplete, so the connection is aborted.
@@ -51,10 +51,10 @@ class FileTransport:
         self._peer = peer
         self._loop = asyncio.get_running_loop()
         self._unsent: deque[Records] = deque()
-        # It is only valid until the loop's transport is closing.
+        # The descriptor is valid only until the loop's transport begins to close.
         self._fd: int = transport.get_extra_info("socket").fileno()
         self._on_writable: Callable[[], None] | None = None  # It is set while the socket is full.
-        # Continues to send, for example after it has read a cold range.
+        # The task or timer that continues sending: after a cold range is read, or after RETRY_S.
         self._later: asyncio.Task[None] | asyncio.TimerHandle | None = None
         self._is_paused = False
         self._is_closing = False
@@ -97,7 +97,8 @@ class FileTransport:
             self._send()
         if self._unsent:
             self._is_paused = True
-            # Each time: the loop's transport resumes the connection when its own buffer is empty.
+            # Pause even if already paused: the loop's transport resumes the connection whenever its
+            # own buffer becomes empty.
             self._connection.pause_writing()
 
     def close(self) -> None:
@@ -120,7 +121,7 @@ class FileTransport:
     def _send(self) -> None:
         """Send as much as possible now, and arrange for the rest."""
         self._later = None
-        if self._transport.is_closing():  # It has failed.
+        if self._transport.is_closing():  # The connection has failed.
             self.abort()
             return
         try:
@@ -137,9 +138,9 @@ class FileTransport:
             self._wait()
 
     def _send_parts(self) -> FileRange | None:
-        """Send until the socket is full or the turn is over.
+        """Send until the socket is full or BYTES_PER_TURN_MAX bytes are sent.
 
-        Return the next part if it is no longer in the page cache.
+        Return the next part if it is a cold range, and otherwise None.
         """
         unsent = self._unsent
         left_bytes = BYTES_PER_TURN_MAX
@@ -152,10 +153,8 @@ class FileTransport:
                     if sent_bytes is None:
                         return part
                 else:
-                    sent_bytes = os.write(
-                        self._fd,
-                        part if size_bytes <= left_bytes else memoryview(part)[:left_bytes],
-                    )
+                    chunk = part if size_bytes <= left_bytes else memoryview(part)[:left_bytes]
+                    sent_bytes = os.write(self._fd, chunk)
                     if sent_bytes < size_bytes:
                         unsent[0] = memoryview(part)[sent_bytes:]
             except BlockingIOError:

@@ -1,5 +1,7 @@
-"""What both ends of a connection have in common: receiving frames, back-pressure, close callbacks,
-and the upgrade to raw frames.
+"""The base class of both ends of a connection.
+
+It receives frames, applies back-pressure, calls close callbacks, and can upgrade the connection to
+raw frames, which have no Kafka header.
 """
 
 from __future__ import annotations
@@ -47,13 +49,13 @@ class FrameConnection(asyncio.BufferedProtocol):
         self._is_write_paused = False
         self._is_read_paused = False
         self._is_draining = False
-        self._is_waiting = False  # Other connections come first.
+        self._is_waiting = False  # True while this connection yields to the others.
         self._outgoing: list[Records] = []  # `_handle_frame` collects these for `_flush`.
         self._is_half_closed = False  # The peer has ended its side, but still gets its responses.
         # When something was received last, in seconds of the loop's clock.
         self.active_at = self._loop.time()
         self.peer = "unknown"
-        # Set until the client has logged in: what it sends is handled in turns with others.
+        # Set until the client has logged in. Until then, its frames wait for a turn in this queue.
         self.turns: LoginTurns | None = None
 
     @property
@@ -84,9 +86,7 @@ class FrameConnection(asyncio.BufferedProtocol):
         self._frames.size_bytes_max = size_bytes_max
 
     def on_close(self, callback: OnClose) -> None:
-        """Call `callback` once when the peer closes its side, or when the connection is lost or
-        closed.
-        """
+        """Call `callback` once, when either side closes the connection or it is lost."""
         if self._on_close is None:
             self._loop.call_soon(callback)
         else:
@@ -118,9 +118,9 @@ class FrameConnection(asyncio.BufferedProtocol):
             self._transport.close()
 
     def abort(self) -> None:
-        """Close the connection immediately.
+        """Close the connection immediately, and discard unsent data.
 
-        What the other end has not received yet never arrives, also after a network failure.
+        The kernel discards its part too, so that it can't arrive late after a network failure.
         """
         if self._transport is not None:
             sock = self._transport.get_extra_info("socket")
@@ -135,6 +135,7 @@ class FrameConnection(asyncio.BufferedProtocol):
         """
         assert self._transport is not None
         self._is_draining = True
+        # `_is_draining` keeps `_drain` from handling frames until `proceed` is called.
         tls = TlsTransport(self._transport, self, turns)
         self._transport = cast(asyncio.Transport, tls)
         return tls
@@ -146,9 +147,9 @@ class FrameConnection(asyncio.BufferedProtocol):
 
     def peer_certificate(self) -> bytes | None:
         """Return the other end's certificate in DER, or None."""
-        tls: ssl.SSLObject | None = (
-            None if self._transport is None else self._transport.get_extra_info("ssl_object")
-        )
+        if self._transport is None:
+            return None
+        tls: ssl.SSLObject | None = self._transport.get_extra_info("ssl_object")
         return None if tls is None else tls.getpeercert(binary_form=True)
 
     # Called by asyncio.
@@ -202,15 +203,20 @@ class FrameConnection(asyncio.BufferedProtocol):
         raise NotImplementedError
 
     def _may_take_frames(self) -> bool:
-        """Return False to leave frames in the buffer until `_update_reading` and `_drain` are
-        called.
+        """Return False to leave frames in the receive buffer.
+
+        They stay there until `_update_reading` and `_drain` are called.
         """
         return self._on_frame is not None or not self._is_write_paused
 
     def _flush(self) -> None:
-        """Send what is outgoing."""
+        """Send the buffers in `_outgoing`."""
 
     def _drain(self) -> None:
+        """Handle up to REQUESTS_PER_TURN_MAX received frames, then send their responses.
+
+        A call from within a handler does nothing, so the frames are handled in order.
+        """
         transport = self._transport
         frames = self._frames
         if self._is_draining or transport is None:
@@ -234,6 +240,7 @@ class FrameConnection(asyncio.BufferedProtocol):
                 if frames.start == frames.end:
                     break
             else:
+                # The limit for this turn is reached, and more frames may be waiting.
                 self._drain_later(self._loop.call_soon)
             if self._outgoing:
                 self._flush()
@@ -243,7 +250,7 @@ class FrameConnection(asyncio.BufferedProtocol):
             self.close(str(error))
         finally:
             self._is_draining = False
-        # Otherwise, reading goes on until the next frames find that they have to wait.
+        # In the usual case, reading just continues. It is paused only when a frame has to wait.
         if self._is_read_paused or not may_take:
             self._update_reading()
 
@@ -259,6 +266,7 @@ class FrameConnection(asyncio.BufferedProtocol):
         self._drain()
 
     def _update_reading(self) -> None:
+        """Pause or resume reading from the socket, depending on whether frames can be handled."""
         transport = self._transport
         if transport is None or transport.is_closing() or self._is_half_closed:
             return

@@ -1,9 +1,8 @@
-"""Waits until full sockets take bytes again.
+"""Waits until sockets with a full send buffer are writable again.
 
-The event loop lets nobody wait for the descriptor of one of its transports.
-
-A duplicate of each would take the descriptors that the logs need. So all full sockets of a loop
-share one selector, and the loop waits for that.
+The event loop refuses `add_writer` for a descriptor that belongs to one of its transports.
+Duplicating each descriptor would use up those that the logs need. So all full sockets of a loop
+share one selector, and the loop waits for that selector.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ import selectors
 from collections.abc import Callable
 from typing import Any, Final
 
-# A loop has one only while a socket is full.
+# The selector of each loop. It exists only while a socket is full.
 _selectors: Final[dict[asyncio.AbstractEventLoop, Any]] = {}
 
 
@@ -26,7 +25,7 @@ def watch(loop: asyncio.AbstractEventLoop, fd: int, callback: Callable[[], None]
         _selectors[loop] = selectors.DefaultSelector()
         loop.add_reader(_selectors[loop].fileno(), _call_ready, _selectors[loop])
     selector = _selectors[loop]
-    # The loop has closed a socket with this number, whose connection does not know that yet.
+    # The number was reused: the loop has closed a socket whose connection has not noticed yet.
     if fd in selector.get_map():
         selector.unregister(fd)
     selector.register(fd, selectors.EVENT_WRITE, callback)
@@ -38,6 +37,7 @@ def unwatch(loop: asyncio.AbstractEventLoop, fd: int, callback: Callable[[], Non
     if selector is None:
         return
     key = selector.get_map().get(fd)
+    # If the callback differs, the number already belongs to a newer socket.
     if key is not None and key.data is callback:
         selector.unregister(fd)
     if not selector.get_map():

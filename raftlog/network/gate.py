@@ -1,6 +1,4 @@
-"""What a new connection to a listener has to pass before its requests are handled: the TLS
-handshake and the login.
-"""
+"""Makes each new connection pass the TLS handshake and the login before it is served."""
 
 from __future__ import annotations
 
@@ -27,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 
 class Gate:
-    """The checks of one listener."""
+    """The TLS and SASL authentication of one listener."""
 
     def __init__(
         self,
@@ -43,15 +41,19 @@ class Gate:
         """
         self._listener = listener
         protocol = settings.protocol_of(listener)
-        own = settings.for_listener(listener)
-        self._tls = TlsContext(own, is_server=True) if protocol.has_tls else None
-        if protocol.has_tls and not protocol.has_sasl and own.ssl_client_auth != "none":
+        listener_settings = settings.for_listener(listener)
+        self._tls = TlsContext(listener_settings, is_server=True) if protocol.has_tls else None
+        if (
+            protocol.has_tls
+            and not protocol.has_sasl
+            and listener_settings.ssl_client_auth != "none"
+        ):
             with needed_for("a login by client certificate"):
                 import cryptography  # noqa: F401
-        self._names = CertificateNames(own.ssl_principal_mapping_rules)
-        self._logins = (
-            Logins(settings, listener, metadata, on_refused, wall_ms) if protocol.has_sasl else None
-        )
+        self._names = CertificateNames(listener_settings.ssl_principal_mapping_rules)
+        self._logins: Logins | None = None
+        if protocol.has_sasl:
+            self._logins = Logins(settings, listener, metadata, on_refused, wall_ms)
         self._on_refused = on_refused
         self._turns = LoginTurns()
         self._handshakes = BackgroundTasks()
@@ -67,7 +69,7 @@ class Gate:
             self._logins.reconfigure(settings)
 
     def admit(self, connection: ServerConnection) -> None:
-        """Begin with the checks of a connection that was just made."""
+        """Start the TLS handshake and the login of a new connection, as far as they apply."""
         if self._logins is not None:
             self._logins.begin(connection, self._turns)
         if self._tls is not None:
@@ -83,6 +85,7 @@ class Gate:
         try:
             async with asyncio.timeout(HANDSHAKE_MS_MAX / 1000):
                 await encryption.shake_hands(await tls.current(), None)
+            # With SASL, the login sets the user. Without it, the client's certificate does.
             problem = None if self._logins is not None else self._set_user(connection)
         except TimeoutError:
             problem = f"no TLS handshake within {HANDSHAKE_MS_MAX} ms"
@@ -99,9 +102,9 @@ class Gate:
             connection.close()
 
     def _set_user(self, connection: ServerConnection) -> str | None:
-        """Take the user from the client's certificate, if it has one.
+        """Set the connection's principal from the client's certificate, if there is one.
 
-        Return what is wrong with it, or None.
+        Return the reason to refuse the client, or None.
         """
         certificate = connection.peer_certificate()
         if certificate is None:

@@ -24,8 +24,9 @@ BUCKETS_S: Final = (
 
 
 class Latency:
-    """The requests of one API: how many took up to each of BUCKETS_S (the last count is for longer
-    ones), and the sum of their times.
+    """A histogram of the response times of one API.
+
+    `counts` has one entry for each of BUCKETS_S, and a last one for longer times.
     """
 
     __slots__ = ("counts", "total_s")
@@ -36,7 +37,7 @@ class Latency:
 
 
 class Latencies(dict[int, Latency]):
-    """The APIs by key."""
+    """The histogram of each API, by API key."""
 
     def add(self, api_key: int, seconds: float) -> None:
         latency = self[api_key]

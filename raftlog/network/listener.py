@@ -28,7 +28,7 @@ from raftlog.network.security.sasl import MACHINE_TIME, Metadata, WallTime
 from raftlog.system.sockets import CONNECT_OPTIONS, check_unshared
 
 IDLE_CHECKS_PER_LIMIT: Final = 10  # Checks for idle connections within connections.max.idle.ms.
-# Without that setting, the buffers of connections are freed after this time.
+# If that setting has no limit, the buffers of an idle connection are freed after this time.
 QUIET_MS: Final = 60_000
 # After a restart all clients connect at the same time, and the kernel keeps up to this many
 # waiting.
@@ -56,12 +56,10 @@ class Listener:
         fast_path: FastPath | None = None,
         slots: ConnectionSlots | None = None,
     ) -> None:
-        """`metadata` returns the newest image, which has the users.
+        """`metadata` returns the newest image, which has the users and delegation tokens.
 
-        Their delegation tokens expire by `wall_ms`.
-
-        `pause_ms_of` gets the address of each new client, and returns for how long it must wait
-        because of its quota.
+        `wall_ms` is the clock by which those tokens expire. `pause_ms_of` gets the address of each
+        new client, and returns its throttle time under the quota for new connections.
         """
         self._network = network
         self._host = host
@@ -84,7 +82,7 @@ class Listener:
         self.latencies = Latencies()
         self._idle_timer: asyncio.TimerHandle | None = None
         self._all_closed: asyncio.Event | None = None
-        self._is_full = False
+        self._has_warned_of_limit = False
 
     @property
     def port(self) -> int:
@@ -101,20 +99,18 @@ class Listener:
         Raises ConfigError if the settings of logins are wrong.
         """
         before = self._settings
-        self._settings = settings.for_listener(self._name)
-        if (
-            self._settings.max_connections_per_ip_overrides
-            != before.max_connections_per_ip_overrides
-        ):
-            self._limits = AddressLimits(self._settings)
+        after = settings.for_listener(self._name)
+        self._settings = after
+        if after.max_connections_per_ip_overrides != before.max_connections_per_ip_overrides:
+            self._limits = AddressLimits(after)
             if self._limits.names:
                 asyncio.get_running_loop().run_in_executor(None, self._limits.resolve)
-        self._limits.default = self._settings.max_connections_per_ip
-        if (before.max_connections, before.max_connections_per_ip) != (
-            self._settings.max_connections,
-            self._settings.max_connections_per_ip,
+        self._limits.default = after.max_connections_per_ip
+        if (
+            after.max_connections != before.max_connections
+            or after.max_connections_per_ip != before.max_connections_per_ip
         ):
-            self._is_full = False
+            self._has_warned_of_limit = False  # Warn again when a new limit is reached.
         if self._gate is not None:
             try:
                 self._gate.reconfigure(settings)
@@ -145,8 +141,9 @@ class Listener:
         self._schedule_idle_check()
 
     async def close(self) -> None:
-        """Stop accepting, cancel all handlers, and close every connection after its responses are
-        sent.
+        """Stop accepting, cancel all handlers, and close the connections.
+
+        A connection that has not sent its responses within CLOSE_WAIT_MS_MAX is aborted.
         """
         if self._idle_timer is not None:
             self._idle_timer.cancel()
@@ -177,28 +174,33 @@ class Listener:
         )
 
     def _opened(self, connection: ServerConnection) -> None:
+        # Count the connection before any refusal, because `_lost` also runs for a refused one.
         self._connections[connection] = None
         address = connection.peer.rpartition(":")[0]
-        of_address = self._per_address[address] = self._per_address.get(address, 0) + 1
+        address_count = self._per_address.get(address, 0) + 1
+        self._per_address[address] = address_count
+
         if self._all_closed is not None:  # It was accepted just before `close`.
             connection.close()
             return
         is_guest = self._slots is not None and not self._slots.take(connection, connection.abort)
+        # `take` may have aborted this very connection, as the oldest guest.
         if is_guest and connection.is_closed:
             return
         if len(self._connections) > self._settings.max_connections:
             self._refuse(connection, f"max.connections={self._settings.max_connections}")
             return
         limit = self._limits.of(connection.peer)
-        if of_address > limit:
+        if address_count > limit:
             self._refuse(connection, f"max.connections.per.ip={limit}")
             return
         pause_ms = self._pause_ms_of(host_of(connection.peer))
-        # Closed later, so that the client does not come back at once. Source: KIP-612.
+        # Close it after the throttle time, so that the client does not reconnect at once (KIP-612).
         if pause_ms:
             connection.close_after(pause_ms)
             return
-        self._is_full = False
+
+        self._has_warned_of_limit = False
         connection.set_buffer_sizes(
             send_bytes=self._settings.socket_send_buffer_bytes,
             receive_bytes=self._settings.socket_receive_buffer_bytes,
@@ -209,14 +211,14 @@ class Listener:
             screen(connection, self._slots)
 
     def _refuse(self, connection: ServerConnection, limit: str) -> None:
-        if not self._is_full:
+        if not self._has_warned_of_limit:
             _log.warning(
                 "listener %s has reached %s and refuses the connection of %s",
                 self._name,
                 limit,
                 connection.peer,
             )
-        self._is_full = True
+        self._has_warned_of_limit = True
         connection.close()
 
     def _lost(self, connection: ServerConnection) -> None:
@@ -240,9 +242,7 @@ class Listener:
         return (limit_ms / IDLE_CHECKS_PER_LIMIT if limit_ms > 0 else QUIET_MS) / 1000
 
     def _check_idle(self) -> None:
-        """Close connections that were idle for too long, and free the buffers of those that were
-        idle for a while.
-        """
+        """Close the connections that exceed the idle limit, and free the buffers of quiet ones."""
         self._schedule_idle_check()  # First: an error must not end the checks.
         now_s = asyncio.get_running_loop().time()
         limit_ms = self._settings.connections_max_idle_ms
@@ -251,8 +251,8 @@ class Listener:
         for connection in tuple(self._connections):
             if connection.idle_s(now_s=now_s) > limit_s and not connection.is_upgraded:
                 _log.debug("closing the idle connection of %s", connection.peer)
-                # The client has not read its last response since the last check. That may keep a
-                # removed file.
+                # An earlier close is still waiting for the client to read its last response. That
+                # response may keep a deleted file open, so abort.
                 if connection.is_closed:
                     connection.abort()
                 else:
@@ -285,7 +285,8 @@ class OsNetwork:
 class _OsListeningSocket:
     def __init__(self, server: asyncio.Server) -> None:
         self._server = server
-        self.port: int = server.sockets[0].getsockname()[1]
+        _, port, *_ = server.sockets[0].getsockname()
+        self.port: int = port
 
     def close(self) -> None:
         self._server.close()

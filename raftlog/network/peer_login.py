@@ -1,6 +1,4 @@
-"""What this node does to be admitted by the listener of another node: the TLS handshake and the
-login.
-"""
+"""How this node authenticates to another node's listener: the TLS handshake and the login."""
 
 from __future__ import annotations
 
@@ -23,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Login:
-    """How to be admitted by a listener: by TLS, by SASL, by both or by neither."""
+    """The client's credentials for a listener: TLS, SASL, both or neither."""
 
     def __init__(
         self, sasl: SaslClient | TokenClient | None = None, tls: TlsContext | None = None
@@ -56,19 +54,18 @@ class Login:
 class PeerLogin(Login):
     """The login of this node to one listener of other nodes.
 
-    Its own settings for that listener apply.
+    It uses this node's own settings for the listener of that name.
     """
 
     def __init__(self, settings: Settings, listener: str) -> None:
         """Raises ConfigError if the settings or their files are wrong."""
         self._listener = listener
         protocol = settings.protocol_of(listener)
-        super().__init__(
-            _own_login(settings, listener) if protocol.has_sasl else None,
-            TlsContext(settings.for_listener(listener), is_server=False)
-            if protocol.has_tls
-            else None,
-        )
+        sasl = _own_login(settings, listener) if protocol.has_sasl else None
+        tls = None
+        if protocol.has_tls:
+            tls = TlsContext(settings.for_listener(listener), is_server=False)
+        super().__init__(sasl, tls)
 
     def reconfigure(self, settings: Settings) -> None:
         """Use changed certificates and passwords for the next connections.
@@ -87,16 +84,12 @@ def _own_login(settings: Settings, listener: str) -> SaslClient | TokenClient:
     Raises ConfigError if its settings are missing.
     """
     is_controller = listener in settings.controller_listener_names
-    setting = (
-        "sasl.mechanism.controller.protocol"
-        if is_controller
-        else "sasl.mechanism.inter.broker.protocol"
-    )
-    mechanism = (
-        settings.sasl_mechanism_controller_protocol
-        if is_controller
-        else settings.sasl_mechanism_inter_broker_protocol
-    )
+    if is_controller:
+        setting = "sasl.mechanism.controller.protocol"
+        mechanism = settings.sasl_mechanism_controller_protocol
+    else:
+        setting = "sasl.mechanism.inter.broker.protocol"
+        mechanism = settings.sasl_mechanism_inter_broker_protocol
     if mechanism not in SASL_MECHANISMS:
         raise ConfigError(
             f"listener {listener}: {setting!r} must be one of {', '.join(SASL_MECHANISMS)}, "

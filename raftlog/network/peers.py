@@ -34,7 +34,7 @@ from raftlog.protocol.messages import (
 PEER_REQUESTS_IN_FLIGHT_MAX: Final = 1024
 # Largest response. Fetches of many partitions can be large.
 RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
-# This node has asked for it, so its memory may be reserved.
+# Memory for a response of up to this size may be reserved at once: this node has requested it.
 RESPONSE_BYTES_EXPECTED: Final = 16 * 1024 * 1024
 # The part of a session's lifetime after which the client logs in again. Source: KIP-368.
 LOGIN_AGAIN_AFTER: Final = 0.85
@@ -92,11 +92,9 @@ class PeerConnection:
         timeout_ms: int,
         login: Login | None = None,
     ) -> PeerConnection:
-        """Connect, log in, and ask the node for its API versions.
+        """Connect, ask the node for its API versions, and log in.
 
-        Raises PeerUnreachable, PeerRefused.
-
-        Without a `login` the listener must be PLAINTEXT.
+        Without a `login`, the listener must be PLAINTEXT. Raises PeerUnreachable, PeerRefused.
         """
         where = f"{host}:{port}"
         peer: PeerConnection | None = None
@@ -142,11 +140,15 @@ class PeerConnection:
         """Return the highest version that both nodes have. Raises UnsupportedVersion."""
         ours = API_VERSIONS.get(api_key)
         theirs = self._versions.get(api_key)
-        if ours is None or theirs is None or min(ours[1], theirs[1]) < max(ours[0], theirs[0]):
-            raise UnsupportedVersion(
-                f"{self.peer} and this node have no version of {api_name(api_key)} in common"
-            )
-        return min(ours[1], theirs[1])
+        if ours is not None and theirs is not None:
+            our_min, our_max = ours
+            their_min, their_max = theirs
+            highest = min(our_max, their_max)
+            if highest >= max(our_min, their_min):
+                return highest
+        raise UnsupportedVersion(
+            f"{self.peer} and this node have no version of {api_name(api_key)} in common"
+        )
 
     async def request(
         self,
@@ -189,16 +191,15 @@ class PeerConnection:
         self._protocol.close()
 
     def upgrade(self, on_frame: OnFrame, on_close: OnClose) -> Send:
-        """Use the connection for raw frames, after the response to a request of the private API.
+        """Use the connection for raw frames, after the response to a RAFTLOG_RAFT request.
 
-        See `FrameConnection.upgrade`.
-
-        Frames that arrive after that response are kept until this is called.
+        Frames that arrive after that response are kept until this is called. See
+        `FrameConnection.upgrade`.
         """
         return self._protocol.upgrade(on_frame, on_close)
 
     async def _log_in(self, login: Login, *, timeout_ms: int) -> None:
-        """Log in, and again before the other node ends the session.
+        """Log in, and schedule the re-authentication before the session expires.
 
         Raises LoginFailed, PeerUnreachable.
         """
@@ -228,17 +229,16 @@ class PeerConnection:
         A node without our version of it answers in version 0, with the versions that it has
         (KIP-511).
         """
-        version = API_VERSIONS[ApiKey.API_VERSIONS][1]
+        _, version = API_VERSIONS[ApiKey.API_VERSIONS]
         for _ in range(2):
             body = encode_request_body(ApiKey.API_VERSIONS, version, CLIENT_SOFTWARE)
             response = await self.request_raw(
                 ApiKey.API_VERSIONS, version, [body], timeout_ms=timeout_ms
             )
             refused = int.from_bytes(response[:2], "big") == ErrorCode.unsupported_version
+            is_cacheable = len(response) <= VERSIONS_BYTES_KEPT_MAX
+            read = _read_versions_cached if is_cacheable else _read_versions
             try:
-                read = (
-                    _known_versions if len(response) <= VERSIONS_BYTES_KEPT_MAX else _read_versions
-                )
                 code, versions = read(0 if refused else version, bytes(response))
             except MalformedFrame as error:
                 raise PeerUnreachable(f"{self.peer}: {error}") from error
@@ -247,15 +247,15 @@ class PeerConnection:
                     raise PeerUnreachable(f"{self.peer} answered ApiVersions with {code.name}")
                 self._versions = versions
                 return
-            version = min(version - 1, versions.get(ApiKey.API_VERSIONS, (0, 0))[1])
+            _, their_max = versions.get(ApiKey.API_VERSIONS, (0, 0))
+            version = min(version - 1, their_max)
         raise PeerUnreachable(f"{self.peer} has no version of ApiVersions in common with this node")
 
 
 def _read_versions(
     version: int, response: bytes
 ) -> tuple[ErrorCode, Mapping[int, tuple[int, int]]]:
-    """Return the error code of an ApiVersions response, and the lowest and highest version of each
-    API.
+    """Return the error code of an ApiVersions response, and each API's range of versions.
 
     Raises MalformedFrame.
     """
@@ -266,7 +266,7 @@ def _read_versions(
 
 
 # Most connections get the same response.
-_known_versions: Final = lru_cache(maxsize=16)(_read_versions)
+_read_versions_cached: Final = lru_cache(maxsize=16)(_read_versions)
 
 
 class _PeerProtocol(FrameConnection):
@@ -321,7 +321,8 @@ class _PeerProtocol(FrameConnection):
 
     def close(self, reason: str | None = None) -> None:
         super().close(reason)
-        # They may be sent again. A first copy that arrives late could undo a newer change.
+        # The caller may retry the open requests. An original that arrived late could undo a newer
+        # change, so discard what is unsent.
         if self._requests:
             self.abort()
         self._fail_all(reason or f"the connection to {self.peer} was closed")
@@ -344,6 +345,7 @@ class _PeerProtocol(FrameConnection):
         content = self._frames.kept(frame)
         body = content[response_body_offset(request.api_key, request.api_version, content) :]
         if request.api_key == ApiKey.RAFTLOG_RAFT:
+            # The next frames are raw. They stay in the buffer until `upgrade` is called.
             self._awaits_upgrade = True
         if not request.future.done():
             request.future.set_result(body)

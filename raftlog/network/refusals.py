@@ -15,8 +15,9 @@ _log = logging.getLogger(__name__)
 
 
 class Refusals:
-    """Logs a few reasons for each address and period, each once, so that a client that tries again
-    and again does not fill the log.
+    """Logs refused connections, with a rate limit, so that a retrying client can't fill the log.
+
+    For each address and period, it logs up to LINES_MAX different reasons, each once.
     """
 
     def __init__(self, listener: str) -> None:
@@ -28,7 +29,7 @@ class Refusals:
         """`peer` is the client's `ip:port`."""
         now_s = asyncio.get_running_loop().time()
         address = peer.rpartition(":")[0]
-        # Or it could add lines to the log.
+        # Replace control characters, with which a client could forge log lines.
         reason = "".join(
             each if each.isprintable() else "?" for each in reason[:REASON_CHARACTERS_MAX]
         )

@@ -14,8 +14,8 @@ async def connect(
 ) -> PeerConnection:
     """Connect to the first server that answers.
 
-    Raises PeerUnreachable, one line, PeerRefused if the servers refuse the login, and RaftlogError
-    for wrong `servers`.
+    Raises PeerRefused if all servers refuse the login, and otherwise PeerUnreachable, with all
+    problems in one line. Raises RaftlogError if `servers` is malformed.
     """
     problems: list[PeerUnreachable] = []
     try:

@@ -1,6 +1,7 @@
-"""The session of a client that has to log in.
+"""The SASL authentication and re-authentication of one client.
 
-It handles the requests of its connection until then, and when the client logs in again.
+A `Session` replaces the connection's dispatcher until the client has logged in, and again when the
+session has expired. So only ApiVersions and the SASL requests are handled without a valid login.
 
 Source: KIP-43, KIP-152, KIP-368.
 """
@@ -132,11 +133,9 @@ class Session:
         wait = None
         if self._exchange is not None and context.api_key == ApiKey.SASL_AUTHENTICATE:
             wait = self._exchange.ready(bytes(request.auth_bytes))
-        return (
-            self._answer(context, request)
-            if wait is None
-            else self._answer_after(wait, context, request)
-        )
+        if wait is None:
+            return self._answer(context, request)
+        return self._answer_after(wait, context, request)
 
     async def _answer_after(
         self, wait: Awaitable[None], context: RequestContext, request: Fields
@@ -157,17 +156,22 @@ class Session:
         return response if answer["error_code"] == ErrorCode.none else self._end_with(response)
 
     async def _end_with(self, response: Response) -> Response:
+        """Send an error response after the delay for failed logins, then close the connection."""
         await asyncio.sleep(self._failure_delay_s)
         self._connection.finish()
         return response
 
     def _choose(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+        """Answer SaslHandshake, in which the client chooses the mechanism."""
         name = request.mechanism
         offered = self._logins.mechanisms
         if name not in offered or (self._is_logged_in and name != self._mechanism):
             self._refuse(f"it wants the SASL mechanism {name!r}, which is not offered")
             return {"error_code": ErrorCode.unsupported_sasl_mechanism, "mechanisms": list(offered)}
-        self._mechanism, self._exchange = name, offered[name]()
+        # Creating the exchange may raise, and then the mechanism must stay unchanged.
+        self._exchange = offered[name]()
+        self._mechanism = name
+        # After a handshake in version 0, the SASL messages come without Kafka's headers.
         if context.api_version == 0:
             self._connection.take_raw(self._authenticate_raw)
         return {"error_code": ErrorCode.none, "mechanisms": list(offered)}
@@ -209,12 +213,13 @@ class Session:
             self._refuse(f"the login failed: {refusal.why}")
             self._loop.call_later(self._failure_delay_s, self._connection.close)
         else:
-            self._connection.take_raw(self._authenticate_raw if step.principal is None else None)(
-                [step.answer]
-            )
+            # After the last message of the login, frames have Kafka's headers again.
+            on_frame = self._authenticate_raw if step.principal is None else None
+            send = self._connection.take_raw(on_frame)
+            send([step.answer])
 
     def _complete(self, step: Step) -> int:
-        """Let the client's requests pass.
+        """Complete a login, so that the client's requests are served.
 
         Return the time until it must log in again, in ms, or 0. Raises LoginRefused.
         """
@@ -225,14 +230,10 @@ class Session:
                 f"Cannot change principals during re-authentication from {connection.principal}: "
                 f"{step.principal}"
             )
-        lifetime_ms = min(
-            (
-                limit
-                for limit in (self._logins.lifetimes_ms.get(self._mechanism, 0), step.lifetime_ms)
-                if limit
-            ),
-            default=0,
-        )
+        # The shorter of the listener's limit and the token's lifetime. 0 and None mean no limit.
+        limits_ms = (self._logins.lifetimes_ms.get(self._mechanism, 0), step.lifetime_ms)
+        lifetime_ms = min((limit for limit in limits_ms if limit), default=0)
+
         connection.principal = step.principal
         connection.dispatcher = self._serve
         connection.limit_requests(self._logins.settings.socket_request_max_bytes)
@@ -249,6 +250,7 @@ class Session:
         self._connection.dispatcher = self._dispatch
 
     def _check_time(self) -> None:
+        """Close the connection if the login is overdue, unless the client waits for this node."""
         if self._connection.requests_in_flight:
             self._timer = self._loop.call_later(LOGIN_MS_MAX / 1000, self._check_time)
         else:
@@ -267,11 +269,9 @@ def _mechanisms(
     wall_ms: WallTime,
     present: Mapping[str, Callable[[], Exchange]],
 ) -> Mapping[str, Callable[[], Exchange]]:
-    """Return the mechanisms that a listener offers.
+    """Return the mechanisms that a listener offers, each with a function that begins a login.
 
-    Each is a function that begins a login. Raises ConfigError.
-
-    `present` are those that it has offered so far.
+    `present` are those that it has offered so far. Raises ConfigError.
     """
     offered: dict[str, Callable[[], Exchange]] = {}
     names = settings.for_listener(listener).sasl_enabled_mechanisms
@@ -286,10 +286,8 @@ def _mechanisms(
             offered[name] = present[name]
         elif name == OAUTHBEARER:
             with needed_for("OAUTHBEARER"):
-                from raftlog.network.security.tokens import (
-                    Issuer,  # Imports take time, and only these listeners need it.
-                    OAuthBearer,  # Imports take time, and only these listeners need it.
-                )
+                # Imported here because that takes time, and only these listeners need it.
+                from raftlog.network.security.tokens import Issuer, OAuthBearer
 
             offered[name] = partial(OAuthBearer, Issuer(settings.for_listener(listener, name)))
         else:

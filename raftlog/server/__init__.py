@@ -1,20 +1,26 @@
-"""A node put together. Start reading in `node.py`.
+"""Assembles a node from its parts, and runs it as a process. Start reading in `node.py`.
 
-run.py                                 a node as a process: signals, logging, exit status
-supervised.py                          that process as one of several brokers of a machine
-node.py, closing.py                    start and stop the roles of a node
-broker_role.py, controller_role.py     the parts of a broker and of a controller
-controller_registration.py, features.py    what a node tells the quorum about itself
-first_users.py, own_certificate.py     the users of a new cluster; whether a node's certificate fits
-                                       its addresses
-open_files.py                          divides the limit of open files between files and connections
-log_file.py, log_levels.py             a node's rotated log, and its levels
+node.py                      starts and stops the roles of a node, in the right order
+broker_role.py               the parts of a broker
+controller_role.py           the parts of a controller
+closing.py                   runs the steps of a shutdown within a time limit
+controller_registration.py   registers a controller with the active controller
+features.py                  the feature levels that a node supports
+first_users.py               the users and ACLs with which a new cluster starts
+own_certificate.py           checks the node's TLS certificates: host names and expiry
+answers.py                   the types of request handlers, and generic error responses
+otlp.py                      decodes the metrics that clients push
+
+run.py                       the process: settings, signals, logging, exit status
+__main__.py                  the entry point `python -m raftlog.server`
+supervised.py                the entry point of a node that is one of several on a machine
+open_files.py                divides the limit of open files between files and connections
+log_file.py, log_levels.py   the rotated log file, and log levels that change at run time
 
 apis/            the declarations and handlers of all APIs, one family in each file
 dispatch/        how an API is declared, and how a request reaches its handler
-clock/           the time of the node, which is that of the majority of the machines
-authorization/   checks each request against the ACLs; answers.py builds the responses that refuse
-                 one
+authorization/   checks each request against the ACLs
+clock/           the node's time, which follows the majority of the machines
 service/         the node under systemd or in a container: notifications, probes, empty volumes
-metrics/         the metrics of the node; otlp.py has those of clients
+metrics/         the node's metrics for Prometheus
 """

@@ -1,5 +1,6 @@
-"""`python -m raftlog.server -c FILE [--set NAME=VALUE]…`: runs a node without loading the command
-line.
+"""`python -m raftlog.server -c FILE [--set NAME=VALUE]…` runs one node.
+
+Unlike `raftlog start`, it does not import the command-line package.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ def main() -> int:
     if len(overrides) != len(arguments.set):
         parser.error("--set takes NAME=VALUE")
     compiled.use()
-    from raftlog.server import run  # Only now, so that it finds the compiled modules.
+    # Import this after `compiled.use()`, so that it gets the compiled modules.
+    from raftlog.server import run
 
     return run.main(arguments.config, overrides=overrides, cluster_id=arguments.cluster_id)
 

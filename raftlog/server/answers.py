@@ -1,4 +1,4 @@
-"""The functions that answer requests, and the responses that refuse them."""
+"""The types of request handlers, and error responses that are built from any API's schema."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ RawHandler: TypeAlias = Callable[[RequestContext, memoryview], Response | Awaita
 def error_fields(
     api_key: int, api_version: int, request: Fields, *, code: ErrorCode, message: str | None
 ) -> Mapping[str, Any]:
-    """Return the response that refuses a whole request: with one error code if the response has a
-    field for it, else with one per item.
+    """Return the response that refuses a whole request.
 
-    The items are those of the request. They are found by the name of their array, or because the
-    request has only one array. Fields that the request and the response have in common are copied.
+    It has one error code if the response has a top-level field for it, and otherwise one for each
+    item of the request. The items are found by the name of their array, or else in the first array
+    that is not empty. Fields that the request and the response have in common are copied.
     """
     return _refuse(api_message(api_key, False).version(api_version), request, code, message) or {}
 
 
 async def handled(handler: Handler, context: RequestContext, request: Fields) -> Mapping[str, Any]:
-    """Return the handler's reply, whether it is there at once or later."""
+    """Call a handler and return its reply. Await the reply if the handler is asynchronous."""
     reply = handler(context, request)
     return await reply if inspect.isawaitable(reply) else reply
 
@@ -45,86 +45,84 @@ def item_errors(
     code: ErrorCode,
     message: str,
 ) -> list[dict[str, Any]]:
-    """Return the elements that refuse these items of the request in an array of the response."""
-    plan = api_message(api_key, False).version(api_version).specs[array].struct
-    assert plan is not None
-    return [_refuse(plan, item, code, message) or {} for item in items]
+    """Return an error element of the response's `array` for each of these items of the request."""
+    schema = api_message(api_key, False).version(api_version).specs[array].struct
+    assert schema is not None
+    return [_refuse(schema, item, code, message) or {} for item in items]
 
 
 def _refuse(
-    plan: MessageSchema, asked: Any, code: ErrorCode, message: str | None
+    schema: MessageSchema, requested: Any, code: ErrorCode, message: str | None
 ) -> dict[str, Any] | None:
-    """Return the fields of one structure of the response, or None if it has no field for an error
-    code.
+    """Return one structure of the response, with the error filled in.
+
+    `requested` is the matching part of the request. Return None if the structure has no error code
+    at any depth.
     """
-    specs = plan.specs
+    specs = schema.specs
     refused: dict[str, Any] = {}
-    if isinstance(asked, Fields):
-        refused = {
-            name: value
-            for name, value in vars(asked).items()
-            if name in specs and _is_the_same(specs[name], value)
-        }
-        # In Metadata v10 and v11 a topic's name may be null in the request, but not in the
-        # response.
-        refused = {
-            name: value
-            for name, value in refused.items()
-            if value is not None or specs[name].is_nullable
-        }
+    if isinstance(requested, Fields):
+        for name, value in vars(requested).items():
+            if name not in specs or not _has_same_type(specs[name], value):
+                continue
+            # In Metadata v10 and v11 a topic's name may be null in the request, but not in the
+            # response.
+            if value is not None or specs[name].is_nullable:
+                refused[name] = value
     else:
-        refused[_name_of_item(plan)] = asked
+        refused[_name_of_item(schema)] = requested
     if "error_code" in specs:
         refused["error_code"] = code
         if "error_message" in specs:
             refused["error_message"] = message
         return refused
-    found = False
+    # This level has no error code, so the error goes into each element of its arrays.
+    has_error_arrays = False
     for name, spec in specs.items():
-        if spec.struct is None or not spec.is_array or not _can_refuse(spec.struct):
+        if spec.struct is None or not spec.is_array or not _has_error_code(spec.struct):
             continue
-        items = _items_like(asked, name)
+        items = _items_like(requested, name)
         refused[name] = [_refuse(spec.struct, item, code, message) for item in items]
-        found = True
-    return refused if found else None
+        has_error_arrays = True
+    return refused if has_error_arrays else None
 
 
-def _is_the_same(spec: FieldSpec, value: Any) -> bool:
+def _has_same_type(spec: FieldSpec, value: Any) -> bool:
     """True if a field of the request has the type of the response's field with this name."""
     if spec.struct is None or not isinstance(value, tuple):
         return spec.struct is None and spec.is_array == isinstance(value, tuple)
-    return not _can_refuse(spec.struct) and all(
+    return not _has_error_code(spec.struct) and all(
         vars(item).keys() == spec.struct.specs.keys() for item in value
     )
 
 
-def _can_refuse(plan: MessageSchema) -> bool:
-    if "error_code" in plan.specs:
+def _has_error_code(schema: MessageSchema) -> bool:
+    """True if the structure has an error code, directly or in the elements of an array."""
+    if "error_code" in schema.specs:
         return True
     return any(
-        spec.is_array and spec.struct is not None and _can_refuse(spec.struct)
-        for spec in plan.specs.values()
+        spec.is_array and spec.struct is not None and _has_error_code(spec.struct)
+        for spec in schema.specs.values()
     )
 
 
-def _items_like(asked: Any, name: str) -> tuple[Any, ...]:
-    """Return the request's array of that name, else its first array that is not empty (`topics` for
-    `responses`).
+def _items_like(requested: Any, name: str) -> tuple[Any, ...]:
+    """Return the request's array of that name, or else its first array that is not empty.
+
+    For example, the `responses` of a response belong to the `topics` of the request.
     """
-    if not isinstance(asked, Fields):
+    if not isinstance(requested, Fields):
         return ()
-    values = vars(asked)
+    values = vars(requested)
     if isinstance(values.get(name), tuple):
         return cast("tuple[Any, ...]", values[name])
     return next((value for value in values.values() if isinstance(value, tuple) and value), ())
 
 
-def _name_of_item(plan: MessageSchema) -> str:
-    """Return the response's field for an item that is a plain string or number in the request, such
-    as a group id.
-    """
+def _name_of_item(schema: MessageSchema) -> str:
+    """Return the response's field for a plain item of the request, such as a group id."""
     return next(
         name
-        for name, spec in plan.specs.items()
+        for name, spec in schema.specs.items()
         if spec.struct is None and name not in ("error_code", "error_message")
     )

@@ -1,7 +1,12 @@
-"""The broker of a node: its replicas, coordinators and client listeners, and its registration with
-the controller.
+"""The broker of a node: its replicas, coordinators, client listeners and registration.
 
-`open` starts what needs no other node. `join` registers the broker and lets it serve.
+A broker starts in two phases. `open` starts what needs no other node. `join` then:
+
+1. waits for metadata, and registers with the controller;
+2. waits until its own metadata shows that registration;
+3. creates the replicas, and starts replication and the coordinators;
+4. reports its logs, and waits until the controller unfences it;
+5. opens the router. Until then, the requests of clients wait.
 """
 
 from __future__ import annotations
@@ -100,9 +105,10 @@ from raftlog.storage.manager import LogManager
 if TYPE_CHECKING:
     from raftlog.broker.archive.manager import ArchiveManager
 
-# Longest that a clean stop waits for the controller to move leadership away.
+# The longest time that a controlled shutdown waits for the controller to move leadership away.
 LEAVE_TIMEOUT_MS: Final = 5_000
-METADATA_TIMEOUT_MS: Final = 2**31  # Without a quorum a broker waits.
+# In effect no limit: without a quorum, a broker keeps waiting for metadata.
+METADATA_TIMEOUT_MS: Final = 2**31
 
 logger = logging.getLogger(__name__)
 
@@ -146,7 +152,8 @@ class BrokerRole:
         self._lifecycle_channel = ControllerChannel(
             settings, environment, client_id=f"raftlog-lifecycle-{node_id}", controllers=controllers
         )
-        self.lifecycle: BrokerLifecycle | None = None
+        self.lifecycle: BrokerLifecycle | None = None  # Created by `open`.
+
         self.replicas = ReplicaManager(
             environment, settings, logs, self.channel, node_id, on_disk_failure=on_fatal
         )
@@ -163,6 +170,34 @@ class BrokerRole:
         self._internal_replicas = InternalReplicas(
             settings, metadata=metadata, channel=self.channel, clock=environment.clock
         )
+        self._create_group_services()
+        self._producer_ids = ProducerIds(
+            node_id=node_id, channel=self.channel, broker_epoch=lambda: logs.log_trust.broker_epoch
+        )
+        self._connect_transactions()
+        self.archive_manager = self._new_archive_manager() if settings.archive_url else None
+
+        self.router = self._router(access, quotas)
+        broker_apis = [api for api in APIS if api.is_served_on(Listeners.BROKER)]
+        quotas.attach(self.router, broker_apis, metadata)
+        self.listeners = make_listeners(
+            Listeners.BROKER,
+            settings,
+            environment,
+            router=self.router,
+            metadata=metadata,
+            pause_ms_of=quotas.new_connection_pause_ms,
+            fast_path=ProduceFastPath(
+                self.replicas, environment.clock, self._produce, self.router, quotas, access
+            ),
+        )
+        self._subscribe_to_settings()
+
+    def _create_group_services(self) -> None:
+        """Create the group and share coordinators, and the parts that serve share consumers."""
+        environment = self._environment
+        settings = self._settings
+        metadata = self.metadata
         self.share_coordinators = ShareCoordinators(
             environment,
             settings,
@@ -197,28 +232,12 @@ class BrokerRole:
             config=self._share_configs.of,
             on_dead_letters=self.dead_letters.put_aside,
         )
-        self._producer_ids = ProducerIds(
-            node_id=node_id, channel=self.channel, broker_epoch=lambda: logs.log_trust.broker_epoch
-        )
-        self._connect_transactions()
-        self.archive_manager = self._new_archive_manager() if settings.archive_url else None
-        self.router = self._router(access, quotas)
-        quotas.attach(
-            self.router, [api for api in APIS if api.is_served_on(Listeners.BROKER)], metadata
-        )
-        self.listeners = make_listeners(
-            Listeners.BROKER,
-            settings,
-            environment,
-            router=self.router,
-            metadata=metadata,
-            pause_ms_of=quotas.new_connection_pause_ms,
-            fast_path=ProduceFastPath(
-                self.replicas, environment.clock, self._produce, self.router, quotas, access
-            ),
-        )
+
+    def _subscribe_to_settings(self) -> None:
+        """Pass changed settings to the parts that use them, and to all outgoing connections."""
+        dynamic = self._dynamic
         for reconfigure in (
-            logs.reconfigure,
+            self._logs.reconfigure,
             self.replicas.reconfigure,
             self.coordinators.reconfigure,
             self.verifier.reconfigure,
@@ -238,7 +257,10 @@ class BrokerRole:
             dynamic.subscribe(part.login.reconfigure)
 
     def _connect_transactions(self) -> None:
-        """Coordinators send markers to partitions; partitions ask coordinators about transactions."""
+        """Create the transaction coordinators, and their two links to the partitions.
+
+        Coordinators send markers to partitions. Partitions ask coordinators to verify transactions.
+        """
         environment = self._environment
         settings = self._settings
         metadata = self.metadata
@@ -282,7 +304,10 @@ class BrokerRole:
     async def _moment_step(
         self, access: Access | None, context: RequestContext, name: str
     ) -> list[str]:
-        """Answer the broker that records a moment. Raises ApiError."""
+        """Answer the broker that records a moment (a restore point) in the archive.
+
+        Raises ApiError.
+        """
         from raftlog.core.archive.moment_steps import Question
 
         assert self.archive_manager is not None
@@ -295,7 +320,7 @@ class BrokerRole:
         return (await self.archive_manager.recorder.answer(question)).encode()
 
     def _new_archive_manager(self) -> ArchiveManager:
-        # A broker without an archive saves the time and the memory.
+        # Imported here, so that a broker without an archive saves the time and the memory.
         from raftlog.broker.archive.manager import ArchiveManager
 
         archive_manager = ArchiveManager(
@@ -315,9 +340,11 @@ class BrokerRole:
         return archive_manager
 
     def _router(self, access: Access | None, quotas: QuotaMeter) -> Router:
+        """Create the handlers of all APIs that a broker serves, and the router to them."""
         settings = self._settings
         environment = self._environment
         metadata = self.metadata
+        archive_manager = self.archive_manager
         self.fetches = FetchHandlers(
             settings, replicas=self.replicas, metadata=metadata, quotas=quotas, access=access
         )
@@ -353,7 +380,7 @@ class BrokerRole:
                 forwarding=forwarding,
                 metadata=metadata,
                 access=access,
-                order_archive=self.archive_manager.requests.obey if self.archive_manager else None,
+                order_archive=archive_manager.requests.obey if archive_manager else None,
             ),
             ClientQuotaHandlers(metadata),
             ConfigHandlers(
@@ -363,9 +390,9 @@ class BrokerRole:
                 set_aside=self.replicas.aside.report,
                 health=self.replicas.health,
                 scrub=self.repairs.report,
-                archive=self._archive_report if self.archive_manager else None,
-                ask_archive=self.archive_manager.requests.answer if self.archive_manager else None,
-                moment_step=partial(self._moment_step, access) if self.archive_manager else None,
+                archive=self._archive_report if archive_manager else None,
+                ask_archive=archive_manager.requests.answer if archive_manager else None,
+                moment_step=partial(self._moment_step, access) if archive_manager else None,
             ),
             ConsumerGroupHandlers(
                 settings, coordinators=self.coordinators, metadata=metadata, access=access
@@ -378,9 +405,7 @@ class BrokerRole:
                 replicas=self.replicas,
                 logs=self._logs,
                 files=environment.files,
-                before_deletion=self.archive_manager.cuts.before_deletion
-                if self.archive_manager
-                else None,
+                before_deletion=archive_manager.cuts.before_deletion if archive_manager else None,
             ),
             LogQueryHandlers(replicas=self.replicas),
             OffsetHandlers(
@@ -464,6 +489,7 @@ class BrokerRole:
         self._dynamic.subscribe(self.lifecycle.reconfigure)
 
     def _features(self) -> Mapping[str, tuple[int, int]]:
+        """Return the features with which this broker registers, with their ranges of levels."""
         names = [LOG_REPORTS_FEATURE, RESIGNS_FEATURE, REPAIR_FEATURE]
         if any(directory.ignores_case for directory in self._logs.directories):
             names.append(CASELESS_FEATURE)
@@ -478,33 +504,38 @@ class BrokerRole:
         return {**NODE_FEATURES, **dict.fromkeys(names, (0, 1))}
 
     def _must_stop(self, reason: str) -> None:
+        """Freeze the replicas and fail the node, because the controller has refused this broker."""
         self.is_refused = True
         self.replicas.freeze()
         self._on_fatal(reason)
 
     async def join(self, *, waits_for_quorum: bool = False) -> None:
-        """Wait for metadata, register, create the replicas, wait until the controller unfences this
-        broker, then serve.
+        """Register this broker and begin to serve. The module's docstring lists the steps.
 
-        Raises RegistrationRefused, and RequestTimedOut if no controller registers this broker in
+        Raises RegistrationRefused, or RequestTimedOut if no controller registers this broker in
         time.
         """
         lifecycle = self._started_lifecycle()
         await self.metadata.wait_for(
             lambda image: image.offset > 0 and bool(image.features), timeout_ms=METADATA_TIMEOUT_MS
         )
+
         await self._logs.log_trust.save()
         lifecycle.start()
         await lifecycle.wait_until_registered(waits_for_quorum=waits_for_quorum)
         await self.metadata.wait_for(self._shows_registration, timeout_ms=METADATA_TIMEOUT_MS)
         if self._clocks is not None:
-            await self._clocks.wait_for_majority()  # From here on, the broker writes timestamps.
+            # The following steps can write timestamps, so the time must be checked first.
+            await self._clocks.wait_for_majority()
+
         await self.replicas.missing.take_stock(self.metadata.image, self._settings)
         await self.replicas.aside.check_futures(self.metadata.image)
-        # This image may be newer than the one it waited for.
+        # The image may have changed during the awaits above. There is no await between applying it
+        # and subscribing, so the replicas miss no change.
         self.replicas.apply_metadata(self.metadata.image, None)
         self.metadata.subscribe(self.replicas.apply_metadata)
         await self.replicas.wait_until_created()
+
         self.replicas.start()
         self.repairs.start()
         self.transactions.runtime.share_load_order(self.coordinators)
@@ -513,12 +544,14 @@ class BrokerRole:
         self.transactions.runtime.start()
         self.share_coordinators.start()
         self.share_groups.start()
+
         # Partitions that wait for this broker's logs get their leaders when it is unfenced.
         await self.replicas.reports.update()
         lifecycle.ready_to_serve()
         await lifecycle.wait_until_unfenced()
-        # The controller has just given it the leadership of many partitions.
+        # Unfencing has just made this broker the leader of many partitions.
         await self.replicas.wait_until_created()
+
         self.router.open()
         if self.archive_manager is not None:
             self.archive_manager.start()
@@ -529,7 +562,7 @@ class BrokerRole:
         )
 
     def controller_is(self, node_id: NodeId) -> None:
-        """The quorum has a new leader, or none (NO_NODE)."""
+        """Take note of the quorum's new leader, which is NO_NODE if there is none."""
         self.channel.controller_is(node_id)
         if self.lifecycle is not None:
             self.lifecycle.controller_is(node_id)
@@ -552,13 +585,13 @@ class BrokerRole:
 
     async def close(self, closing: Closing) -> None:
         """Stop all parts. The node closes the logs."""
+        # The listeners close first, so that no request reaches a part that is already closed.
         steps: list[tuple[str, Callable[[], Awaitable[object]]]] = [
-            *((f"listener {name}", listener.close) for name, listener in self.listeners.items()),
-            *(
-                []
-                if self.archive_manager is None
-                else [("tiered storage", self.archive_manager.close)]
-            ),
+            (f"listener {name}", listener.close) for name, listener in self.listeners.items()
+        ]
+        if self.archive_manager is not None:
+            steps.append(("tiered storage", self.archive_manager.close))
+        steps += [
             ("topics on demand", self.auto_topics.close),
             ("replicas of internal topics", self._internal_replicas.close),
             ("share groups", self.share_groups.close),

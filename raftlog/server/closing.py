@@ -25,10 +25,11 @@ class Closing:
         self._level = logging.DEBUG if quietly else logging.WARNING
 
     async def take(self, *steps: tuple[str, Callable[[], Awaitable[object]]]) -> None:
+        """Run these steps in order. Each is a name for the log and a function to call."""
         for name, step in steps:
-            left_s = max(
-                self._deadline_s - asyncio.get_running_loop().time(), STEP_TIMEOUT_MS_MIN / 1000
-            )
+            until_deadline_s = self._deadline_s - asyncio.get_running_loop().time()
+            left_s = max(until_deadline_s, STEP_TIMEOUT_MS_MIN / 1000)
+            # The step runs as a task, so that it can be left behind if it does not end.
             task = asyncio.ensure_future(_awaited(step))
             try:
                 await asyncio.wait([task], timeout=left_s)
@@ -36,7 +37,7 @@ class Closing:
                 task.cancel()
             if not task.done():
                 logger.log(self._level, "stopping: %s took more than %d ms", name, left_s * 1000)
-                task.add_done_callback(_retrieve)
+                task.add_done_callback(_discard_error)
                 # A step that ignores its cancellation is abandoned.
                 await asyncio.wait([task], timeout=STEP_TIMEOUT_MS_MIN / 1000)
             elif not task.cancelled() and (error := task.exception()) is not None:
@@ -71,7 +72,7 @@ async def _awaited(step: Callable[[], Awaitable[object]]) -> None:
     await step()
 
 
-def _retrieve(task: asyncio.Task[Any]) -> None:
+def _discard_error(task: asyncio.Task[Any]) -> None:
     """Mark the error of an abandoned step as seen, so that asyncio does not log it."""
     if not task.cancelled():
         task.exception()

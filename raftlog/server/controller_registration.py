@@ -1,7 +1,7 @@
-"""Registers a controller with the active one, which raises features only to levels that all
-controllers support.
+"""Registers a controller with the active controller (KIP-919).
 
-Source: KIP-919.
+The active controller needs the registrations because it raises a feature only to a level that all
+controllers support.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ REQUEST_TIMEOUT_MS: Final = 10_000
 class Registrar:
     """Keeps the registration of this controller up to date.
 
-    A controller that is a broker, too, is known by that registration. It registers only in place of
-    another program on this node, such as Apache Kafka, which has registered it.
+    A combined node is known by its broker registration. It registers as a controller only to
+    replace an existing controller registration, such as one that Apache Kafka left for this node.
     """
 
     def __init__(
@@ -62,12 +62,12 @@ class Registrar:
         self._task: asyncio.Task[None] | None = None
 
     def start(self, endpoints: Sequence[Endpoint]) -> None:
-        """`endpoints` are those on which other nodes reach this controller."""
+        """Begin to check the registration. Other nodes reach this controller at `endpoints`."""
         self._endpoints = {
-            end.listener: BrokerEndpoint(
-                end.host, end.port, self._settings.protocol_of(end.listener)
+            endpoint.listener: BrokerEndpoint(
+                endpoint.host, endpoint.port, self._settings.protocol_of(endpoint.listener)
             )
-            for end in endpoints
+            for endpoint in endpoints
         }
         work = repeat(
             self._register_if_changed,
@@ -87,6 +87,7 @@ class Registrar:
         await self._channel.close()
 
     def _is_current(self, registered: ControllerRegistration | None) -> bool:
+        """True if no new registration is needed."""
         if registered is None:
             return self._settings.is_broker
         features = {name: FeatureRange(*levels) for name, levels in self._features.items()}
@@ -100,7 +101,9 @@ class Registrar:
             "controller_id": self._settings.node_id,
             "incarnation_id": self._incarnation_id,
             "zk_migration_ready": False,
-            "listeners": [{"name": name, **end._asdict()} for name, end in self._endpoints.items()],
+            "listeners": [
+                {"name": name, **endpoint._asdict()} for name, endpoint in self._endpoints.items()
+            ],
             "features": [
                 {"name": name, "min_supported_version": low, "max_supported_version": high}
                 for name, (low, high) in self._features.items()

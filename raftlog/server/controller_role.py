@@ -1,5 +1,8 @@
-"""The controller of a node: its part in the metadata quorum, the controller that decides, and its
-listener.
+"""The controller of a node: its member of the metadata quorum, its state machine and listeners.
+
+A new metadata log begins with the records of `bootstrap.checkpoint`. After a restore, that file
+also has the restored topics. They are removed from it once the log has them, so that a later loss
+of the log can't bring back outdated topics.
 """
 
 from __future__ import annotations
@@ -44,6 +47,7 @@ from raftlog.server.dispatch.api import Listeners
 from raftlog.server.dispatch.quotas import QuotaMeter
 from raftlog.server.dispatch.serving import decide_by, make_listeners, make_router, reachable
 
+# The records that stay in `bootstrap.checkpoint` when the restored topics are removed from it.
 KEPT_AFTER_RESTORE: Final = (
     r.FeatureLevelRecord,
     r.UserScramCredentialRecord,
@@ -75,7 +79,8 @@ class ControllerRole:
         self._environment = environment
         self._on_leader = on_leader
         self._on_fatal = on_fatal
-        self.is_refused = False  # The other voters know a newer metadata log of this node.
+        # True if the other voters know a newer metadata log of this node.
+        self.is_refused = False
         self._is_restore_done = False
         self.controller = Controller(
             settings, environment, cluster_id=cluster_id, on_leadership=self._leadership_changed
@@ -90,6 +95,7 @@ class ControllerRole:
         )
         self.controller.attach(self.quorum)
         self.quorum.on_voters(controllers.use)
+
         self._log_handlers = MetadataLogHandlers(
             settings, quorum=self.quorum, cluster_id=cluster_id, clock=environment.clock
         )
@@ -129,6 +135,7 @@ class ControllerRole:
             router=self.router,
             metadata=self.controller,
         )
+
         self._registrar = Registrar(
             settings, environment, image=lambda: self.controller.image, controllers=controllers
         )
@@ -144,15 +151,16 @@ class ControllerRole:
         """Open the ports, recover the metadata log, and join the quorum. Raises RaftlogError."""
         self.quorum.heal_bootstrap()
         self.controller.bootstrap = _bootstrap(self._settings, self._environment)
+        # Topics in the bootstrap records come from a restore.
         if any(isinstance(record, r.TopicRecord) for record in self.controller.bootstrap):
             self.controller.subscribe(self._forget_restored)
         for listener in self.listeners.values():
             await listener.start()
         await self.quorum.start()
-        own = [
+        own_endpoints = [
             endpoint for endpoint in self._settings.endpoints if endpoint.listener in self.listeners
         ]
-        self._registrar.start(reachable(own, self.listeners))
+        self._registrar.start(reachable(own_endpoints, self.listeners))
 
     async def close(self, closing: Closing) -> None:
         """Stop the controller, leave the quorum, close the listeners."""
@@ -168,6 +176,7 @@ class ControllerRole:
 
         After a loss of the log, they would be outdated.
         """
+        # An image without features shows that the log does not have the bootstrap records yet.
         if self._is_restore_done or not image.features:
             return
         self._is_restore_done = True
@@ -196,11 +205,10 @@ class ControllerRole:
 
 
 def _bootstrap(settings: Settings, environment: Environment) -> list[r.MetadataRecord]:
-    """Return the first records of a new metadata log: those of `bootstrap.checkpoint`, which is
-    created if it is missing.
+    """Return the first records of a new metadata log, from `bootstrap.checkpoint`.
 
-    Raises StorageError if the file is damaged, or if this release does not support its
-    metadata.version.
+    Create that file if it is missing. Raises StorageError if it is damaged, or if this release does
+    not support its metadata.version.
     """
     files = environment.files
     directory = settings.metadata_directory
@@ -219,6 +227,10 @@ def _bootstrap(settings: Settings, environment: Environment) -> list[r.MetadataR
 
 
 def _is_supported(record: r.MetadataRecord) -> bool:
+    """False for a feature level that this release does not support.
+
+    Raises StorageError if that feature is metadata.version, which can't be ignored.
+    """
     if not isinstance(record, r.FeatureLevelRecord):
         return True
     low, high = SUPPORTED_FEATURES.get(record.name, (0, 0))

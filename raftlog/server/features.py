@@ -1,6 +1,4 @@
-"""The features in the response to ApiVersions: those that this node supports, and the levels that
-the cluster uses.
-"""
+"""The features in ApiVersions: the levels that this node supports, and the finalized ones."""
 
 from __future__ import annotations
 
@@ -10,8 +8,8 @@ from typing import Any, Final
 from raftlog.core.metadata.features import KRAFT_VERSION_FEATURE, SUPPORTED_FEATURES
 from raftlog.core.metadata.image import MetadataImage
 
-# Nodes also register with them. The quorum decides on kraft.version: a node only reports the range
-# that it supports.
+# Nodes also register with these. The quorum decides on kraft.version, so a node only reports the
+# range that it supports.
 NODE_FEATURES: Final[Mapping[str, tuple[int, int]]] = {
     **SUPPORTED_FEATURES,
     KRAFT_VERSION_FEATURE: (0, 1),

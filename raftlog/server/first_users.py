@@ -1,8 +1,7 @@
-"""The users that a new cluster has from the start, as `kafka-storage format --add-scram` creates
-them.
+"""The initial users of a new cluster, like those of `kafka-storage format --add-scram`.
 
 They are in `bootstrap.checkpoint`, which the first active controller copies to the metadata log.
-Every controller needs the same ones.
+Any controller may be the first, so all need the same users.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from raftlog.protocol.acls import WILDCARD, Operation, PatternType, Permission, 
 from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
 from raftlog.storage.disk.files import OsFiles
 
-RIGHTS_OF_PROGRAMS: Final = (
+PROGRAM_PERMISSIONS: Final = (
     (ResourceType.TOPIC, Operation.CREATE),
     (ResourceType.TOPIC, Operation.READ),
     (ResourceType.TOPIC, Operation.WRITE),
@@ -38,7 +37,8 @@ class FirstUser(NamedTuple):
     password: str
     mechanism: str = "SCRAM-SHA-512"
     iterations: int = scram.ITERATIONS_MIN
-    # May create, write and read topics, and use all groups and transactions.
+    # An application's user. It may create, write and read topics, and use all groups and
+    # transactions.
     is_program: bool = False
 
 
@@ -49,15 +49,15 @@ def write_first_users(
 
     `settings` are for all brokers. Raises StorageError.
     """
-    first: list[r.MetadataRecord] = [*bootstrap_records()[1:-1], *user_records(users)]
-    first += [
+    records_to_write: list[r.MetadataRecord] = [*bootstrap_records()[1:-1], *user_records(users)]
+    records_to_write += [
         r.ConfigRecord(resource_type=RESOURCE_BROKER, resource_name="", name=name, value=value)
         for name, value in settings
     ]
     write_bootstrap_checkpoint(
         OsFiles(),
         metadata_directory,
-        [r.encode(record) for record in first],
+        [r.encode(record) for record in records_to_write],
         now_ms=time.time_ns() // 1_000_000,
     )
 
@@ -69,7 +69,7 @@ def user_records(users: Iterable[FirstUser]) -> list[r.MetadataRecord]:
         _acl(user.name, resource_type, operation)
         for user in users
         if user.is_program
-        for resource_type, operation in RIGHTS_OF_PROGRAMS
+        for resource_type, operation in PROGRAM_PERMISSIONS
     )
     # A program that writes to this topic could delete all schemas, whatever the registry allows.
     denials = (

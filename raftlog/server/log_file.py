@@ -1,4 +1,4 @@
-"""A log file that takes all output of this process, and does not grow without end."""
+"""A rotated log file that receives all output of this process."""
 
 from __future__ import annotations
 
@@ -9,14 +9,15 @@ from typing import Final
 
 from raftlog.system.terminal import redirect_output
 
-SIZE_BYTES_MAX: Final = 10 * 1024 * 1024  # Then a new file begins.
+SIZE_BYTES_MAX: Final = 10 * 1024 * 1024  # At this size, a new file begins.
 OLD_FILES_MAX: Final = 4  # From node.log.1, the newest, to node.log.4.
 _STANDARD_ERROR: Final = 2
 
 
 class LogFile:
-    """Standard output and standard error of this process, so that it also has tracebacks and the
-    last line of a failed start.
+    """The file to which standard output and standard error of this process are redirected.
+
+    So it also has tracebacks, and the last line of a failed start.
     """
 
     def __init__(self, path: Path, *, size_bytes_max: int = SIZE_BYTES_MAX) -> None:
@@ -34,7 +35,7 @@ class LogFile:
             present = os.fstat(_STANDARD_ERROR)
             if present.st_size < self._size_bytes_max:
                 return
-            # Otherwise it was renamed already.
+            # If the path is no longer the open file, it was already renamed: only reopen it.
             if self._path.exists() and os.path.samestat(present, self._path.stat()):
                 names = [
                     str(self._path),

@@ -1,7 +1,7 @@
-"""The log levels of this process, which clients see as configs of the resource type BROKER_LOGGER
-(KIP-412).
+"""The log levels of this process, as configs of the resource type BROKER_LOGGER (KIP-412).
 
-They are lost when the process ends. Kafka's names stand for Python's levels; TRACE is below DEBUG.
+Changes are lost when the process ends. Kafka's level names map to Python's levels; TRACE is below
+DEBUG.
 """
 
 from __future__ import annotations
@@ -34,20 +34,19 @@ def check_node(name: str, node_id: NodeId) -> None:
 def described() -> dict[str, str]:
     """Return the level of each logger by name, the root logger first."""
     return {
-        ROOT: _name_of(logging.root),
+        ROOT: _level_name(logging.root),
         **{
-            name: _name_of(logging.getLogger(name))
+            name: _level_name(logging.getLogger(name))
             for name in sorted(logging.root.manager.loggerDict)
         },
     }
 
 
-def _name_of(each: logging.Logger) -> str:
+def _level_name(logger: logging.Logger) -> str:
     """Return the name of the highest of LEVELS that is not above the logger's level."""
-    level = each.getEffectiveLevel()
-    return max(
-        (value, name) for name, value in LEVELS.items() if value <= max(level, LEVELS["TRACE"])
-    )[1]
+    level = max(logger.getEffectiveLevel(), LEVELS["TRACE"])
+    _, name = max((value, name) for name, value in LEVELS.items() if value <= level)
+    return name
 
 
 def alter(changes: Sequence[Any], *, validate_only: bool) -> None:
@@ -59,9 +58,12 @@ def alter(changes: Sequence[Any], *, validate_only: bool) -> None:
     known = described()
     for change in changes:
         _check(change, known)
-    for change in () if validate_only else changes:
+    if validate_only:
+        return
+    for change in changes:
         level = LEVELS[change.value] if change.config_operation == Operation.SET else logging.NOTSET
-        (logging.root if change.name == ROOT else logging.getLogger(change.name)).setLevel(level)
+        logger = logging.root if change.name == ROOT else logging.getLogger(change.name)
+        logger.setLevel(level)
 
 
 def _check(change: Any, known: Mapping[str, str]) -> None:

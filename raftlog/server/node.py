@@ -1,4 +1,20 @@
-"""One node: a broker, a controller or both. Starts its parts in the right order and stops them."""
+"""One node: a broker, a controller or both. Starts its parts in the right order and stops them.
+
+A start has these steps:
+
+1. Repair and check the identity of the log directories: they must belong to this cluster.
+2. Resume the clock, and open the logs.
+3. Open the broker's listeners. Start the controller, or else fetch metadata from the quorum.
+4. In the background, let the broker register and begin to serve.
+
+A clean stop has these steps, each with a time limit:
+
+1. Finish the uploads to the archive, then hand over leadership. A failed node skips both.
+2. Save the time for the next start.
+3. Close the broker, then the metadata fetcher or the controller.
+4. Flush the logs and mark them clean. This comes last, because nothing may write to a log after it
+   is marked clean.
+"""
 
 from __future__ import annotations
 
@@ -38,21 +54,19 @@ from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.storage.side_files.file_damage import DamagedFile
 from raftlog.storage.side_files.identity_files import heal_identity
 
-# For the last uploads to the archive, which give up by themselves before that.
+# The limit for the last uploads to the archive. They have a shorter limit of their own.
 UPLOADS_TIMEOUT_MS: Final = 2_500
-# Without the file, the next start may only delay deletion by age.
+# If the time is not saved, the only effect is that the next start may delay deletion by age.
 SAVE_TIME_TIMEOUT_MS: Final = 1_000
 # The limit for all parts except the logs. Before that, handing over leadership takes up to
 # LEAVE_TIMEOUT_MS.
 PARTS_CLOSE_TIMEOUT_MS: Final = 3_000
-LOGS_CLOSE_TIMEOUT_MS: Final = (
-    # Flushing thousands of logs to a slow disk takes time. If it is cut short, the next start has
-    # to check them all.
-    600_000
-)
+# Flushing thousands of logs to a slow disk takes time. If it is cut short, the next start has to
+# check them all.
+LOGS_CLOSE_TIMEOUT_MS: Final = 600_000
 
 logger = logging.getLogger(__name__)
-# Loading it for a request would hold the event loop too long.
+# Load these schemas at import. Loading them for the first request would block the event loop.
 schema_module("raftlog.protocol.newer_schemas")
 
 
@@ -80,7 +94,7 @@ class Node:
     ) -> None:
         """`loop_watch` measures the event loop of this node, for the metrics.
 
-        `is_local`: the whole cluster runs on this machine.
+        `is_local` is True if the whole cluster runs on this machine.
         """
         self.settings = settings
         self.loop_watch = loop_watch
@@ -93,11 +107,13 @@ class Node:
         self.fetcher: MetadataFetcher | None = None
         self.controllers = Controllers(settings)
         self._metrics: MetricsServer | None = None
+
         self.metadata = MetadataFollower(MetadataImage())
         self.metadata.may_follow = self._may_follow
         self.dynamic = DynamicSettings(settings)
         # Subscribed first, so that the other subscribers see the new settings.
         self.metadata.subscribe(self.dynamic.apply_metadata)
+
         self.clocks: ClockComparison | None = None
         if not environment.clock.is_shared:
             clock = ClusterClock(environment.clock)
@@ -112,11 +128,13 @@ class Node:
             )
             self.dynamic.subscribe(self.clocks.reconfigure_login)
         self._environment = environment
+
         self.access = Access(settings) if settings.authorizer_class_name else None
         if self.access is not None:
             self.metadata.subscribe(self.access.follow)
         self.quotas = QuotaMeter(settings, environment.clock)
         self.metadata.subscribe(self.quotas.follow)
+
         self._tasks: set[asyncio.Task[Any]] = set()
         self._ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.failed: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -124,7 +142,8 @@ class Node:
         self._stop_lock = asyncio.Lock()
         self._is_stopped = False
         self._is_refused = False
-        self._healed: list[DamagedFile] = []  # By the start. The next scrub returns them.
+        # The files that the start has repaired. The next scrub reports them.
+        self._healed: list[DamagedFile] = []
 
     @property
     def node_id(self) -> NodeId:
@@ -152,10 +171,9 @@ class Node:
 
     @property
     def is_refused(self) -> bool:
-        """True if the node has failed because the cluster does not accept it, for example after it
-        was replaced.
+        """True if the node has failed because the cluster does not accept it.
 
-        A restart does not help.
+        For example, another node has replaced it. A restart does not help.
         """
         return self._is_refused or any(
             role is not None and role.is_refused for role in (self.controller, self.broker)
@@ -170,13 +188,12 @@ class Node:
     async def start(self, *, cluster_id: str | None = None, waits_for_quorum: bool = False) -> None:
         """Open the data directory and the ports, and join the quorum.
 
-        The broker registers in the background.
+        The broker registers in the background. `cluster_id` is for a caller that learns it only
+        after it has created the node. With `waits_for_quorum`, the node does not fail if no
+        controller is active within initial.broker.registration.timeout.ms.
 
-        `cluster_id` is for a caller that learns it only after it has created the node. With
-        `waits_for_quorum`, the node does not fail if no controller is active within
-        initial.broker.registration.timeout.ms.
-        Raises RaftlogError if the directory or a port can't be used. Nothing of the node is running
-        then.
+        Raises RaftlogError if the directory or a port can't be used. No part of the node is left
+        running in that case.
         """
         self._wanted_cluster_id = cluster_id or self._wanted_cluster_id
         try:
@@ -203,70 +220,93 @@ class Node:
             self.cluster_id,
             ", ".join(settings.log_dirs),
         )
-        is_accepted = settings.is_controller and inventory.check_metadata_log(
+
+        # True if the operator has accepted the loss of a separate metadata log directory.
+        is_loss_accepted = settings.is_controller and inventory.check_metadata_log(
             environment.files, settings, now_ms=environment.clock.wall_ms()
         )
-        if self.clocks is not None:
-            self.clocks.resume()
-        self.logs = LogManager(environment, settings)
-        await self.logs.open(self.cluster_id, settings.node_id)
-        if self.clocks is not None:
-            self.clocks.start(self._online_directories)
-        if is_accepted:  # This start may fail before it has created the metadata log.
+        logs = await self._open_logs()
+        if is_loss_accepted:
+            # Opening the logs has written newer inventories, which invalidate the acceptance.
+            # Renew it, because this start may fail before it has created the metadata log.
             inventory.accept(environment.files, settings.metadata_directory)
+
         if settings.is_broker:
-            self.broker = BrokerRole(
-                settings,
-                environment,
-                cluster_id=self.cluster_id,
-                logs=self.logs,
-                metadata=self.metadata,
-                dynamic=self.dynamic,
-                on_fatal=self.fail,
-                access=self.access,
-                quotas=self.quotas,
-                controllers=self.controllers,
-                clocks=self.clocks,
-            )
-            self.broker.repairs.scrubber.check_node_files = self.scrub_metadata
-            await self.broker.open()
+            await self._open_broker(logs)
         if settings.is_controller:
-            self.controller = ControllerRole(
-                settings,
-                environment,
-                cluster_id=self.cluster_id,
-                dynamic=self.dynamic,
-                on_fatal=self.fail,
-                on_leader=self._leader_is,
-                access=self.access,
-                quotas=self.quotas,
-                controllers=self.controllers,
-                directory_id=self.logs.directories[0].id,
-            )
-            self.controller.controller.subscribe(self.metadata.publish)
-            if self.clocks is not None:
-                self.clocks.count_here = self.controller.clocks.count
-            if self.broker is not None:
-                self.controller.quorum.on_peer_closed(self.broker.cluster.suspect)
-            await self.controller.start()
-            if is_accepted:
+            await self._start_controller(logs)
+            if is_loss_accepted:
                 environment.files.remove(f"{settings.metadata_directory}/{inventory.ACCEPTANCE}")
         else:
-            self.fetcher = MetadataFetcher(
-                settings,
-                environment,
-                cluster_id=self.cluster_id,
-                follower=self.metadata,
-                on_leader=self._leader_is,
-                broker_epoch=self._broker_epoch,
-                controllers=self.controllers,
-            )
-            self.dynamic.subscribe(self.fetcher.login.reconfigure)
-            self._watch(self.fetcher.start())
+            self._start_metadata_fetcher()
+
         if settings.metrics_listener is not None:
             self._metrics = MetricsServer(self, settings, environment)
             await self._metrics.start()
             logger.info("metrics for Prometheus are at %s", settings.metrics_listener)
+
+    async def _open_logs(self) -> LogManager:
+        # The clock resumes first: without a saved time, it reads the modification times of files
+        # that opening the logs may write.
+        if self.clocks is not None:
+            self.clocks.resume()
+        self.logs = LogManager(self._environment, self.settings)
+        await self.logs.open(self.cluster_id, self.settings.node_id)
+        if self.clocks is not None:
+            self.clocks.start(self._online_directories)
+        return self.logs
+
+    async def _open_broker(self, logs: LogManager) -> None:
+        self.broker = BrokerRole(
+            self.settings,
+            self._environment,
+            cluster_id=self.cluster_id,
+            logs=logs,
+            metadata=self.metadata,
+            dynamic=self.dynamic,
+            on_fatal=self.fail,
+            access=self.access,
+            quotas=self.quotas,
+            controllers=self.controllers,
+            clocks=self.clocks,
+        )
+        self.broker.repairs.scrubber.check_node_files = self.scrub_metadata
+        await self.broker.open()
+
+    async def _start_controller(self, logs: LogManager) -> None:
+        self.controller = ControllerRole(
+            self.settings,
+            self._environment,
+            cluster_id=self.cluster_id,
+            dynamic=self.dynamic,
+            on_fatal=self.fail,
+            on_leader=self._leader_is,
+            access=self.access,
+            quotas=self.quotas,
+            controllers=self.controllers,
+            directory_id=logs.directories[0].id,
+        )
+        # The rest of the node gets its metadata from this controller, without a connection.
+        self.controller.controller.subscribe(self.metadata.publish)
+        if self.clocks is not None:
+            self.clocks.count_here = self.controller.clocks.count
+        if self.broker is not None:
+            self.controller.quorum.on_peer_closed(self.broker.cluster.suspect)
+        await self.controller.start()
+
+    def _start_metadata_fetcher(self) -> None:
+        """Fetch the metadata log from the quorum, on a node without a controller."""
+        self.fetcher = MetadataFetcher(
+            self.settings,
+            self._environment,
+            cluster_id=self.cluster_id,
+            follower=self.metadata,
+            on_leader=self._leader_is,
+            broker_epoch=self._broker_epoch,
+            controllers=self.controllers,
+        )
+        self.dynamic.subscribe(self.fetcher.login.reconfigure)
+        self._watch(self.fetcher.start())
 
     async def wait_until_ready(self) -> None:
         """Wait until the broker is unfenced, or until a node without a broker has metadata.
@@ -280,10 +320,9 @@ class Node:
         await self._ready
 
     async def scrub_metadata(self) -> list[DamagedFile]:
-        """Check and repair the identity files of the log directories, and the metadata log of a
-        controller.
+        """Check and repair the identity files, and the metadata log if this is a controller.
 
-        Return the damage that was found since the last call, also by the start.
+        Return the damage that was found since the last call, including what the start has repaired.
         """
         found = self._healed
         self._healed = []
@@ -294,9 +333,10 @@ class Node:
         return found
 
     async def _scrub_regularly(self) -> None:
-        """For a node without a broker.
+        """Scrub the files of a node without a broker.
 
-        Its files are small, so it keeps no history, and also checks them after each start.
+        They are small, so the node keeps no history of scrubs, and checks them soon after each
+        start.
         """
         pause_ms = LOOK_INTERVAL_MS
         while interval_ms := self.settings.log_scrub_interval_ms:
@@ -316,10 +356,8 @@ class Node:
     async def stop(self) -> None:
         """Shut down cleanly: hand over leadership, flush the logs and mark them clean.
 
-        The time for this is limited.
-
-        A second call only waits for the first. It must not write to directories that the first has
-        unlocked, because the next process may be using them.
+        Each step has a time limit. A second call only waits for the first. It must not write to
+        directories that the first has unlocked, because the next process may be using them.
         """
         async with self._stop_lock:
             if not self._is_stopped:
@@ -351,7 +389,8 @@ class Node:
         """Stop without handing over leadership or marking the logs clean, as in a crash."""
         self._stopping = True
         if self.broker is not None:
-            self.broker.replicas.abandon()  # First, because the disk may be out of reach already.
+            # Cancel the tasks that write before anything is awaited: the disk may already be gone.
+            self.broker.replicas.abandon()
             self.broker.repairs.abandon()
         await self._close_parts(Closing(timeout_ms=PARTS_CLOSE_TIMEOUT_MS, quietly=True))
         if self.logs is not None:
@@ -389,25 +428,24 @@ class Node:
             self._ready.set_result(None)
 
     def _identify(self) -> str:
-        """Return the cluster id in meta.properties.
+        """Return the cluster id in meta.properties, or the expected one if no directory is
+        prepared.
 
-        Raises WrongDirectory if it is missing or not the expected one.
+        Raises WrongDirectory if there is no cluster id, or if a directory has another one.
 
-        `LogManager.open` decides about empty directories beside a prepared one. But a controller
-        without its metadata log would have forgotten its votes, so that directory must be accepted
-        even if the node has never run.
+        If only some directories are empty, `LogManager.open` decides about them. The directory of
+        the metadata log is the exception: a controller without that log would have forgotten its
+        votes. So the operator must accept its loss, even if the node has never run.
         """
-        settings, wanted, now_ms = (
-            self.settings,
-            self._wanted_cluster_id,
-            self._environment.clock.wall_ms(),
-        )
+        settings = self.settings
+        wanted = self._wanted_cluster_id
+        now_ms = self._environment.clock.wall_ms()
         found = {
             directory: cluster_id
             for directory in settings.log_dirs
             if (cluster_id := self._cluster_id_in(directory)) is not None
         }
-        needed = settings.metadata_directory
+
         if not found and wanted is None:
             wanted = inventory.accepted_cluster_id(
                 self._environment.files, settings.data_directory, now_ms=now_ms
@@ -420,13 +458,19 @@ class Node:
                 "If the disk is lost, run this with the id that `raftlog cluster describe` "
                 f"shows: {accept}"
             )
-        is_blank = (
-            found and settings.is_controller and needed in settings.log_dirs and needed not in found
+
+        metadata_directory = settings.metadata_directory
+        is_metadata_directory_blank = (
+            found
+            and settings.is_controller
+            and metadata_directory in settings.log_dirs
+            and metadata_directory not in found
         )
-        if is_blank and not inventory.may_format(
-            self._environment.files, needed, settings.log_dirs, now_ms=now_ms
+        if is_metadata_directory_blank and not inventory.may_format(
+            self._environment.files, metadata_directory, settings.log_dirs, now_ms=now_ms
         ):
-            raise WrongDirectory(inventory.blank_problem(needed))
+            raise WrongDirectory(inventory.blank_problem(metadata_directory))
+
         for directory, cluster_id in found.items():
             if wanted is not None and cluster_id != wanted:
                 raise WrongDirectory(
@@ -435,34 +479,31 @@ class Node:
         return wanted or next(iter(found.values()))
 
     def _cluster_id_in(self, directory: str) -> str | None:
-        """Return None if the directory is not prepared, or if it can't be read and the node can
-        start without it.
+        """Return the cluster id of a directory, or None if the directory is not prepared.
+
+        Also return None if it can't be read and the node can start without it.
         """
         files = self._environment.files
         path = f"{directory}/{checkpoints.META_PROPERTIES}"
         try:
-            return (
-                checkpoints.read(files, path, checkpoints.MetaProperties.parse).cluster_id
-                if files.exists(path)
-                else None
-            )
+            if not files.exists(path):
+                return None
+            return checkpoints.read(files, path, checkpoints.MetaProperties.parse).cluster_id
         except StorageError:
-            if len(self.settings.log_dirs) == 1 or (
-                self.settings.is_controller and directory == self.settings.metadata_directory
-            ):
+            settings = self.settings
+            has_metadata_log = settings.is_controller and directory == settings.metadata_directory
+            if len(settings.log_dirs) == 1 or has_metadata_log:
                 raise
             return None
 
     def _may_follow(self, image: MetadataImage) -> bool:
-        """Fail if the quorum was recovered while this broker had its replicas.
+        """Return whether to apply a new image. Fail the node if it comes from a recovered quorum.
 
-        It would delete those that the recovered metadata lacks.
+        The recovered metadata may lack replicas that this broker hosts, and the broker would delete
+        them. A process that has not registered yet has no replicas, so it may follow.
         """
-        if (
-            lineage_of(image.offset) == lineage_of(self.image.offset)
-            or self.broker is None
-            or self.broker.lifecycle is None
-        ):
+        is_same_lineage = lineage_of(image.offset) == lineage_of(self.image.offset)
+        if is_same_lineage or self.broker is None or self.broker.lifecycle is None:
             return True
         registered = self.image.brokers.get(self.node_id)
         if registered is None or registered.incarnation_id != self.broker.lifecycle.incarnation_id:
@@ -493,18 +534,17 @@ class Node:
     def _watch(self, task: asyncio.Task[Any]) -> None:
         """Fail the node if this task fails."""
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
 
-    def _ended(self, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if task.cancelled():
             return
         error = task.exception()
         if error is not None:
             self._is_refused |= isinstance(error, (RegistrationRefused, WrongCluster))
-            self.fail(
-                str(error)
-                if isinstance(error, RaftlogError)
-                else f"{type(error).__name__}: {error}"
-            )
+            if isinstance(error, RaftlogError):
+                self.fail(str(error))
+            else:
+                self.fail(f"{type(error).__name__}: {error}")
             logger.debug("traceback", exc_info=error)

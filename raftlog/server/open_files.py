@@ -10,15 +10,18 @@ from raftlog.storage.disk.handles import open_files_max
 from raftlog.storage.disk.spare_descriptors import SPARE
 from raftlog.system import descriptors
 
-# For the metadata log, syncs in threads, the spare descriptors, and connections that the node
-# opens.
+# One in this many descriptors, and at least OTHERS_MIN, is reserved for the metadata log, syncs in
+# threads, the spare descriptors, and outgoing connections.
 OTHERS_SHARE: Final = 8
 OTHERS_MIN: Final = 64
 CONNECTIONS_MIN: Final = 16
 
 
 def reserve_descriptors() -> ConnectionBudget:
-    """Hold the spare descriptors, and return the budget of the listeners. Raise the limit first."""
+    """Open the spare descriptors, and return the connection budget of the listeners.
+
+    Call this after the limit of open files has been raised.
+    """
     limit = descriptors.limit()
     SPARE.hold()
     reserved = open_files_max() + pins_max() + max(limit // OTHERS_SHARE, OTHERS_MIN)

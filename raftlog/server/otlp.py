@@ -1,7 +1,7 @@
-"""Reads the metrics that clients push (KIP-714): gauges, sums and histograms in OpenTelemetry's
-format, MetricsData v1.
+"""Decodes the metrics that clients push (KIP-714), in OpenTelemetry's format MetricsData v1.
 
-Everything has a limit, so that a client can't fill the memory of the broker or of Prometheus.
+It reads gauges, sums and histograms. Their number and size are limited, so that a client can't fill
+the memory of the broker or of Prometheus.
 """
 
 from __future__ import annotations
@@ -52,10 +52,10 @@ def _points(message: Any) -> Iterator[Point]:
     for resource in message.resource_metrics:
         for scope in resource.scope_metrics:
             for metric in scope.metrics:
-                yield from _of_metric(metric)
+                yield from _points_of_metric(metric)
 
 
-def _of_metric(metric: Any) -> Iterator[Point]:
+def _points_of_metric(metric: Any) -> Iterator[Point]:
     name = metric.name[:TEXT_CHARACTERS_MAX]
     kind = metric.WhichOneof("data")
     if kind in ("gauge", "sum"):

@@ -51,17 +51,19 @@ GC_THRESHOLDS: Final = (4_000, 1, 12_000)
 
 # When `raftlog up` is killed, its nodes get the same signal several times. Repeats within this time
 # do not count as a second signal.
-SIGNAL_ECHO_S: Final = 0.5
+SIGNAL_REPEAT_S: Final = 0.5
 
 # Time for threads to end after the node has stopped. A thread may still wait, for example for a DNS
 # lookup.
 ENDING_TIMEOUT_S: Final = 3.0
 
 NO_SERVICE: Final = ServiceOptions()
+# Error messages have this in place of the file's name if the node has no file.
 WITHOUT_FILE: Final = "the RAFTLOG_… variables"
 
 DENIALS_FILE: Final = "authorizer.log"  # In the data directory.
-DENIALS_BYTES_MAX: Final = 10 * 1024 * 1024  # Then a new file begins. The one before it is kept.
+# At this size, a new file begins. One old file is kept.
+DENIALS_BYTES_MAX: Final = 10 * 1024 * 1024
 
 logger = logging.getLogger("raftlog")
 
@@ -74,35 +76,35 @@ def main(
     log_path: Path | None = None,
     service: ServiceOptions = NO_SERVICE,
 ) -> int:
-    """Run a node by the settings of a .properties file, RAFTLOG_… variables and `overrides`.
+    """Run a node with the settings of a .properties file, RAFTLOG_… variables and `overrides`.
 
-    Return the exit status.
-
-    If it can't run, stderr gets one line that says why. Once its settings are accepted, all output
-    goes to `log_path` if that is given.
+    Return the exit status. If the node can't run, stderr gets one line that says why. Once its
+    settings are accepted, all output goes to `log_path` if that is given.
     """
     try:
         text = "" if config is None else read_text(config)
     except OSError as error:
-        return _complain(f"{config}: {error.strerror}", EXIT_USAGE)
+        return _print_error(f"{config}: {error.strerror}", EXIT_USAGE)
     except ValueError as error:
-        return _complain(str(error), EXIT_USAGE)
+        return _print_error(str(error), EXIT_USAGE)
     from raftlog.config.loading import load
     from raftlog.errors import ConfigError
 
-    host_name, config = (socket.gethostname(), WITHOUT_FILE) if config is None else (None, config)
+    host_name = None
+    if config is None:
+        host_name = socket.gethostname()
+        config = WITHOUT_FILE
     try:
         settings = load(text, environ=os.environ, overrides=overrides, host_name=host_name)
     except ConfigError as error:
-        return _complain(
-            str(error)
-            if host_name is not None
-            else f"{_source(str(error), config, text, overrides)}: {error}",
-            EXIT_USAGE,
-        )
+        problem = str(error)
+        if host_name is None:  # There is a file, so say which source has the mistake.
+            problem = f"{_source(problem, config, text, overrides)}: {problem}"
+        return _print_error(problem, EXIT_USAGE)
+
     exposed = [] if settings.allow_insecure_listeners else exposed_addresses(settings)
     if exposed:
-        return _complain(
+        return _print_error(
             f"{config}: everybody who can reach {' and '.join(exposed)} would have access. "
             "Protect it (see `raftlog quorum init --secure`), "
             "listen on 127.0.0.1, or allow it with --insecure or allow.insecure.listeners=true",
@@ -112,11 +114,12 @@ def main(
         _import_logins()
     flaws = _flaws_of_certificates(settings, Path(config))
     if fatal := next((flaw for flaw in flaws if flaw.stops_node), None):
-        return _complain(f"{config}: {fatal}", EXIT_USAGE)
+        return _print_error(f"{config}: {fatal}", EXIT_USAGE)
+
     try:
         log_file = None if log_path is None else LogFile(log_path)
     except OSError as error:
-        return _complain(f"{log_path}: {error.strerror}", EXIT_USAGE)
+        return _print_error(f"{log_path}: {error.strerror}", EXIT_USAGE)
     set_up_logging(settings.node_id, log_file, first_line=f"starting {RELEASE}")
     for flaw in flaws:
         logger.warning("%s", flaw)
@@ -126,17 +129,19 @@ def main(
 def _source(
     problem: str, config: Path | str, text: str, overrides: Mapping[str, str] | None
 ) -> str:
-    """Return where a mistake in the settings is: in the file, in a variable, or in an option of the
-    command line.
+    """Return where a mistake in the settings is: in `--set`, in a variable, or in the file.
+
+    The settings are loaded again without each source in turn. A source has the mistake if the
+    problem changes or disappears without it.
     """
     from raftlog.config.loading import load
     from raftlog.errors import ConfigError
 
-    others: dict[str, dict[str, Any]] = {
+    without_source: dict[str, dict[str, Any]] = {
         "--set": {"environ": os.environ},
         "a RAFTLOG_… variable": {"overrides": overrides},
     }
-    for source, settings in others.items():
+    for source, settings in without_source.items():
         try:
             load(text, **settings)
         except ConfigError as error:
@@ -155,34 +160,29 @@ def _flaws_of_certificates(settings: Settings, config: Path) -> list[Flaw]:
 
 
 def _import_logins() -> None:
-    """Import what logins and certificates may need.
+    """Import the libraries that logins and certificates may need.
 
-    Later, that would hold the event loop for 100 ms.
+    Importing them later would block the event loop for 100 ms.
     """
-    # The extra `all` brings them. A listener that needs them says so.
+    # They are optional (the extra `all`). A listener that needs them reports their absence.
     with suppress(ModuleNotFoundError):
         import raftlog.network.security.tokens  # noqa: F401
 
 
 def exposed_addresses(settings: Settings) -> list[str]:
-    """Return the addresses that other machines can reach and that need no login, metrics included."""
+    """Return the addresses that other machines can reach without a login, including the metrics."""
     from raftlog.config.node import METRICS_LISTENER
 
-    open_ends = [
+    without_login = [
         (str(end), end.host)
         for end in settings.endpoints
         if not settings.for_listener(end.listener).needs_login(end.listener)
     ]
-    if settings.metrics_listener and not settings.for_listener(METRICS_LISTENER).needs_login(
-        METRICS_LISTENER
-    ):
-        open_ends.append(
-            (
-                f"the metrics at {settings.metrics_listener}",
-                settings.metrics_listener.rpartition(":")[0],
-            )
-        )
-    return [name for name, host in open_ends if not _is_loopback(host.strip("[]"))]
+    metrics = settings.metrics_listener
+    if metrics and not settings.for_listener(METRICS_LISTENER).needs_login(METRICS_LISTENER):
+        metrics_host, _, _ = metrics.rpartition(":")
+        without_login.append((f"the metrics at {metrics}", metrics_host))
+    return [name for name, host in without_login if not _is_loopback(host.strip("[]"))]
 
 
 def _is_loopback(host: str) -> bool:
@@ -194,9 +194,9 @@ def _is_loopback(host: str) -> bool:
         found = socket.getaddrinfo(host, None) if host else []
     except OSError:
         return False
-    return bool(found) and all(
-        ipaddress.ip_address(str(address[0]).partition("%")[0]).is_loopback for *_, address in found
-    )
+    # An IPv6 address may end in a zone, such as %eth0.
+    addresses = (str(address).partition("%")[0] for *_, (address, *_) in found)
+    return bool(found) and all(ipaddress.ip_address(each).is_loopback for each in addresses)
 
 
 def run(
@@ -227,28 +227,25 @@ def run(
             problem,
         )
     leave_out_cipher()
-    descriptors.raise_limit()  # Every partition and connection needs some.
+    descriptors.raise_limit()  # Every partition and connection needs file descriptors.
     gc.set_threshold(*GC_THRESHOLDS)
     try:
         with asyncio.Runner(loop_factory=new_fast_loop) as runner:
             return runner.run(_serve(settings, cluster_id, service))
     except RaftlogError as error:
-        return _complain(
-            str(error),
-            EXIT_USAGE
-            if service.notifies and isinstance(error, (ConfigError, WrongDirectory))
-            else EXIT_FAILED,
-        )
+        is_permanent = isinstance(error, (ConfigError, WrongDirectory))
+        status = EXIT_USAGE if service.notifies and is_permanent else EXIT_FAILED
+        return _print_error(str(error), status)
     except KeyboardInterrupt:
         return EXIT_OK
     except Exception as error:
         logger.debug("traceback", exc_info=error)
-        return _complain(f"{type(error).__name__}: {error}", EXIT_FAILED)
+        return _print_error(f"{type(error).__name__}: {error}", EXIT_FAILED)
 
 
 async def _serve(settings: Settings, cluster_id: str | None, service: ServiceOptions) -> int:
     # Imported only after the settings were checked, because these imports take most of the start.
-    gc.disable()  # Nearly all that they create stays, so a collection would find nothing.
+    gc.disable()  # Nearly all objects that the imports create stay alive.
     from raftlog.environment import Environment, SystemClock
     from raftlog.network.listener import OsNetwork
     from raftlog.server.node import Node
@@ -286,11 +283,13 @@ async def _run_node(node: Node, managed: ManagedNode) -> int:
         return EXIT_OK
     if not await _start(managed, asked_to_stop):
         return EXIT_OK
+
     ready = asyncio.ensure_future(node.wait_until_ready())
-    ready.add_done_callback(_settle_memory)
+    ready.add_done_callback(_freeze_startup_objects)
     ends: set[asyncio.Future[Any]] = {asked_to_stop, node.failed}
     await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
     ready.cancel()
+
     managed.stopping()
     if asked_to_stop.done():
         logger.info("stopping on %s", asked_to_stop.result().name)
@@ -298,12 +297,8 @@ async def _run_node(node: Node, managed: ManagedNode) -> int:
     with TurnWatch(loop) as turns:
         await node.stop()
     if node.failed.done():
-        return _end_soon(
-            _complain(
-                node.failed.result(),
-                EXIT_USAGE if managed.options.notifies and node.is_refused else EXIT_FAILED,
-            )
-        )
+        status = EXIT_USAGE if managed.options.notifies and node.is_refused else EXIT_FAILED
+        return _end_soon(_print_error(node.failed.result(), status))
     logger.info(
         "the longest hold of the event loop during the stop was %.1f ms", 1000 * turns.longest_s
     )
@@ -326,6 +321,7 @@ async def _start(managed: ManagedNode, asked_to_stop: asyncio.Future[signal.Sign
     logger.info("stopping on %s before the start was complete", asked_to_stop.result().name)
     starting.cancel()
     await asyncio.wait([starting])
+    # The start may have completed in spite of the cancellation. Then the node needs a stop.
     if not starting.cancelled():
         starting.result()
         managed.stopping()
@@ -346,9 +342,13 @@ def _end_soon(status: int) -> int:
 def _on_signal(
     asked_to_stop: asyncio.Future[signal.Signals], number: signal.Signals, asked_s: list[float]
 ) -> None:
+    """Ask for a clean stop at the first signal, and exit immediately at the second.
+
+    `asked_s` is empty at first, and then holds the time of the first signal.
+    """
     now_s = time.monotonic()
     if asked_to_stop.done():
-        if now_s - asked_s[0] < SIGNAL_ECHO_S:
+        if now_s - asked_s[0] < SIGNAL_REPEAT_S:
             return
         logger.warning("stopping immediately on a second %s", number.name)
         os._exit(128 + number)
@@ -356,8 +356,8 @@ def _on_signal(
     asked_to_stop.set_result(number)
 
 
-def _settle_memory(ready: asyncio.Future[None]) -> None:
-    """Exclude the objects of the start from garbage collection: nearly all of them stay."""
+def _freeze_startup_objects(ready: asyncio.Future[None]) -> None:
+    """Exclude the objects of the start from garbage collection: nearly all of them stay alive."""
     if not ready.cancelled() and ready.exception() is None:
         gc.freeze()
 
@@ -430,7 +430,7 @@ def set_up_logging(
 def log_denials(path: Path) -> None:
     """Write requests that the authorizer denies to a file of their own.
 
-    It is created with the first one.
+    The file is created at the first denial.
     """
     from logging.handlers import RotatingFileHandler
 
@@ -438,12 +438,13 @@ def log_denials(path: Path) -> None:
         path, maxBytes=DENIALS_BYTES_MAX, backupCount=1, encoding="utf-8", delay=True
     )
     handler.setFormatter(EscapingFormatter("%(asctime)s %(message)s"))
-    handler.handleError = lambda record: None  # type: ignore[method-assign]  # On a full disk, clients must not fill stderr instead.
+    # Ignore write errors. On a full disk, denied clients could otherwise fill stderr with them.
+    handler.handleError = lambda record: None  # type: ignore[method-assign]
     denials = logging.getLogger("raftlog.authorizer")
     denials.addHandler(handler)
     denials.propagate = False
 
 
-def _complain(problem: str, status: int) -> int:
+def _print_error(problem: str, status: int) -> int:
     print(f"raftlog: {problem}", file=sys.stderr)
     return status

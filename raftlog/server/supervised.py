@@ -1,9 +1,7 @@
 """The process of a node that `raftlog start` runs as one of several on a machine.
 
-Its command line is internal.
-
-The parent is its service manager. The node writes to standard output what it would tell systemd, as
-one JSON object on each line.
+The parent process acts as the service manager. The node writes its systemd notifications to
+standard output, as one JSON object per line. The command line of this module is internal.
 """
 
 from __future__ import annotations
@@ -38,7 +36,8 @@ def main(config: str, log_path: str, *pairs: str) -> int:
     parent = take_output()
     prepare_output()
     compiled.use()
-    from raftlog.server import run  # Only now, so that it finds the compiled modules.
+    # Import these after `compiled.use()`, so that they get the compiled modules.
+    from raftlog.server import run
     from raftlog.server.service.managed import ServiceOptions
 
     def notify(fields: Mapping[str, str]) -> None:

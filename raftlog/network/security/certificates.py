@@ -28,7 +28,7 @@ CLIENT_AUTH: Final = {
 VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 NO_CHECK_TIME: Final = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name.
 NAME_MISMATCHES: Final = (62, 64)  # OpenSSL's codes for a wrong host name, and for a wrong address.
-# After new settings or files that could not be used. A change of them ends it at once.
+# The pause before unusable settings or files are tried again. A change to them ends the pause.
 RETRY_PAUSE_MS: Final = 10_000
 
 _log = logging.getLogger("raftlog.network.certificates")  # Operators set its level by this name.
@@ -48,7 +48,8 @@ class TlsContext:
         """
         self._settings = settings
         self._is_server = is_server
-        self._tried = self._sources()  # What the context was made of, or should have been.
+        # The settings and file versions of the latest attempt to load the context.
+        self._tried_sources = self._sources()
         self._context = tls_context(settings, is_server=is_server)
         self._problem = ""  # Why the newest sources can't be used.
         self._tried_s = 0.0
@@ -60,57 +61,58 @@ class TlsContext:
         Does nothing if those of TLS are the same.
         """
         self._settings = settings
-        self._follow()
+        self._reload_if_needed()
 
     async def current(self) -> ssl.SSLContext:
         """Return the context for a new connection.
 
         While the new settings or files can't be used, it is still the old one.
         """
-        self._follow()
+        self._reload_if_needed()
         if self._loading is not None:
+            # The reload is shared, so one cancelled connection must not cancel it.
             await asyncio.shield(self._loading)
         return self._context
 
-    def _follow(self) -> None:
-        """Begin to load the context again if its sources have changed, or could not be used before."""
+    def _reload_if_needed(self) -> None:
+        """Start a reload if the settings or files have changed, or if a retry is due."""
         if self._loading is not None:
             return
         is_due = (
             self._problem
             and asyncio.get_running_loop().time() - self._tried_s >= RETRY_PAUSE_MS / 1000
         )
-        if is_due or self._sources() != self._tried:
+        if is_due or self._sources() != self._tried_sources:
             self._loading = asyncio.ensure_future(self._load())
 
     async def _load(self) -> None:
         try:
-            await self._try()
-            while self._sources() != self._tried:  # They have changed meanwhile.
-                await self._try()
+            await self._load_once()
+            while self._sources() != self._tried_sources:  # They have changed meanwhile.
+                await self._load_once()
         finally:
             self._loading = None
 
-    async def _try(self) -> None:
+    async def _load_once(self) -> None:
         settings = self._settings
-        self._tried = self._sources()
+        self._tried_sources = self._sources()
         try:
             self._context = await asyncio.get_running_loop().run_in_executor(
-                None, _load_apart, settings, self._is_server
+                None, _load_off_loop, settings, self._is_server
             )
         except Exception as error:  # After any error, connections go on with the old context.
             self._problem = (
                 str(error) if isinstance(error, ConfigError) else f"{type(error).__name__}: {error}"
             )
             _log_once(
-                self._tried,
+                self._tried_sources,
                 logging.ERROR,
                 f"still using the old certificates, and trying again: {self._problem}",
             )
         else:
             self._problem = ""
             _log_once(
-                self._tried,
+                self._tried_sources,
                 logging.INFO,
                 f"loaded the new certificates from {', '.join(_files(settings)) or 'the settings'}",
             )
@@ -118,12 +120,14 @@ class TlsContext:
 
     def _sources(self) -> tuple[object, ...]:
         """Return the settings of TLS and the versions of their files."""
-        return (self._settings.of_tls(), *map(_version, _files(self._settings)))
+        return (self._settings.of_tls(), *map(_file_version, _files(self._settings)))
 
 
 def _log_once(sources: tuple[object, ...], level: int, message: str) -> None:
-    """A node has several contexts with the same sources: one for each listener, and for each kind
-    of its own connections.
+    """Log a message only once for the same settings and files.
+
+    A node has several contexts with the same sources: one for each listener, and one for each kind
+    of outgoing connection.
     """
     if (sources, message) not in _logged:
         _logged.append((sources, message))
@@ -136,7 +140,7 @@ def _files(settings: SecuritySettings) -> list[str]:
     ]
 
 
-def _version(path: str) -> tuple[int, int] | None:
+def _file_version(path: str) -> tuple[int, int] | None:
     try:
         status = os.stat(path)
     except (OSError, ValueError):
@@ -144,15 +148,14 @@ def _version(path: str) -> tuple[int, int] | None:
     return status.st_mtime_ns, status.st_ino
 
 
-def _load_apart(settings: SecuritySettings, is_server: bool) -> ssl.SSLContext:
+def _load_off_loop(settings: SecuritySettings, is_server: bool) -> ssl.SSLContext:
     return tls_context(settings, is_server=is_server, stores=read_apart(settings))
 
 
 def check_listeners(before: Settings, after: Settings) -> None:
-    """Raise ConfigError if a listener can't use its mechanisms or its TLS settings in `after`,
-    where they differ.
+    """Check the SASL mechanisms and the changed TLS settings of the listeners in `after`.
 
-    This takes time: call it in a thread.
+    Raises ConfigError if a listener can't use them. This takes time: call it in a thread.
     """
     for listener in (endpoint.listener for endpoint in after.endpoints):
         own = after.for_listener(listener)
@@ -161,7 +164,7 @@ def check_listeners(before: Settings, after: Settings) -> None:
             check_mechanisms(listener, own.sasl_enabled_mechanisms)
         if protocol.has_tls and own.of_tls() != before.for_listener(listener).of_tls():
             try:
-                _load_apart(own, True)
+                _load_off_loop(own, True)
             except ConfigError as error:
                 raise ConfigError(f"listener {listener}: {error}") from None
 
@@ -178,10 +181,9 @@ def tls_context(
     context.options |= ssl.OP_NO_RENEGOTIATION
     # As in Java, every certificate in the truststore is trusted.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    versions = [VERSIONS[name] for name in settings.ssl_enabled_protocols] or [
-        ssl.TLSVersion.TLSv1_3
-    ]
-    context.minimum_version, context.maximum_version = min(versions), max(versions)
+    versions = [VERSIONS[name] for name in settings.ssl_enabled_protocols or ["TLSv1.3"]]
+    context.minimum_version = min(versions)
+    context.maximum_version = max(versions)
     if is_server:
         context.verify_mode = CLIENT_AUTH[settings.ssl_client_auth]
     else:
@@ -216,7 +218,7 @@ def tls_context(
 class OwnCertificate:
     """The certificate of a listener, as a client sees it.
 
-    Handshakes in memory ask OpenSSL, so its rules for names and wildcards apply.
+    It is examined with in-memory handshakes, so OpenSSL's own rules for names and wildcards apply.
     """
 
     def __init__(self, settings: SecuritySettings) -> None:
@@ -239,9 +241,7 @@ class OwnCertificate:
             return {}
 
     def is_wrong_for(self, host: str) -> bool:
-        """True if a client that connects to this name or address refuses the certificate because of
-        its names.
-        """
+        """True if the certificate fails a client's host name verification for `host`."""
         try:
             self._shake_hands(host)
         except ssl.SSLCertVerificationError as error:
@@ -263,9 +263,10 @@ class OwnCertificate:
 
 
 def _load_chain(context: ssl.SSLContext, pem: str, settings: SecuritySettings) -> None:
-    """Load a private key and its certificates, which `ssl` takes from a file only.
+    """Load a private key and its certificates into a context.
 
-    Other users can't read that file.
+    `ssl` reads them only from a file, so they pass through a temporary one that other users can't
+    read.
     """
     where = (
         "'ssl.keystore.key' and 'ssl.keystore.certificate.chain'"

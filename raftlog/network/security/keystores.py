@@ -1,8 +1,7 @@
-"""Reads private keys and certificates as PEM: from the settings, from PEM files, or from PKCS12
-keystores.
+"""Reads private keys and certificates from the settings, PEM files or PKCS12 keystores.
 
-As a program (`read_apart`), it gets settings on standard input and writes the PEM to standard
-output, both in JSON.
+The result is always PEM. `read_apart` runs this module as a program, which gets the settings on
+standard input and writes the result to standard output, both in JSON.
 """
 
 from __future__ import annotations
@@ -37,14 +36,14 @@ FIELDS: Final = (
     "ssl_truststore_certificates",
 )
 
-_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
+_BLOCK: Final = re.compile(r"-----BEGIN (?P<kind>[A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 
 
 class Stores(NamedTuple):
-    """The private key with its certificates, and the certificates of the trusted authorities, in
-    PEM.
+    """The contents of the keystore and the truststore, in PEM.
 
-    Empty if there are none.
+    `own` has the private key with its certificates, and `trusted` the certificates of the trusted
+    authorities. Each is empty if it is not configured.
     """
 
     own: str
@@ -52,15 +51,15 @@ class Stores(NamedTuple):
 
 
 def read_stores(settings: SecuritySettings) -> Stores:
-    """Raises ConfigError if a setting or a file is wrong."""
-    return Stores(_own(settings), _trusted(settings))
+    """Read the keystore and the truststore. Raises ConfigError if a setting or a file is wrong."""
+    return Stores(_read_keystore(settings), _read_truststore(settings))
 
 
 def read_apart(settings: SecuritySettings) -> Stores:
-    """Like `read_stores`, but open PKCS12 keystores in another process.
+    """Like `read_stores`, but open PKCS12 keystores in a subprocess.
 
-    The library that opens them holds Python's lock for up to 0.3 s, so that a thread would stop the
-    event loop as well.
+    The library that opens them holds the GIL for up to 0.3 s, so even a thread would block the
+    event loop.
     """
     paths = [
         path for path in (settings.ssl_keystore_location, settings.ssl_truststore_location) if path
@@ -87,12 +86,10 @@ def read_apart(settings: SecuritySettings) -> Stores:
     return Stores(**answer)
 
 
-def _own(settings: SecuritySettings) -> str:
-    key, chain, path = (
-        settings.ssl_keystore_key,
-        settings.ssl_keystore_certificate_chain,
-        settings.ssl_keystore_location,
-    )
+def _read_keystore(settings: SecuritySettings) -> str:
+    key = settings.ssl_keystore_key
+    chain = settings.ssl_keystore_certificate_chain
+    path = settings.ssl_keystore_location
     if key and chain:
         return pem_blocks(f"{key}\n{chain}")
     if not path:
@@ -109,19 +106,13 @@ def _own(settings: SecuritySettings) -> str:
 
     if store.key is None or store.cert is None:
         raise ConfigError(f"{path} has no private key with a certificate")
-    own = store.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    return b"".join(
-        [
-            own,
-            *(
-                each.certificate.public_bytes(Encoding.PEM)
-                for each in (store.cert, *store.additional_certs)
-            ),
-        ]
-    ).decode()
+    key_pem = store.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    certificates = (store.cert, *store.additional_certs)
+    chain_pem = b"".join(each.certificate.public_bytes(Encoding.PEM) for each in certificates)
+    return (key_pem + chain_pem).decode()
 
 
-def _trusted(settings: SecuritySettings) -> str:
+def _read_truststore(settings: SecuritySettings) -> str:
     if settings.ssl_truststore_certificates:
         return pem_blocks(settings.ssl_truststore_certificates)
     path = settings.ssl_truststore_location
@@ -133,21 +124,18 @@ def _trusted(settings: SecuritySettings) -> str:
     store = _open_pkcs12(path, content, settings.ssl_truststore_password, "ssl.truststore")
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    found = [
-        each.certificate.public_bytes(Encoding.PEM).decode()
-        for each in (*([store.cert] if store.cert else []), *store.additional_certs)
-    ]
+    certificates = [store.cert, *store.additional_certs] if store.cert else store.additional_certs
+    found = [each.certificate.public_bytes(Encoding.PEM).decode() for each in certificates]
     if not found:
         raise ConfigError(f"{path} has no certificate")
     return "".join(found)
 
 
 def pem_blocks(text: str) -> str:
-    """Return the keys and certificates in a text without what is between them, such as comments in
-    any language.
+    """Return the PEM blocks in `text`, without the comments between them, which may not be ASCII.
 
-    As in Kafka, their lines may have been joined: many settings have PEM on one line. A text
-    without any is returned in ASCII.
+    As in Kafka, the lines of a block may have been joined, because many settings have PEM on one
+    line. If there is no block, return `text` converted to ASCII.
     """
     blocks = "".join(
         f"-----BEGIN {kind}-----\n{_lines(body)}\n-----END {kind}-----\n"
@@ -159,7 +147,9 @@ def pem_blocks(text: str) -> str:
 def certificates_in(pem: str) -> str:
     """Return the certificates in PEM, without the keys."""
     return "".join(
-        f"{block[0]}\n" for block in _BLOCK.finditer(pem) if block[1].endswith("CERTIFICATE")
+        f"{block.group()}\n"
+        for block in _BLOCK.finditer(pem)
+        if block["kind"].endswith("CERTIFICATE")
     )
 
 
@@ -202,7 +192,7 @@ def _open_pkcs12(
 
 
 def read_file(path: str) -> bytes:
-    """Raises ConfigError."""
+    """Return the content of a file, converted to UTF-8 if it is UTF-16. Raises ConfigError."""
     try:
         with open(path, "rb") as file:
             content = file.read()
@@ -210,11 +200,9 @@ def read_file(path: str) -> bytes:
         raise ConfigError(
             f"can't read {path}: {getattr(error, 'strerror', None) or error}"
         ) from None
-    return (
-        content.decode("utf-16", "replace").encode()
-        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        else content
-    )
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return content.decode("utf-16", "replace").encode()
+    return content
 
 
 def _main() -> None:

@@ -1,4 +1,4 @@
-"""Lets connections take turns, so that many clients that connect at once do not delay the others."""
+"""Lets logins take turns, so that a burst of new connections does not delay other clients."""
 
 from __future__ import annotations
 
@@ -17,12 +17,14 @@ class LoginTurns:
         self._waiting: deque[Callable[[], None]] = deque()
 
     def take(self, step: Callable[[], None]) -> None:
+        """Queue a step. It runs in a later turn of the event loop, after all earlier steps."""
         self._waiting.append(step)
         if len(self._waiting) == 1:
             asyncio.get_running_loop().call_soon(self._next)
 
     def _next(self) -> None:
         step = self._waiting.popleft()
+        # Schedule the next step first, so that the queue continues even if this one raises.
         if self._waiting:
             asyncio.get_running_loop().call_soon(self._next)
         step()

@@ -33,7 +33,7 @@ _Keys: TypeAlias = tuple[bytes, bytes, bytes, int]  # Salt, stored key, server k
 
 
 class LoginRefused(Exception):
-    """The client is not who it says. The text is for the client, and `why` for the log."""
+    """Authentication has failed. The message is for the client, and `why` is for the log."""
 
     def __init__(self, text: str, why: str | None = None) -> None:
         super().__init__(text)
@@ -52,11 +52,13 @@ class Step(NamedTuple):
 
 
 class Exchange(Protocol):
+    """The server's side of one login with one SASL mechanism."""
+
     def ready(self, message: bytes) -> Awaitable[None] | None:
         """Return what to wait for before `step` can take the message, or None."""
 
     def step(self, message: bytes) -> Step:
-        """Raises LoginRefused."""
+        """Answer the client's next message. Raises LoginRefused."""
 
 
 def plain_users(settings: Settings, listener: str) -> Mapping[str, str]:
@@ -83,22 +85,23 @@ class Plain:
 
     def step(self, message: bytes) -> Step:
         parts = message.split(b"\0")
-        if len(parts) != 3 or not parts[1] or not parts[2]:
+        # Only the first part, the authorization id, may be empty.
+        if len(parts) != 3 or not all(parts[1:]):
             raise LoginRefused(
                 "Invalid SASL/PLAIN response: expected an optional authorization id, "
                 "a username and a password"
             )
-        wanted, name, password = parts
+        authorization_id, name, password = parts
         user = name.decode(errors="replace")
         known = self._passwords.get(user)
-        if not hmac.compare_digest(
-            password, secrets.token_bytes() if known is None else known.encode()
-        ):
+        # An unknown user is compared with random bytes, and so fails like a wrong password.
+        expected = secrets.token_bytes() if known is None else known.encode()
+        if not hmac.compare_digest(password, expected):
             raise LoginRefused(
                 "Authentication failed: Invalid username or password",
                 f"wrong username or password, as {user!r}",
             )
-        if wanted and wanted != name:
+        if authorization_id and authorization_id != name:
             raise LoginRefused(
                 "Authentication failed: Client requested an authorization id that is "
                 "different from username"
@@ -196,6 +199,7 @@ class Scram:
         )
 
     def _token_keys(self, token_id: str) -> _Keys:
+        """Return the SCRAM credentials of a delegation token, or random ones if it is not valid."""
         token = self._metadata().tokens.get(token_id)
         salt = secrets.token_bytes()
         if token is None or not self._token_secret or is_expired(token, now_ms=self._wall_ms()):
@@ -211,7 +215,7 @@ class Scram:
         return salt, known.stored_key, known.server_key, known.iterations
 
     def _user_keys(self, name: str) -> _Keys:
-        """Return what is known of a user.
+        """Return the SCRAM credentials of a user.
 
         An unknown user gets random keys, so that its login fails like one with a wrong password.
         """
@@ -226,10 +230,9 @@ class Scram:
                 secrets.token_bytes(),
                 scram.ITERATIONS_MIN,
             )
-        # On all nodes, the same name always gets the same salt, like that of a user. Otherwise
-        # strangers could find out who exists.
+        # An unknown name gets the same salt each time and on all nodes, as a real user does.
+        # Otherwise a client could find out which users exist.
         model = users[min(users)]
-        salt = hmac.digest(model.server_key, f"{self._mechanism} {name}".encode(), "sha512")[
-            : len(model.salt)
-        ]
+        digest = hmac.digest(model.server_key, f"{self._mechanism} {name}".encode(), "sha512")
+        salt = digest[: len(model.salt)]
         return salt, secrets.token_bytes(), secrets.token_bytes(), model.iterations

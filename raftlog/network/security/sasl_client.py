@@ -1,6 +1,4 @@
-"""The client's side of a login with SASL: PLAIN and SCRAM, and what they have in common with
-OAUTHBEARER of `token_login.py`.
-"""
+"""The client's side of SASL: PLAIN and SCRAM, and the parts that `token_login.py` shares."""
 
 from __future__ import annotations
 
@@ -23,7 +21,7 @@ Ask: TypeAlias = Callable[[int, Mapping[str, Any]], Awaitable[Fields]]
 
 
 class LoginFailed(Exception):
-    """This node and another one do not trust each other. The text says why."""
+    """The TLS handshake or the login to another node has failed. The message says why."""
 
 
 async def choose(ask: Ask, mechanism: str) -> None:
@@ -37,20 +35,24 @@ class SaslClient:
     """A login with a username and password."""
 
     def __init__(self, mechanism: str, user: str, password: str, *, is_token: bool = False) -> None:
-        """With `is_token`, they are the id and the code of a delegation token."""
+        """With `is_token`, the user and password are the id and HMAC of a delegation token."""
         self.mechanism = mechanism
         self.user = user
         self.password = password
         self.is_token = is_token
 
     async def log_in(self, ask: Ask) -> int:
+        """Log in. Return the session's lifetime in ms, or 0 for no limit. Raises LoginFailed."""
         await choose(ask, self.mechanism)
         if self.mechanism not in scram.MECHANISMS:
-            return int((await self._send(ask, f"\0{self.user}\0{self.password}")).session_lifetime)
+            answer = await self._send(ask, f"\0{self.user}\0{self.password}")  # PLAIN.
+            return int(answer.session_lifetime)
+
         kind = scram.MECHANISMS[self.mechanism]
         nonce = secrets.token_urlsafe()
         first = scram.client_first(self.user, nonce, is_token=self.is_token)
-        message = bytes((await self._send(ask, f"n,,{first}")).auth_bytes).decode(errors="replace")
+        answer = await self._send(ask, f"n,,{first}")
+        message = bytes(answer.auth_bytes).decode(errors="replace")
         try:
             challenge = scram.parse_challenge(message)
         except ValueError as error:
@@ -62,19 +64,20 @@ class SaslClient:
             raise LoginFailed(
                 f"its challenge is not acceptable, with {challenge.iterations} iterations"
             )
-        salt = partial(
+        derive_key = partial(
             scram.salted_password,
             self.password,
             kind,
             salt=challenge.salt,
             iterations=challenge.iterations,
         )
-        # Takes some milliseconds.
-        salted = await asyncio.get_running_loop().run_in_executor(None, salt)
+        # This takes some milliseconds, so it runs in a thread.
+        salted = await asyncio.get_running_loop().run_in_executor(None, derive_key)
         last, expected = scram.client_final(
             salted, kind, first=first, challenge=message, nonce=challenge.nonce
         )
         answer = await self._send(ask, last)
+        # SCRAM is mutual: the server must prove that it has the credentials too.
         if not hmac.compare_digest(bytes(answer.auth_bytes), expected.encode()):
             raise LoginFailed("it does not know the password either")
         return int(answer.session_lifetime)

@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 from raftlog.environment import Buffer
 from raftlog.network.security.login_turns import LoginTurns
 
-# OpenSSL's reasons.
+# The reasons that OpenSSL gives when the other side does not use TLS.
 NOT_TLS: Final = (
     "WRONG_VERSION_NUMBER",
     "HTTP_REQUEST",
@@ -29,10 +29,10 @@ PART_BYTES: Final = 256 * 1024  # Encrypted in one turn of the event loop, in 0.
 
 
 class TlsTransport(asyncio.Protocol):
-    """A transport to the connection, and a protocol to the socket.
+    """The TLS layer. The connection uses it as its transport, and the socket as its protocol.
 
     A large response is encrypted in parts, each when the socket has sent the one before. So it
-    neither holds the event loop for long, nor is it in memory twice.
+    neither blocks the event loop for long, nor is it in memory twice.
     """
 
     def __init__(
@@ -42,15 +42,16 @@ class TlsTransport(asyncio.Protocol):
         self._socket = socket
         self._connection = connection
         self._turns = turns
-        self._received, self._to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._received = ssl.MemoryBIO()
+        self._to_send = ssl.MemoryBIO()
         self._tls: Any = None  # An ssl.SSLObject, from the handshake on.
         self._unsent: deque[memoryview] = deque()  # What is not encrypted yet.
-        self._is_full = False  # The socket has enough to send.
+        self._is_socket_full = False  # The socket's write buffer is over its limit.
         self._is_scheduled = False  # The next part is encrypted in another turn of the event loop.
-        self._is_blocked = False  # The connection is paused.
+        self._is_write_paused = False  # The connection was told to stop writing.
         self._is_closing = False  # Closed by the connection, after everything is sent.
         # The connection takes nothing now. What has arrived stays encrypted.
-        self._is_paused = False
+        self._is_read_paused = False
         # With TLS 1.3, a client learns only here that its certificate was refused.
         self._error: ssl.SSLError | None = None
         self._handshake: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -68,10 +69,10 @@ class TlsTransport(asyncio.Protocol):
             server_side=server_hostname is None,
             server_hostname=server_hostname,
         )
-        self._turns.take(self._step)
+        self._turns.take(self._continue_handshake)
         await self._handshake
 
-    def _step(self) -> None:
+    def _continue_handshake(self) -> None:
         if self._tls is None or self._handshake.done():
             return
         try:
@@ -80,13 +81,13 @@ class TlsTransport(asyncio.Protocol):
             self._send()
             self._socket.resume_reading()
         except ssl.SSLError as error:
-            self._send()  # The alert.
+            self._send()  # Send the alert, which tells the other side why.
             self._socket.close()
             self._handshake.set_exception(error)
         else:
             self._send()
             self._handshake.set_result(None)
-            if not self._is_paused:
+            if not self._is_read_paused:
                 self._socket.resume_reading()
             self._read()
 
@@ -97,15 +98,15 @@ class TlsTransport(asyncio.Protocol):
         if self._handshake.done():
             self._read()
         else:
-            self._socket.pause_reading()  # Until its turn, or strangers could fill the memory.
-            self._turns.take(self._step)
+            self._socket.pause_reading()
+            self._turns.take(self._continue_handshake)
 
     def eof_received(self) -> bool | None:
         self._received.write_eof()
         self._fail(ConnectionResetError("the other side closed the connection"))
         if not self._connection.eof_received():
             self._turns.take(self.close)  # Many clients may leave at once.
-        # Not to be closed by the socket's transport, which does not know what is unsent.
+        # Keep the socket open: its transport does not know what this layer still has to send.
         return True
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -114,11 +115,11 @@ class TlsTransport(asyncio.Protocol):
         self._connection.connection_lost(self._error or exc)
 
     def pause_writing(self) -> None:
-        self._is_full = True
+        self._is_socket_full = True
         self._update_writing()
 
     def resume_writing(self) -> None:
-        self._is_full = False
+        self._is_socket_full = False
         if not self._is_scheduled:
             self._encrypt()
 
@@ -129,7 +130,7 @@ class TlsTransport(asyncio.Protocol):
 
     def writelines(self, buffers: Iterable[Buffer]) -> None:
         self._unsent.extend(map(memoryview, buffers))
-        if not (self._is_full or self._is_scheduled):
+        if not (self._is_socket_full or self._is_scheduled):
             self._encrypt()
 
     def _encrypt(self) -> None:
@@ -149,7 +150,7 @@ class TlsTransport(asyncio.Protocol):
         except ssl.SSLError:
             self.abort()
         self._send()
-        if self._unsent and not self._is_full:
+        if self._unsent and not self._is_socket_full:
             self._is_scheduled = True
             asyncio.get_running_loop().call_soon(self._encrypt_next)
         if self._is_closing and not self._unsent:
@@ -158,15 +159,18 @@ class TlsTransport(asyncio.Protocol):
 
     def _encrypt_next(self) -> None:
         self._is_scheduled = False
-        if not self._is_full:
+        if not self._is_socket_full:
             self._encrypt()
 
     def _update_writing(self) -> None:
         """Pause the connection while something is unsent, and resume it afterwards."""
-        is_blocked = self._is_full or bool(self._unsent)
-        if is_blocked != self._is_blocked:
-            self._is_blocked = is_blocked
-            (self._connection.pause_writing if is_blocked else self._connection.resume_writing)()
+        is_blocked = self._is_socket_full or bool(self._unsent)
+        if is_blocked != self._is_write_paused:
+            self._is_write_paused = is_blocked
+            if is_blocked:
+                self._connection.pause_writing()
+            else:
+                self._connection.resume_writing()
 
     def close(self) -> None:
         self._is_closing = True
@@ -191,11 +195,11 @@ class TlsTransport(asyncio.Protocol):
         return self._is_closing or self._socket.is_closing()
 
     def pause_reading(self) -> None:
-        self._is_paused = True
+        self._is_read_paused = True
         self._socket.pause_reading()
 
     def resume_reading(self) -> None:
-        self._is_paused = False
+        self._is_read_paused = False
         self._socket.resume_reading()
         if self._handshake.done() and (self._received.pending or self._tls.pending()):
             asyncio.get_running_loop().call_soon(self._read)
@@ -216,7 +220,7 @@ class TlsTransport(asyncio.Protocol):
     def _read(self) -> None:
         """Decrypt what has arrived into the connection's buffer, until the connection pauses."""
         is_empty = is_ended = False
-        while not (is_empty or is_ended or self._is_paused or self.is_closing()):
+        while not (is_empty or is_ended or self._is_read_paused or self.is_closing()):
             space = rest = cast(memoryview, self._connection.get_buffer(-1))
             try:
                 while rest and not is_ended:
@@ -228,7 +232,7 @@ class TlsTransport(asyncio.Protocol):
                 is_empty = True
             except ssl.SSLError as error:
                 self._error = error
-                self._send()  # The alert.
+                self._send()  # Send the alert, which tells the other side why.
                 self._socket.close()
                 return
             if len(rest) < len(space):

@@ -1,5 +1,6 @@
-"""Logins to other nodes with OAUTHBEARER: the identity provider gives a token for this node's id
-and secret, or it is in a file.
+"""The client's side of OAUTHBEARER, for logins to other nodes.
+
+The token comes from a file, or from the identity provider in exchange for a client id and secret.
 
 Source: RFC 6749 (client credentials), RFC 7628, KIP-768, KIP-1139.
 """
@@ -48,9 +49,9 @@ class TokenClient:
                 "http: or https: URL"
             )
         name = settings.sasl_oauthbearer_client_credentials_client_id or options.get("clientId", "")
-        secret = settings.sasl_oauthbearer_client_credentials_client_secret or options.get(
-            "clientSecret", ""
-        )
+        secret = settings.sasl_oauthbearer_client_credentials_client_secret
+        if not secret:
+            secret = options.get("clientSecret", "")
         self._request = urllib.request.Request(self._url)
         if not self._url.startswith("file:"):
             if not (name and secret):
@@ -58,16 +59,15 @@ class TokenClient:
                     "a login with OAUTHBEARER needs "
                     "'sasl.oauthbearer.client.credentials.client.id' and '….client.secret'"
                 )
-            wanted = {
+            form = {
                 "grant_type": "client_credentials",
                 "scope": settings.sasl_oauthbearer_scope or options.get("scope", ""),
             }
             self._request.data = urllib.parse.urlencode(
-                {key: value for key, value in wanted.items() if value}
+                {key: value for key, value in form.items() if value}
             ).encode()
-            self._request.add_header(
-                "Authorization", f"Basic {base64.b64encode(f'{name}:{secret}'.encode()).decode()}"
-            )
+            credentials = base64.b64encode(f"{name}:{secret}".encode()).decode()
+            self._request.add_header("Authorization", f"Basic {credentials}")
             self._request.add_header("Accept", "application/json")
         self._token = Token("", 0)
         self._renewed_s = 0.0  # The token is used until then, by the monotonic clock.
@@ -98,15 +98,13 @@ class TokenClient:
                 text = answer.read(ANSWER_BYTES_MAX).decode().strip()
             if self._request.data is not None:
                 text = json.loads(text)["access_token"]
-            claims = text.split(".")[1]
-            return Token(
-                text,
-                float(
-                    json.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["exp"]
-                ),
-            )
+            # A JWT is header.payload.signature, each in base64 without padding.
+            _, payload, *_ = text.split(".")
+            padding = "=" * (-len(payload) % 4)
+            claims = json.loads(base64.urlsafe_b64decode(payload + padding))
+            return Token(text, float(claims["exp"]))
         except urllib.error.HTTPError as error:
-            # Says what is wrong, without secrets. Source: RFC 6749, 5.2.
+            # The body says what is wrong, and has no secrets. Source: RFC 6749, 5.2.
             reason = error.read(REASON_CHARACTERS_MAX).decode(errors="replace")
             raise LoginFailed(f"{self._url} gave no token: {error} {reason!r}") from None
         except OSError as error:

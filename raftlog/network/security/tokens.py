@@ -1,9 +1,9 @@
-"""Logins with OAUTHBEARER: the client has a signed token (JWT) of an identity provider.
+"""The server's side of OAUTHBEARER: the client has a signed token (JWT) of an identity provider.
+
+The provider's public keys are a JWKS document, in a file or at a URL. It is read again when it is
+old, and when a token has an unknown key.
 
 Source: RFC 7628, KIP-255, KIP-768.
-
-The provider's public keys are a JWKS document, in a file or at a URL. It is read again now and
-then, and when a token has an unknown key.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raftlog.errors import ConfigError
 from raftlog.network.security.sasl import LoginRefused, Step
 from raftlog.protocol.principals import Principal
 
-# With public keys.
+# The accepted signature algorithms. All of them use public keys.
 ALGORITHMS: Final = (
     "RS256",
     "RS384",
@@ -47,8 +47,8 @@ PAIRS_MAX: Final = 100  # In a client's first message.
 MESSAGE_BYTES_MAX: Final = 128 * 1024  # `joserfc` refuses larger tokens.
 REFUSED: Final = b'{"status":"invalid_token"}'
 
-_HEADER: Final = re.compile(rb"n,(?:a=([^,]*))?,")
-_BEARER: Final = re.compile(rb"auth=Bearer ([A-Za-z0-9._~+/=-]+)", re.IGNORECASE)
+_HEADER: Final = re.compile(rb"n,(?:a=(?P<id>[^,]*))?,")
+_BEARER: Final = re.compile(rb"auth=Bearer (?P<token>[A-Za-z0-9._~+/=-]+)", re.IGNORECASE)
 
 _log = logging.getLogger("raftlog.network.tokens")  # Operators set its level by this name.
 
@@ -64,22 +64,23 @@ class Issuer:
                 "OAUTHBEARER needs 'sasl.oauthbearer.jwks.endpoint.url', a file:, http: or https: "
                 "URL"
             )
-        issuer, audiences = (
-            settings.sasl_oauthbearer_expected_issuer,
-            settings.sasl_oauthbearer_expected_audience,
-        )
+        issuer = settings.sasl_oauthbearer_expected_issuer
+        audiences = settings.sasl_oauthbearer_expected_audience
         if not issuer and not settings.sasl_oauthbearer_allow_unverified_issuer:
             raise ConfigError("OAUTHBEARER needs 'sasl.oauthbearer.expected.issuer'")
         if not audiences and not settings.sasl_oauthbearer_allow_unverified_audience:
             raise ConfigError("OAUTHBEARER needs 'sasl.oauthbearer.expected.audience'")
         self._user_claim = settings.sasl_oauthbearer_sub_claim_name
-        wanted: dict[str, Any] = {"exp": {"essential": True}, self._user_claim: {"essential": True}}
+        required_claims: dict[str, Any] = {
+            "exp": {"essential": True},
+            self._user_claim: {"essential": True},
+        }
         if issuer:
-            wanted["iss"] = {"essential": True, "value": issuer}
+            required_claims["iss"] = {"essential": True, "value": issuer}
         if audiences:
-            wanted["aud"] = {"essential": True, "values": list(audiences)}
+            required_claims["aud"] = {"essential": True, "values": list(audiences)}
         self._claims = jwt.JWTClaimsRegistry(
-            leeway=settings.sasl_oauthbearer_clock_skew_seconds, **wanted
+            leeway=settings.sasl_oauthbearer_clock_skew_seconds, **required_claims
         )
         self._refresh_ms = settings.sasl_oauthbearer_jwks_endpoint_refresh_ms
         self._keys = KeySet([])
@@ -94,11 +95,11 @@ class Issuer:
         """
         age_ms = (time.monotonic() - self._loaded_s) * 1000
         has_key = self._has_key(token)
-        if self._loading is None and (
-            age_ms > self._refresh_ms
-            or (age_ms > REFRESH_MS_MIN and (self._problem or not has_key))
-        ):
+        is_outdated = age_ms > self._refresh_ms
+        should_retry = age_ms > REFRESH_MS_MIN and (self._problem or not has_key)
+        if self._loading is None and (is_outdated or should_retry):
             self._loading = asyncio.ensure_future(self._load())
+        # A token with a known key does not wait for the reload.
         return None if self._loading is None or has_key else asyncio.shield(self._loading)
 
     def check(self, token: str) -> tuple[str, int]:
@@ -173,13 +174,12 @@ def parse_first_message(message: bytes) -> tuple[bytes, str] | None:
     if len(message) > MESSAGE_BYTES_MAX:
         return None
     header, *pairs = message.split(b"\x01", PAIRS_MAX)
-    authorization, tokens = (
-        _HEADER.fullmatch(header),
-        list(filter(None, map(_BEARER.fullmatch, pairs))),
-    )
-    if authorization is None or not tokens or pairs[-2:] != [b"", b""]:
+    authorization = _HEADER.fullmatch(header)
+    bearer = next(filter(None, map(_BEARER.fullmatch, pairs)), None)
+    # The message ends with two separators.
+    if authorization is None or bearer is None or pairs[-2:] != [b"", b""]:
         return None
-    return authorization[1] or b"", tokens[0][1].decode()
+    return authorization["id"] or b"", bearer["token"].decode()
 
 
 class OAuthBearer:
@@ -194,7 +194,10 @@ class OAuthBearer:
 
     def ready(self, message: bytes) -> Awaitable[None] | None:
         found = parse_first_message(message)
-        return None if found is None else self._issuer.keys_for(found[1])
+        if found is None:
+            return None
+        _, token = found
+        return self._issuer.keys_for(token)
 
     def step(self, message: bytes) -> Step:
         if self._refusal is not None:
@@ -202,7 +205,7 @@ class OAuthBearer:
         found = parse_first_message(message)
         if found is None:
             raise LoginRefused("Authentication failed: Invalid OAUTHBEARER client first message")
-        wanted, token = found
+        authorization_id, token = found
         try:
             user, lifetime_ms = self._issuer.check(token)
         except (JoseError, ValueError) as error:
@@ -210,7 +213,7 @@ class OAuthBearer:
                 REFUSED.decode(), f"the token is not valid: {str(error).rstrip(': ')}"
             )
             return Step(REFUSED)
-        if wanted and unescaped(wanted.decode(errors="replace")) != user:
+        if authorization_id and unescaped(authorization_id.decode(errors="replace")) != user:
             raise LoginRefused(
                 "Authentication failed: Client requested an authorization id that is different "
                 "from the token's principal name"

@@ -1,14 +1,14 @@
-"""The clock that all parts of a node read. It gives two times, and each errs to its safe side.
+"""The clock that all parts of a node read. It gives two times, each with its own safe choice.
 
 - `wall_ms` is for the timestamps that the node writes. If machines disagree, it is the later time.
 - `trusted_wall_ms` is for deleting by age. If machines disagree, it is the earlier time.
 
-Both are kept as *leads*: a lead is a wall time minus the monotonic clock. So the cluster's time
+Both are kept as *leads*: a lead is a wall time minus the monotonic time. So the cluster's time
 continues while the node hears nothing from the others, whatever happens to its own wall clock.
 
 Two rules protect data, one after the other:
 
-1. The vote replaces the clock of a machine that differs from the majority.
+1. A machine whose clock differs from the majority uses the majority's time instead.
 2. `JumpDelay` lets `trusted_wall_ms` follow a jump ahead only after one to two hours. That covers
    clusters without a majority. The time between two runs of a node counts as such a jump, until a
    majority confirms the time, or `accept_short_stop` finds the stop short.
@@ -25,14 +25,19 @@ from raftlog.server.clock.saved_time import SavedTime
 
 MACHINES_TO_OUTVOTE: Final = 3  # With fewer, no majority can tell which clock is wrong.
 LONG_STOP_MS: Final = TRUSTED_AFTER_MS
-# The delay of a node that should hear from other machines, and does not. It must end at some time,
-# because the others may be of earlier releases, or Apache Kafka.
+# The delay on a node that expects votes of other machines and gets none. It is finite because the
+# others may never vote: they may run an earlier release, or Apache Kafka.
 UNHEARD_TRUSTED_AFTER_MS: Final = 24 * TRUSTED_AFTER_MS
-CHECKED_FOR_MS: Final = 100  # Within this time, `wall_ms` reads one clock of the machine, not two.
+# For this long after a check, `wall_ms` reads only the wall clock, and not the monotonic one too.
+CHECKED_FOR_MS: Final = 100
 
 
 class Agreement(NamedTuple):
-    """The result of a vote of several machines. `is_confirmed` if a majority has left no doubt."""
+    """The result of a vote of several machines.
+
+    `is_confirmed` is True if a majority has voted and the range of their times is within the
+    tolerance.
+    """
 
     earliest_lead_ms: int
     latest_lead_ms: int
@@ -44,7 +49,7 @@ class ClusterClock(Clock):
 
     def __init__(self, machine: Clock) -> None:
         self._machine = machine
-        # Requests read these often. This saves them a call.
+        # Requests read these often. Binding the machine's methods directly saves a call.
         self.monotonic_ms = machine.monotonic_ms  # type: ignore[method-assign]
         self.expiry_ms = machine.expiry_ms  # type: ignore[method-assign]
         self.machine_ms = machine.wall_ms  # type: ignore[method-assign]
@@ -74,7 +79,10 @@ class ClusterClock(Clock):
         return machine_ms + self._correction_ms
 
     def _correct(self, machine_ms: int) -> None:
-        """Compare the machine's clock with the cluster's time. One that agrees is used as it is."""
+        """Compute the correction of the machine's clock, and detect whether that clock was set.
+
+        A clock within TOLERANCE_MS of the cluster's time gets no correction.
+        """
         lead_ms = machine_ms - self.monotonic_ms()
         error_ms = 0 if self._agreement is None else lead_ms - self._agreement.latest_lead_ms
         self.is_corrected = abs(error_ms) > TOLERANCE_MS
@@ -88,19 +96,19 @@ class ClusterClock(Clock):
 
     def trusted_wall_ms(self) -> int:
         now_ms = self.monotonic_ms()
-        return now_ms + self._followed_delay(now_ms).trusted_lead_ms
+        return now_ms + self._advance_delay(now_ms).trusted_lead_ms
 
     @property
     def delay_ms(self) -> int:
         """How far deletion by age lags behind the time that it will follow."""
         now_ms = self.monotonic_ms()
-        return self._expiry_lead_ms(now_ms) - self._followed_delay(now_ms).trusted_lead_ms
+        return self._expiry_lead_ms(now_ms) - self._advance_delay(now_ms).trusted_lead_ms
 
-    def _followed_delay(self, now_ms: int) -> JumpDelay:
-        """Give the delay one more reading of the clock, and return it."""
+    def _advance_delay(self, now_ms: int) -> JumpDelay:
+        """Update the jump delay with the current time, and return it."""
         lead_ms = self._expiry_lead_ms(now_ms)
-        is_unheard = self._agreement is None and self._machine_count >= MACHINES_TO_OUTVOTE
-        period_ms = UNHEARD_TRUSTED_AFTER_MS if is_unheard else TRUSTED_AFTER_MS
+        lacks_votes = self._agreement is None and self._machine_count >= MACHINES_TO_OUTVOTE
+        period_ms = UNHEARD_TRUSTED_AFTER_MS if lacks_votes else TRUSTED_AFTER_MS
         delay = self._delay or JumpDelay(now_ms, lead_ms, lead_ms)
         self._delay = delay.followed(now_ms=now_ms, lead_ms=lead_ms, period_ms=period_ms)
         return self._delay
@@ -127,7 +135,7 @@ class ClusterClock(Clock):
     def saved(self) -> SavedTime:
         """Return what the next start needs for `resume`."""
         now_ms = self.monotonic_ms()
-        delay = self._followed_delay(now_ms)
+        delay = self._advance_delay(now_ms)
         return SavedTime(
             trusted_ms=now_ms + delay.trusted_lead_ms,
             next_ms=now_ms + delay.lowest_ms,
@@ -142,13 +150,13 @@ class ClusterClock(Clock):
     def _settle_start(self) -> None:
         """Trust the time that has passed since the last run.
 
-        A later jump is delayed all the same.
+        This works once in each run, so a later jump is still delayed.
         """
         if not self._is_start_settled:
             self._is_start_settled = True
             self._delay = None
             # The next delay begins from the present time.
-            self._followed_delay(self.monotonic_ms())
+            self._advance_delay(self.monotonic_ms())
 
     # --- the other machines ---
 
@@ -158,24 +166,24 @@ class ClusterClock(Clock):
         return self._agreement is not None and self._agreement.is_confirmed
 
     def confirmed_ms(self) -> int:
-        """Return the present time by what a majority has confirmed, or UNKNOWN_MS."""
+        """Return the current time as a majority has confirmed it, or UNKNOWN_MS."""
         if self._agreement is None or not self._agreement.is_confirmed:
             return UNKNOWN_MS
         return self.monotonic_ms() + self._agreement.latest_lead_ms
 
     def expect(self, machine_count: int) -> None:
-        """Set the number of the cluster's machines, with those that are down or never vote."""
+        """Set the number of the cluster's machines, including those that are down or never vote."""
         self._machine_count = machine_count
 
     def follow(self, *, earliest_ms: int, latest_ms: int, voter_count: int) -> None:
-        """Take over the result of a vote of `voter_count` machines, of which this is one."""
+        """Adopt the result of a vote of `voter_count` machines, including this one."""
         machine_count = max(self._machine_count, voter_count)
         has_majority = 2 * voter_count > machine_count
         is_confirmed = has_majority and latest_ms - earliest_ms <= TOLERANCE_MS
         now_ms = self.monotonic_ms()
         if voter_count == 1:
-            # Its own vote tells a node nothing, so it keeps what a majority has agreed on. With one
-            # or two machines, it may stay alone for good, so it returns to its own clock.
+            # Only this node has voted, so it keeps the earlier agreement. But in a cluster of one
+            # or two machines it may stay alone permanently, so there it returns to its own clock.
             if machine_count < MACHINES_TO_OUTVOTE:
                 self._agreement = None
         elif is_confirmed or not self.is_confirmed:

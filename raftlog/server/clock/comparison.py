@@ -1,4 +1,12 @@
-"""Keeps a node's `ClusterClock` up to date: votes at the active controller, and saves the time."""
+"""Keeps a node's `ClusterClock` up to date, and saves its time for the next start.
+
+Each node regularly sends its machine's time to the active controller. This is its vote. The
+response has the time on which the machines agree. A vote or response that was slow in transit is
+ignored, because its time is outdated.
+
+A starting node waits for the result before it writes timestamps. That wait is limited, so a node
+also starts if no majority votes.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +31,17 @@ from raftlog.quorum.membership.controllers import Controllers
 from raftlog.server.clock.cluster_clock import LONG_STOP_MS, ClusterClock
 from raftlog.server.clock.saved_time import read_saved_time, write_saved_time
 
-RETRY_PAUSE_MS_MIN: Final = 10  # While the time is in doubt. The pause doubles with each vote.
+# The first pause between votes while the time is unconfirmed. It backs off exponentially.
+RETRY_PAUSE_MS_MIN: Final = 10
 LOOK_INTERVAL_MS: Final = 2_000  # An idle node notices within this time that its clock was set.
 REQUEST_TIMEOUT_MS: Final = 3_000
-FIRST_VOTE_WAIT_MS_MAX: Final = 30_000  # A starting node waits this long until its vote counts,
-MAJORITY_WAIT_MS_MAX: Final = 2_000  # and then this long for the votes of a majority.
+# A starting node waits up to this long until the controller has counted its vote.
+FIRST_VOTE_WAIT_MS_MAX: Final = 30_000
+# After that, it waits up to this long for the votes of a majority.
+MAJORITY_WAIT_MS_MAX: Final = 2_000
 SAVE_INTERVAL_MS: Final = 600_000
-DELAYED_SAVE_INTERVAL_MS: Final = 60_000  # A crash takes back at most this much of a delay.
+# The interval while deletion by age is delayed. A crash loses at most this much of the waiting.
+DELAYED_SAVE_INTERVAL_MS: Final = 60_000
 # The name under which the nodes of `raftlog up` vote. `broker.machine` can't have this value.
 LOCAL_MACHINE: Final = "raftlog up"
 
@@ -37,7 +49,11 @@ logger = logging.getLogger(__name__)
 
 
 class ClockComparison:
-    """Call `resume` before the logs are opened, `start` after that, then `close` and `save`."""
+    """Compares this machine's clock with those of the other machines, in a background task.
+
+    Call `resume` before the logs are opened and `start` after that. At a stop, call `save` and then
+    `close`.
+    """
 
     def __init__(
         self,
@@ -49,7 +65,7 @@ class ClockComparison:
         image: Callable[[], MetadataImage],
         is_local: bool,
     ) -> None:
-        """With `is_local`, the cluster's nodes run on this machine, although they do not name it."""
+        """With `is_local`, all nodes count as one machine, even without `broker.machine`."""
         self._clock = clock
         self._settings = settings
         self._files = environment.files
@@ -61,11 +77,12 @@ class ClockComparison:
             settings, environment, client_id=client_id, controllers=controllers
         )
         self.reconfigure_login = self._channel.login.reconfigure
-        # The controller of this node, if it has one. It needs no connection.
+        # Counts a vote at this node's own controller, if it has one, without a connection.
         self.count_here: Callable[[CompareClocksRequest], CompareClocksResponse] | None = None
         self._directories: Callable[[], Sequence[str]] = tuple
         self._leader_id = NO_NODE
-        self._controller_lead_ms = 0  # Of the controller's monotonic clock over that of this node.
+        # The controller's monotonic time minus that of this node.
+        self._controller_lead_ms = 0
         self._can_controller_count = True
         self._has_voted = False
         self._wrong_clocks: dict[NodeId, int] = {}
@@ -117,7 +134,7 @@ class ClockComparison:
                     await self._voted.wait()
 
     def report(self) -> ClockReport:
-        """Return the wrong clocks by the last vote. That of this machine is read now."""
+        """Return the clocks that were wrong at the last vote. This machine's clock is read anew."""
         ahead_ms = dict(self._wrong_clocks)
         ahead_ms.pop(self._settings.node_id, None)
         cluster_ms = self._clock.wall_ms()
@@ -138,7 +155,10 @@ class ClockComparison:
         await self._saving.settled()
 
     def _machine_count(self) -> int:
-        """Return the number of the cluster's machines. A node that names none counts as one."""
+        """Return the number of the cluster's machines.
+
+        A node without `broker.machine` counts as a machine of its own.
+        """
         if self._is_local:
             return 1
         image = self._image()
@@ -156,7 +176,7 @@ class ClockComparison:
     async def _run(self) -> None:
         while True:
             self._woken.clear()
-            self._clock.wall_ms()  # This notices a jump.
+            self._clock.wall_ms()  # Reading the clock detects a jump.
             if self._leader_id != NO_NODE and self._clock.monotonic_ms() >= self._vote_due_ms:
                 await self._vote_and_plan_next()
             self._log_correction()
@@ -165,8 +185,7 @@ class ClockComparison:
             if self._leader_id != NO_NODE:
                 wait_ms = min(wait_ms, self._vote_due_ms - self._clock.monotonic_ms())
             with contextlib.suppress(TimeoutError):
-                # One more ms, because the clock is rounded and the loop may wake just before the
-                # time.
+                # Add 1 ms, because the clock is rounded and the loop may wake slightly early.
                 async with asyncio.timeout((wait_ms + 1) / 1000):
                     await self._woken.wait()
 
@@ -178,12 +197,12 @@ class ClockComparison:
             # The first request to a controller only learns its monotonic clock.
             is_counted = await self._vote() or await self._vote()
         except UnsupportedVersion:
-            self._can_controller_count = False  # It is of an earlier release, or Apache Kafka.
+            self._can_controller_count = False  # It runs an earlier release, or Apache Kafka.
         except ApiError as error:
             logger.debug("can't compare the clock with those of the other nodes: %s", error)
         self._voted.set()
         if self._woken.is_set():
-            return  # The leader or the clock has changed meanwhile.
+            return  # The leader or the clock has changed during the vote, so vote again at once.
         backoff_ms = max(2 * self._pause_ms, RETRY_PAUSE_MS_MIN)
         if not self._can_controller_count:
             self._pause_ms = VOTE_INTERVAL_MS
@@ -249,7 +268,10 @@ class ClockComparison:
         self._was_corrected = clock.is_corrected
 
     def _save_if_due(self) -> None:
-        """Save the time regularly, and when a long delay begins, so that a crash does not end it."""
+        """Save the time regularly, and whenever a long delay of deletion begins or ends.
+
+        The delay must be on disk, so that it continues after a crash.
+        """
         now_ms = self._clock.monotonic_ms()
         delay_ms = self._clock.delay_ms
         is_delayed = delay_ms > LONG_STOP_MS

@@ -1,7 +1,11 @@
-"""The file `raftlog-clock` in a log directory: the time by which the node last deleted data.
+"""The file `raftlog-clock` in a log directory: the time up to which the node has expired data.
 
-It has one line of JSON, and a line with the CRC-32C of that one. Kafka and earlier releases ignore
-it. If it is missing or damaged, the times of the other files tell when the node last ran.
+The next start compares it with the clock. A long gap counts as a jump of the clock, so a clock that
+is far ahead at boot deletes nothing at once.
+
+The file has one line of JSON, and a line with the CRC-32C of that one. Kafka and earlier releases
+ignore it. If it is missing or damaged, the modification times of the checkpoint files tell when the
+node last ran.
 """
 
 from __future__ import annotations
@@ -44,7 +48,7 @@ class SavedTime(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def parse(cls, content: bytes) -> SavedTime:
-        """Raises ValueError."""
+        """Parse the content of the file. Raises ValueError if it is damaged or too new."""
         line, _, checksum = content.partition(b"\n")
         if checksum != b"%08x\n" % crc32c(line):
             raise ValueError("its checksum is wrong")
@@ -86,7 +90,7 @@ def _read(files: Files, directory: str) -> SavedTime | None:
 
 
 async def write_saved_time(files: Files, directories: Sequence[str], saved: SavedTime) -> None:
-    """Write the file to the first directory that takes it. An error is only logged."""
+    """Write the file to the first directory in which that succeeds. Errors are only logged."""
     for directory in directories:
         try:
             await files.replace_later(f"{directory}/{CLOCK_FILE}", saved.format())

@@ -1,8 +1,9 @@
-"""The metrics of a node, for Prometheus.
+"""The metrics of a node, for Prometheus. Start reading in `endpoint.py`.
 
-endpoint.py     serves them: start here. scrapes.py handles its connections
-families.py     what each metric is, and where its value comes from
-archive.py      the same for the archive
-damage.py       the same for scrubs and repairs
-loop_watch.py   measures how long the event loop is held
+endpoint.py     collects and renders the metrics for each scrape
+scrapes.py      the HTTP listener, with TLS and logins
+families.py     each metric's name and description, and where its value comes from
+archive.py      the metrics of the archive
+damage.py       the metrics of scrubs and repairs
+loop_watch.py   measures how long the event loop is blocked
 """

@@ -69,11 +69,11 @@ FIGURES: Final[tuple[tuple[str, str, Callable[[ArchiveManager], float]], ...]] =
         lambda archive_manager: archive_manager.archive.settings.archive_interval_ms / 1000,
     ),
 )
-AGE: Final = (
+UNARCHIVED_AGE_DESCRIPTION: Final = (
     "For how long the oldest record led here, or change of the metadata, "
     "has waited for the archive: what a restore would lack. +Inf: unknown."
 )
-OF_TOPICS: Final = {
+TOPIC_METRICS: Final = {
     "kafka_server_remote_copy_lag_bytes": (
         "Bytes of the closed segments that wait for their upload, "
         "in the tiered partitions led here."
@@ -89,29 +89,46 @@ OF_TOPICS: Final = {
 def archive_families(
     archive_manager: ArchiveManager, *, topics_max: int, other_topics: str
 ) -> Generator[None, None, list[Any]]:
-    """Return the metrics.
+    """Return the archive's metrics as prometheus_client's families, yielding between slices.
 
-    Topics after the first `topics_max` are added up as `other_topics`. Works in slices.
+    Topics after the first `topics_max` are added up under the name `other_topics`.
     """
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
     from raftlog.broker.archive.report import unarchived_ms
 
-    found: list[Any] = [
-        (CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily)(
-            name, text, value=float(read(archive_manager))
-        )
-        for name, text, read in FIGURES
-    ]
+    found: list[Any] = []
+    for name, text, read in FIGURES:
+        kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+        found.append(kind(name, text, value=float(read(archive_manager))))
+
+    age_ms = yield from unarchived_ms(archive_manager)
     found.append(
         GaugeMetricFamily(
             "kafka_server_archive_unarchived_age_seconds",
-            AGE,
-            value=(yield from unarchived_ms(archive_manager)) / 1000,
+            UNARCHIVED_AGE_DESCRIPTION,
+            value=age_ms / 1000,
         )
     )
+
+    sums = yield from _sums_by_topic(
+        archive_manager, topics_max=topics_max, other_topics=other_topics
+    )
+    for name, text in TOPIC_METRICS.items():
+        family = GaugeMetricFamily(name, text, labels=["topic"])
+        for topic, total in sums.items():
+            family.add_metric([topic], total[name])
+        found.append(family)
+        yield
+    return found
+
+
+def _sums_by_topic(
+    archive_manager: ArchiveManager, *, topics_max: int, other_topics: str
+) -> Generator[None, None, dict[str, Counter[str]]]:
+    """Add up the metrics of TOPIC_METRICS over the tiered partitions that this broker leads."""
     sums: dict[str, Counter[str]] = defaultdict(Counter)
-    lag_bytes, lag_segments, size_bytes, segment_count = OF_TOPICS
+    lag_bytes, lag_segments, size_bytes, segment_count = TOPIC_METRICS
     for tiered_state in list(archive_manager.tiered_states):
         if tiered_state.partition.leading is None:
             continue
@@ -119,15 +136,10 @@ def archive_families(
         topic = tiered_state.partition.name.topic
         total = sums[topic if topic in sums or len(sums) < topics_max else other_topics]
         if log.config.remote_storage_enable:
-            closed = log.segments.from_offset(max(tiered_state.copied_end, log.log_start_offset))[
-                :-1
-            ]
-            total.update(
-                {
-                    lag_bytes: sum(segment.size_bytes for segment in closed),
-                    lag_segments: len(closed),
-                }
-            )
+            upload_start = max(tiered_state.copied_end, log.log_start_offset)
+            closed = log.segments.from_offset(upload_start)[:-1]  # Without the active segment.
+            total[lag_bytes] += sum(segment.size_bytes for segment in closed)
+            total[lag_segments] += len(closed)
         remote = list(archive_manager.archive.topic.catalog.of(tiered_state.name).finished)
         total[segment_count] += len(remote)
         for start in range(0, len(remote) + 1, SEGMENTS_PER_SLICE):
@@ -135,9 +147,4 @@ def archive_families(
                 segment.size_bytes for segment in remote[start : start + SEGMENTS_PER_SLICE]
             )
             yield
-    for name, text in OF_TOPICS.items():
-        found.append(family := GaugeMetricFamily(name, text, labels=["topic"]))
-        for topic, total in sums.items():
-            family.add_metric([topic], total[name])
-        yield
-    return found
+    return sums

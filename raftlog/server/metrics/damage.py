@@ -10,7 +10,7 @@ from raftlog.storage.manager import LogManager
 
 
 def damage_families(repairs: RepairService, logs: LogManager) -> list[Any]:
-    """Return prometheus_client's families."""
+    """Return the metrics of scrubs and repairs as prometheus_client's families."""
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
     text = "When the last complete scrub of this log directory ended, 0 if there was none."

@@ -1,8 +1,7 @@
-"""The metrics of a node in Prometheus' format, under names that follow Kafka's, served on
-`metrics.listener`.
+"""Serves the metrics of a node in Prometheus' format on `metrics.listener`.
 
-They are read on the event loop at each request, in slices, and cost nearly nothing in between. A
-thread makes the text of them.
+The values are read at each scrape, on the event loop and in slices, so they cost nearly nothing
+between scrapes. A thread formats them as text. The names follow Kafka's.
 """
 
 from __future__ import annotations
@@ -34,11 +33,11 @@ class MetricsServer:
         self._registry: Any = None
         self._slices = Slices(environment.clock)
         self._families: list[Any] = []
-        self._turn = asyncio.Lock()
+        self._render_lock = asyncio.Lock()
         self._scrapes_waiting = 0
         self._background = BackgroundTasks()
-        # Not the loop's threads: a disk that hangs may hold them all. It starts with the first
-        # request.
+        # A thread of its own, because a hung disk may block all threads of the loop's executor. It
+        # starts with the first scrape.
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="raftlog-metrics")
 
     async def start(self) -> None:
@@ -64,11 +63,13 @@ class MetricsServer:
         self._registry.register(self)
 
     def collect(self) -> list[Any]:
-        """Called by prometheus_client, in a thread."""
+        """Return the families that `render` has read. prometheus_client calls this in the thread."""
         return self._families
 
     async def render(self) -> bytes:
-        async with self._turn:
+        """Read all metrics, and return them in Prometheus' text format."""
+        # One scrape at a time, because `_families` must not change while the thread formats it.
+        async with self._render_lock:
             if self._registry is None:
                 await self._create_registry()
             from prometheus_client import generate_latest

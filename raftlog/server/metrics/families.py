@@ -6,10 +6,10 @@ Counters end in `_total`, units are seconds and bytes, and the number of labelle
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.telemetry.points import Point
@@ -70,17 +70,17 @@ FIGURES: Final[tuple[Figure, ...]] = (
     (
         "kafka_server_replica_manager_partition_count",
         "Partitions this broker hosts.",
-        lambda node: _hosted(node)[0],
+        lambda node: _replica_counts(node).hosted,
     ),
     (
         "kafka_server_replica_manager_leader_count",
         "Partitions this broker leads.",
-        lambda node: _hosted(node)[1],
+        lambda node: _replica_counts(node).leaders,
     ),
     (
         "kafka_server_replica_manager_under_replicated_partitions",
         "Partitions led here whose ISR lacks a replica.",
-        lambda node: _hosted(node)[2],
+        lambda node: _replica_counts(node).under_replicated,
     ),
     (
         "kafka_server_replica_manager_offline_replica_count",
@@ -209,12 +209,12 @@ FIGURES: Final[tuple[Figure, ...]] = (
     (
         "kafka_controller_global_partition_count",
         "Partitions of the cluster.",
-        lambda node: _partitions(node)[0],
+        lambda node: _partition_counts(node).total,
     ),
     (
         "kafka_controller_offline_partitions_count",
         "Partitions without a leader.",
-        lambda node: _partitions(node)[1],
+        lambda node: _partition_counts(node).offline,
     ),
     (
         "kafka_raft_current_leader",
@@ -238,10 +238,17 @@ FIGURES: Final[tuple[Figure, ...]] = (
     ),
 )
 
+# The metrics with one series for each topic, and their descriptions.
+TOPIC_METRICS: Final = {
+    "kafka_server_messages_in_total": "Records that producers wrote here.",
+    "kafka_server_bytes_in_total": "Bytes that producers wrote here.",
+    "kafka_server_bytes_out_total": "Bytes that consumers fetched here.",
+    "kafka_log_size_bytes": "Bytes of the logs of this node.",
+}
 
 CLIENT_METRIC_PREFIX: Final = "org.apache.kafka."
 _CLIENT_METRIC: Final = "kafka_client_"
-_UNUSABLE: Final = re.compile(r"[^a-zA-Z0-9_]")
+_INVALID_CHARACTER: Final = re.compile(r"[^a-zA-Z0-9_]")
 
 
 class _Absent(Exception):
@@ -251,7 +258,8 @@ class _Absent(Exception):
 def families(node: Node) -> Generator[None, None, list[Any]]:
     """Return all metrics as prometheus_client's families.
 
-    A small part of the work is done for each item.
+    This generator yields after each small piece of work, so that the caller can run it in slices.
+    Collections are copied before a loop that yields, because they may change meanwhile.
     """
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
@@ -277,11 +285,11 @@ def families(node: Node) -> Generator[None, None, list[Any]]:
     ]
     found.append(_requests([listener.latencies for listener in listeners]))
     if node.broker is not None:
-        found += _of_clients(node.broker.telemetry.points())
-        found += yield from _of_topics(node.broker)
-        found += yield from _of_groups(node.broker)
-        found += yield from _of_share_groups(node.broker)
-        found += yield from _of_share_states(node.broker)
+        found += _client_families(node.broker.telemetry.points())
+        found += yield from _topic_families(node.broker)
+        found += yield from _group_families(node.broker)
+        found += yield from _share_group_families(node.broker)
+        found += yield from _share_state_families(node.broker)
         if node.broker.archive_manager is not None:
             found += yield from archive_families(
                 node.broker.archive_manager, topics_max=TOPICS_NAMED_MAX, other_topics=OTHER_TOPICS
@@ -290,6 +298,7 @@ def families(node: Node) -> Generator[None, None, list[Any]]:
 
 
 def _backlogs(node: Node) -> list[int | None]:
+    """Return the records left to replay in each coordinator partition, None if it is not loaded."""
     broker = _present(node.broker)
     return [
         *broker.coordinators.backlogs(),
@@ -322,14 +331,14 @@ def _loop_holds(watch: LoopWatch) -> Any:
     )
 
 
-def _requests(several: Iterable[Latencies]) -> Any:
+def _requests(of_listeners: Iterable[Latencies]) -> Any:
     """Return the requests of all listeners together, by API."""
     from prometheus_client.core import HistogramMetricFamily
 
     text = "Time from a request to its response. A fetch may wait for records."
     family = HistogramMetricFamily("kafka_network_request_seconds", text, labels=["api"])
     together: defaultdict[int, Latency] = defaultdict(Latency)
-    for latencies in several:
+    for latencies in of_listeners:
         for api_key, latency in latencies.items():
             total = together[api_key]
             total.counts = [
@@ -346,13 +355,11 @@ def _requests(several: Iterable[Latencies]) -> Any:
     return family
 
 
-def _of_topics(broker: BrokerRole) -> Generator[None, None, list[Any]]:
-    """Return the traffic and size of each topic here, and the offsets of the partitions that this
-    broker leads.
-    """
+def _topic_families(broker: BrokerRole) -> Generator[None, None, list[Any]]:
+    """Return each topic's traffic and size on this broker, and the offsets of leader partitions."""
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-    sums: dict[str, list[int]] = {}
+    sums: defaultdict[str, Counter[str]] = defaultdict(Counter)
     ends = GaugeMetricFamily(
         "kafka_log_end_offset", "End of each partition led here.", labels=["topic", "partition"]
     )
@@ -362,50 +369,28 @@ def _of_topics(broker: BrokerRole) -> Generator[None, None, list[Any]]:
     for partition in list(broker.replicas.hosted()):
         topic, number = partition.name
         name = topic if topic in sums or len(sums) < TOPICS_NAMED_MAX else OTHER_TOPICS
-        total = sums.setdefault(name, [0, 0, 0, 0])
-        for place, value in enumerate(
-            (
-                partition.records_in,
-                partition.bytes_in,
-                partition.bytes_out,
-                partition.log.segments.size_bytes,
-            )
-        ):
-            total[place] += value
+        total = sums[name]
+        total["kafka_server_messages_in_total"] += partition.records_in
+        total["kafka_server_bytes_in_total"] += partition.bytes_in
+        total["kafka_server_bytes_out_total"] += partition.bytes_out
+        total["kafka_log_size_bytes"] += partition.log.segments.size_bytes
         if partition.leading is not None and len(ends.samples) < OFFSETS_MAX:
             ends.add_metric([topic, str(number)], partition.high_watermark)
             starts.add_metric([topic, str(number)], partition.log.earliest_offset)
         yield
+
     found: list[Any] = [ends, starts]
-    for place, (kind, name, text) in enumerate(
-        (
-            (
-                CounterMetricFamily,
-                "kafka_server_messages_in_total",
-                "Records that producers wrote here.",
-            ),
-            (
-                CounterMetricFamily,
-                "kafka_server_bytes_in_total",
-                "Bytes that producers wrote here.",
-            ),
-            (
-                CounterMetricFamily,
-                "kafka_server_bytes_out_total",
-                "Bytes that consumers fetched here.",
-            ),
-            (GaugeMetricFamily, "kafka_log_size_bytes", "Bytes of the logs of this node."),
-        )
-    ):
+    for name, text in TOPIC_METRICS.items():
+        kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
         family = kind(name, text, labels=["topic"])
         for topic, total in sums.items():
-            family.add_metric([topic], total[place])
+            family.add_metric([topic], total[name])
         found.append(family)
         yield
     return found
 
 
-def _of_groups(broker: BrokerRole) -> Generator[None, None, list[Any]]:
+def _group_families(broker: BrokerRole) -> Generator[None, None, list[Any]]:
     """Return the committed offsets of the groups that this broker coordinates.
 
     The lag is `kafka_log_end_offset` less these.
@@ -425,7 +410,7 @@ def _of_groups(broker: BrokerRole) -> Generator[None, None, list[Any]]:
     return [family]
 
 
-def _of_share_groups(broker: BrokerRole) -> Generator[None, None, list[Any]]:
+def _share_group_families(broker: BrokerRole) -> Generator[None, None, list[Any]]:
     """Return what share groups do with the records of the partitions that this broker leads."""
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
@@ -439,7 +424,7 @@ def _of_share_groups(broker: BrokerRole) -> Generator[None, None, list[Any]]:
         "Records that were not acknowledged in time.",
         labels=["group"],
     )
-    said = CounterMetricFamily(
+    acknowledgements = CounterMetricFamily(
         "kafka_share_acknowledgements_total",
         "Records that members acknowledged here.",
         labels=["group", "type"],
@@ -448,7 +433,7 @@ def _of_share_groups(broker: BrokerRole) -> Generator[None, None, list[Any]]:
         deliveries.add_metric([group_id], counts.deliveries)
         timeouts.add_metric([group_id], counts.lock_timeouts)
         for kind, count in counts.acknowledgements.items():
-            said.add_metric([group_id, kind.name.lower()], count)
+            acknowledgements.add_metric([group_id, kind.name.lower()], count)
         yield
     names = ["group", "topic", "partition"]
     in_flight = GaugeMetricFamily(
@@ -471,11 +456,11 @@ def _of_share_groups(broker: BrokerRole) -> Generator[None, None, list[Any]]:
             in_flight.add_metric(labels, len(leader.records))
             ages.add_metric(labels, leader.oldest_age_ms() / 1000)
         yield
-    return [deliveries, timeouts, said, in_flight, ages]
+    return [deliveries, timeouts, acknowledgements, in_flight, ages]
 
 
-def _of_share_states(broker: BrokerRole) -> Generator[None, None, list[Any]]:
-    """Return how far share groups are, for the partitions whose states this broker coordinates."""
+def _share_state_families(broker: BrokerRole) -> Generator[None, None, list[Any]]:
+    """Return the progress of share groups in the partitions whose states this broker coordinates."""
     from prometheus_client.core import GaugeMetricFamily
 
     text = (
@@ -497,18 +482,18 @@ def _of_share_states(broker: BrokerRole) -> Generator[None, None, list[Any]]:
     return [family]
 
 
-def _of_clients(pushed: Iterable[tuple[Mapping[str, str], Sequence[Point]]]) -> Iterator[Any]:
-    """Return the metrics that clients pushed (KIP-714), with labels for the client and for the
-    metric's own attributes.
+def _client_families(pushed: Iterable[tuple[Mapping[str, str], Sequence[Point]]]) -> Iterator[Any]:
+    """Return the metrics that clients have pushed (KIP-714).
+
+    Their labels are the metric's own attributes and those that identify the client.
     """
     from prometheus_client.core import Metric
 
     families: dict[str, Any] = {}
     for client, points in pushed:
         for point in points:
-            name = _CLIENT_METRIC + _UNUSABLE.sub(
-                "_", point.name.removeprefix(CLIENT_METRIC_PREFIX)
-            ).removesuffix("_total")
+            short_name = _INVALID_CHARACTER.sub("_", point.name.removeprefix(CLIENT_METRIC_PREFIX))
+            name = _CLIENT_METRIC + short_name.removesuffix("_total")
             if name not in families:
                 families[name] = Metric(
                     name,
@@ -527,32 +512,43 @@ def _label(name: str) -> str:
 
     It must not begin with a digit, and names with two underscores in front are reserved.
     """
-    usable = _UNUSABLE.sub("_", name).lstrip("_")
+    usable = _INVALID_CHARACTER.sub("_", name).lstrip("_")
     return usable if usable and not usable[0].isdigit() else f"attribute_{usable}"
 
 
 def _present(part: Part | None) -> Part:
+    """Return a part of the node. Raises _Absent if the node does not have it."""
     if part is None:
         raise _Absent
     return part
 
 
-def _hosted(node: Node) -> tuple[int, int, int]:
-    """Count the partitions that are hosted, led, and led with an incomplete ISR on this broker.
+class _ReplicaCounts(NamedTuple):
+    hosted: int
+    leaders: int
+    under_replicated: int
 
-    Replicas that are being added do not count.
+
+class _PartitionCounts(NamedTuple):
+    total: int
+    offline: int
+
+
+def _replica_counts(node: Node) -> _ReplicaCounts:
+    """Count the partitions that this broker hosts, leads, and leads with an incomplete ISR.
+
+    A replica that a reassignment is adding does not make an ISR incomplete.
     """
     _present(node.broker)
-    hosted = led = under_replicated = 0
+    hosted = leaders = under_replicated = 0
     for topic in node.image.topics.values():
         for partition in topic.partitions.values():
             hosted += node.node_id in partition.replicas
             if partition.leader == node.node_id:
-                led += 1
-                under_replicated += len(partition.isr) < len(partition.replicas) - len(
-                    partition.adding
-                )
-    return hosted, led, under_replicated
+                leaders += 1
+                replication_factor = len(partition.replicas) - len(partition.adding)
+                under_replicated += len(partition.isr) < replication_factor
+    return _ReplicaCounts(hosted, leaders, under_replicated)
 
 
 def _connections(role: Any) -> int:
@@ -563,10 +559,10 @@ def _brokers(node: Node, *, fenced: bool) -> int:
     return sum(broker.fenced is fenced for broker in node.image.brokers.values())
 
 
-def _partitions(node: Node) -> tuple[int, int]:
+def _partition_counts(node: Node) -> _PartitionCounts:
     """Count the partitions of the cluster, and those without a leader."""
     total = offline = 0
     for topic in node.image.topics.values():
         total += len(topic.partitions)
         offline += sum(partition.leader < 0 for partition in topic.partitions.values())
-    return total, offline
+    return _PartitionCounts(total, offline)

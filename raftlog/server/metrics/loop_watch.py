@@ -1,11 +1,11 @@
-"""How long the event loop of a node is held: measured all the time, and logged with the responsible
-function when it is long.
+"""Measures how long the event loop is blocked ("held"), and logs the cause of a long hold.
 
 While one callback runs, everything else on the loop waits: clients, heartbeats, the metadata
-quorum. The system signals this process after each TICK_S of computing. The first signal puts a
-callback at the end of the loop's queue; the loop is held until that one runs. An idle node and a
-turn of the loop cost nothing, and waiting for a processor or a disk is not counted. Windows has no
-such signal, so nothing is measured there.
+quorum. The system signals this process after each TICK_S of CPU time. The first signal puts a
+callback at the end of the loop's queue. The loop counts as held until that callback runs.
+
+This costs nothing on an idle node, and nothing per turn of the loop. Waiting for a processor or a
+disk is not counted. Windows has no such signal, so nothing is measured there.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ LATE_TICKS: Final = 3
 WARNING_S: Final = 0.1
 BUCKETS_S: Final = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
 FUNCTIONS_NAMED: Final = 3
-LOOK_S: Final = 0.001  # A TurnWatch may count this much of other turns.
+# How often a TurnWatch reads the clock. Its result may include this much time of other turns.
+LOOK_S: Final = 0.001
 
 logger = logging.getLogger("raftlog.server.loop_watch")  # Operators set its level by this name.
 
@@ -47,7 +48,7 @@ class LoopWatch:
         self._began_s: float | None = None  # When the present measurement began.
         self._ticked_s = 0.0  # When the latest signal was handled.
         # What ran since the measurement began, and for how long.
-        self._seen: dict[str, float] = defaultdict(float)
+        self._seconds_by_function: dict[str, float] = defaultdict(float)
 
     def __enter__(self) -> LoopWatch:
         self._ticked_s = time.thread_time()
@@ -63,10 +64,12 @@ class LoopWatch:
         self._ticked_s = now_s
         is_late = since_s > LATE_TICKS * TICK_S
         if self._began_s is None:
+            # A late signal means that the loop has already been held since the previous one.
             self._began_s = now_s - since_s if is_late else now_s
             self._loop.call_soon(self._measure)
+        # Walk the stack only if this hold may become long enough for a warning.
         if is_late or now_s - self._began_s > WARNING_S / 2:
-            self._seen[_describe(frame)] += since_s
+            self._seconds_by_function[_describe(frame)] += since_s
 
     def _measure(self) -> None:
         assert self._began_s is not None
@@ -76,14 +79,18 @@ class LoopWatch:
         self.total_s += held_s
         self.counts[bisect_left(BUCKETS_S, held_s)] += 1
         if held_s >= WARNING_S:
-            where = max(self._seen, key=self._seen.__getitem__, default="an unknown function")
+            where = max(
+                self._seconds_by_function,
+                key=self._seconds_by_function.__getitem__,
+                default="an unknown function",
+            )
             logger.warning(
                 "the event loop was held for %d ms, mostly by %s. "
                 "Clients and heartbeats had to wait; if it happens often, please report this line",
                 held_s * 1000,
                 where,
             )
-        self._seen.clear()
+        self._seconds_by_function.clear()
 
 
 class TurnWatch:
@@ -117,15 +124,16 @@ class TurnWatch:
 
 
 def _describe(frame: FrameType | None) -> str:
-    """The innermost functions of raftlog on the stack, or the innermost of all where there are
-    none.
+    """Name the innermost functions of raftlog on the stack.
+
+    If the stack has none, name the innermost function of any module.
     """
     names: list[str] = []
     innermost = None
     while frame is not None and len(names) < FUNCTIONS_NAMED:
         module = frame.f_globals.get("__name__", "")
-        # The signal has arrived while the previous one was handled, here or in what this module
-        # calls.
+        # This signal has interrupted the handler of the previous one. Drop the frames so far: they
+        # belong to that handler.
         if module == __name__:
             innermost = None
             names.clear()

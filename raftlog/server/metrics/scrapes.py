@@ -1,7 +1,6 @@
-"""The HTTP side of the metrics: each connection has one request, and gets the metrics if it may see
-them.
+"""The HTTP listener of the metrics. Each connection has one request.
 
-This is a listener like those for Kafka's protocol, with the name METRICS. With the security
+It is configured like a listener for Kafka's protocol, under the name METRICS. With the security
 protocol SSL it has TLS. With SASL_SSL or SASL_PLAINTEXT, Prometheus must send a username and
 password (`basic_auth`): those of a user of the mechanism PLAIN. These users are in the node's
 settings, so the metrics can be read even if the cluster has failed.
@@ -31,7 +30,7 @@ REQUEST_BYTES_MAX: Final = 8192  # Longest request. Prometheus sends less.
 REQUEST_TIMEOUT_S: Final = 10.0
 
 _LOGIN: Final = re.compile(
-    rb"\r\nauthorization:[ \t]*basic[ \t]+([a-z0-9+/=]+)[ \t]*\r\n", re.IGNORECASE
+    rb"\r\nauthorization:[ \t]*basic[ \t]+(?P<login>[a-z0-9+/=]+)[ \t]*\r\n", re.IGNORECASE
 )
 _UNAUTHORIZED: Final = (
     b'HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic realm="raftlog"\r\n'
@@ -59,12 +58,11 @@ class ScrapeListener:
             raise ConfigError(
                 f"setting 'metrics.listener' must be host:port, not {settings.metrics_listener!r}"
             )
-        self._host, self._port = host.strip("[]"), int(port)
-        protocol, own = (
-            settings.protocol_of(METRICS_LISTENER),
-            settings.for_listener(METRICS_LISTENER),
-        )
-        self.tls = TlsContext(own, is_server=True) if protocol.has_tls else None
+        self._host = host.strip("[]")
+        self._port = int(port)
+        protocol = settings.protocol_of(METRICS_LISTENER)
+        listener_settings = settings.for_listener(METRICS_LISTENER)
+        self.tls = TlsContext(listener_settings, is_server=True) if protocol.has_tls else None
         self.users = plain_users(settings, METRICS_LISTENER) if protocol.has_sasl else None
         if self.users == {}:
             name = f"listener.name.{METRICS_LISTENER.lower()}.plain.sasl.jaas.config"
@@ -72,7 +70,7 @@ class ScrapeListener:
                 f"listener {METRICS_LISTENER} needs a user for Prometheus: "
                 f'{name}=PlainLoginModule required user_NAME="PASSWORD";'
             )
-        self.failure_delay_s = own.connection_failed_authentication_delay_ms / 1000
+        self.failure_delay_s = listener_settings.connection_failed_authentication_delay_ms / 1000
         self.turns = LoginTurns()
         self.answer = answer
         self.slots = slots
@@ -82,7 +80,7 @@ class ScrapeListener:
         self._socket: ListeningSocket | None = None
 
     async def start(self) -> None:
-        """Raises RaftlogError if the address can't be used."""
+        """Open the port. Raises RaftlogError if the address can't be used."""
         try:
             self._socket = await self._network.listen(lambda: _Scrape(self), self._host, self._port)
         except OSError as error:
@@ -99,7 +97,7 @@ class ScrapeListener:
 
 
 class _Scrape(asyncio.BufferedProtocol):
-    """One HTTP request. Only its login and its end matter."""
+    """One HTTP request. Only its Authorization header is read, so every path gets the metrics."""
 
     def __init__(self, listener: ScrapeListener) -> None:
         self._listener = listener
@@ -113,7 +111,8 @@ class _Scrape(asyncio.BufferedProtocol):
         self._peer = format_address(transport.get_extra_info("peername"))
         self._timer = asyncio.get_running_loop().call_later(REQUEST_TIMEOUT_S, transport.close)
         self._transport = transport
-        if self._listener.slots is not None:  # A request is short, so it can be served as a guest.
+        if self._listener.slots is not None:
+            # A scrape is short, so it is served even as a guest (see connection_budget.py).
             self._listener.slots.take(self, cast(asyncio.Transport, transport).abort)
         if self._listener.tls is not None:
             self._transport = TlsTransport(
@@ -153,16 +152,17 @@ class _Scrape(asyncio.BufferedProtocol):
             self._listener.answer(self._transport)
 
     def _log_in(self, head: bytes) -> None:
-        """Raises LoginRefused."""
+        """Check the username and password, if the listener has users. Raises LoginRefused."""
         if self._listener.users is None:
             return
         found = _LOGIN.search(head)
         if found is None:
             raise LoginRefused("it sent no username and password")
         try:
-            login = base64.b64decode(found[1], validate=True)
+            login = base64.b64decode(found["login"], validate=True)
         except ValueError as error:
             raise LoginRefused(str(error)) from None
+        # Convert `name:password` to the message of SASL/PLAIN.
         Plain(self._listener.users).step(b"\0" + login.replace(b":", b"\0", 1))
 
     def _refuse(self) -> None:

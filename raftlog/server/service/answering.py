@@ -36,7 +36,7 @@ class WaitingVoter:
         self._settings = settings
         self.is_dialled = False  # A controller with a volume has tried to connect.
         self.is_observed = False  # A broker with a volume has tried to connect.
-        # Why no cluster may be founded, as far as this node knows.
+        # The reason why no new cluster may be bootstrapped, if this node knows one.
         self.objection: str | None = None
 
     @contextlib.asynccontextmanager
@@ -65,30 +65,33 @@ class WaitingVoter:
     def _answer(self, context: RequestContext, body: memoryview) -> Response:
         key = context.api_key
         version = context.api_version
-        self.is_dialled |= (context.client_id or "").startswith(CLIENT_ID_PREFIX)
-        self.is_observed |= (context.client_id or "").startswith(OBSERVER_PREFIX)
-        if (
-            context.client_id != CLIENT_ID
-            or key not in APIS
-            or not API_VERSIONS[key][0] <= version <= API_VERSIONS[key][1]
-        ):
+        client_id = context.client_id or ""
+        self.is_dialled |= client_id.startswith(CLIENT_ID_PREFIX)
+        self.is_observed |= client_id.startswith(OBSERVER_PREFIX)
+        if client_id != CLIENT_ID or not _is_supported(key, version):
             context.connection.close()
             return None
-        fields: dict[str, Any] = {
-            "cluster_id": "",
-            "controller_id": self._settings.node_id,
-            "brokers": [],
-            "error_message": self.objection,
-        }
+
+        fields: dict[str, Any]
         if key == ApiKey.API_VERSIONS:
+            fields = {"api_keys": [_version_range(api) for api in APIS]}
+        else:
             fields = {
-                "api_keys": [
-                    {
-                        "api_key": api,
-                        "min_version": API_VERSIONS[api][0],
-                        "max_version": API_VERSIONS[api][1],
-                    }
-                    for api in APIS
-                ]
+                "cluster_id": "",
+                "controller_id": self._settings.node_id,
+                "brokers": [],
+                "error_message": self.objection,
             }
         return [encode_response(key, version, context.correlation_id, fields)]
+
+
+def _is_supported(api_key: int, version: int) -> bool:
+    if api_key not in APIS:
+        return False
+    low, high = API_VERSIONS[api_key]
+    return low <= version <= high
+
+
+def _version_range(api_key: int) -> dict[str, int]:
+    low, high = API_VERSIONS[api_key]
+    return {"api_key": api_key, "min_version": low, "max_version": high}

@@ -49,7 +49,7 @@ class Waiting(NamedTuple):
 
 
 class Silence(NamedTuple):
-    """Why a controller does not answer. Nothing is known about its volume."""
+    """A controller has given no usable answer, for `reason`. Its volume may have data."""
 
     reason: str
 
@@ -61,7 +61,7 @@ async def ask_controllers(
     settings: Settings, environment: Environment, login: PeerLogin
 ) -> list[Reply]:
     """Ask each other controller that the settings name."""
-    own = [
+    own_addresses = [
         (voter.host, voter.port) for voter in settings.voters if voter.node_id == settings.node_id
     ]
     addresses = dict.fromkeys((each.host, each.port) for each in Controllers(settings).bootstrap)
@@ -69,7 +69,7 @@ async def ask_controllers(
         *(
             _ask(settings, environment, login, *address)
             for address in addresses
-            if address not in own
+            if address not in own_addresses
         )
     )
 
@@ -89,18 +89,17 @@ async def _ask(
     except PeerUnreachable as error:
         return Silence(str(error))
     try:
-        question = {"include_cluster_authorized_operations": False, "endpoint_type": CONTROLLERS}
+        request = {"include_cluster_authorized_operations": False, "endpoint_type": CONTROLLERS}
         cluster = await peer.request(
-            ApiKey.DESCRIBE_CLUSTER, question, timeout_ms=QUESTION_TIMEOUT_MS
+            ApiKey.DESCRIBE_CLUSTER, request, timeout_ms=QUESTION_TIMEOUT_MS
         )
         if cluster.error_code:
             return Silence(f"{host}:{port} answers {cluster.error_code.name}")
         if not cluster.cluster_id:
-            return (
-                Silence(cluster.error_message)
-                if cluster.error_message
-                else Waiting(cluster.controller_id)
-            )
+            # This is a waiting voter. It sends an error message if it objects to a new cluster.
+            if cluster.error_message:
+                return Silence(cluster.error_message)
+            return Waiting(cluster.controller_id)
         log_status = await ask_log_status(
             peer, cluster_id=cluster.cluster_id, node_id=settings.node_id
         )
@@ -110,11 +109,11 @@ async def _ask(
         peer.close()
     voters = frozenset(voter.broker_id for voter in cluster.brokers)
     return Answer(
-        log_status.node_id,
-        cluster.cluster_id,
-        voters,
-        log_status.end_offset != 0 or log_status.has_lost_log,
-        cluster.controller_id != NO_NODE,
+        node_id=log_status.node_id,
+        cluster_id=cluster.cluster_id,
+        voters=voters,
+        has_worked=log_status.end_offset != 0 or log_status.has_lost_log,
+        has_leader=cluster.controller_id != NO_NODE,
     )
 
 
@@ -142,6 +141,7 @@ async def read_metadata(
             )
     except RequestTimedOut:
         if fetching.done():
+            # Raise the fetcher's error, if that is why no metadata has arrived.
             fetching.result()
         return None
     finally:

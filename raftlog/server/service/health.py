@@ -1,7 +1,7 @@
 """Answers the probes of a container platform over HTTP: /alive and /ready.
 
 It is not part of `metrics.listener`, because it must answer before the logs are open, and without a
-login. It tells nothing about the data.
+login. It reveals nothing about the data.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raftlog.system.sockets import check_unshared
 READY: Final = "ready"
 REQUEST_BYTES_MAX: Final = 8192
 REQUEST_TIMEOUT_S: Final = 10.0
-# A further one closes the oldest. Silent clients must not use up the node's descriptors.
+# One more connection closes the oldest, so that idle clients can't use up the file descriptors.
 CONNECTIONS_MAX: Final = 32
 
 
@@ -31,12 +31,12 @@ async def serve_probes(host: str, port: int, state: Callable[[], str]) -> asynci
     can't be used.
     """
 
-    newest: deque[asyncio.StreamWriter] = deque()
+    connections: deque[asyncio.StreamWriter] = deque()
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        newest.append(writer)
-        if len(newest) > CONNECTIONS_MAX:
-            newest.popleft().close()
+        connections.append(writer)
+        if len(connections) > CONNECTIONS_MAX:
+            connections.popleft().close()
         with (
             contextlib.closing(writer),
             contextlib.suppress(

@@ -1,4 +1,4 @@
-"""Starts a node for a service manager or a container platform, and tells them how it is.
+"""Starts a node for a service manager or a container platform, and reports its state to them.
 
 systemd counts the node as started when its logs and ports are open. It does not wait for the
 quorum, which may need machines that boot later. Its watchdog watches the event loop from then until
@@ -32,14 +32,16 @@ class ServiceOptions:
     prepares: bool = False  # The node may prepare an empty volume, see volumes.py.
     new_cluster_at_ms: int | None = None
     notifies: bool = False  # A service manager that has started this process is told its state.
-    notify: Callable[[Mapping[str, str]], None] = service_manager.notify  # Tells it.
+    notify: Callable[[Mapping[str, str]], None] = service_manager.notify  # Sends that state.
     # Tells whether a signal has arrived before the node had its own handlers.
     was_stopped: Callable[[], bool] = lambda: False
 
 
 class ManagedNode:
-    """Call `start` instead of that of the node, `stopping` before the node is stopped, and `close`
-    at the end.
+    """A node that reports its state to a service manager and to health probes.
+
+    Call `start` instead of `Node.start`, `stopping` before the node is stopped, and `close` at the
+    end.
     """
 
     def __init__(self, node: Node, environment: Environment, options: ServiceOptions) -> None:
@@ -52,13 +54,17 @@ class ManagedNode:
         self._timer: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
-        """Raises RaftlogError."""
+        """Serve the probes, wait for the volume if necessary, and start the node.
+
+        Raises RaftlogError.
+        """
         options = self.options
         cluster_id = None
         if options.health_address is not None:
             self._probes = await health.serve_probes(*options.health_address, self.state)
         if options.prepares:
-            # This module is loaded before the settings are checked.
+            # Imported here because it is slow to import, and `managed` is loaded before the
+            # settings are checked.
             from raftlog.server.service import volumes
 
             self._notify(STATUS=self.state())
@@ -67,8 +73,8 @@ class ManagedNode:
             )
         self._phase = "opening its logs"
         self._notify(STATUS=self.state())
-        # Nodes that give up are restarted after ever longer pauses, so a majority of them might
-        # never run at the same time.
+        # A managed node waits for the quorum without a limit. If it exited, it would be restarted
+        # with exponential backoff, and a majority might never run at the same time.
         await self.node.start(
             cluster_id=cluster_id, waits_for_quorum=options.prepares or options.notifies
         )
@@ -81,7 +87,8 @@ class ManagedNode:
         self._phase = "stopping"
         if self._timer is not None:
             self._timer.cancel()
-        # A report that has crossed systemd's signal has restarted the watchdog.
+        # Disable the watchdog explicitly: a report that was sent at the same time as systemd's stop
+        # signal has restarted it.
         self._notify(STOPPING="1", STATUS=self._phase, WATCHDOG_USEC="0")
 
     def close(self) -> None:
@@ -91,33 +98,32 @@ class ManagedNode:
     def state(self) -> str:
         """Return "ready", or what the node is doing instead.
 
-        A node is ready for the first time when it has caught up, so that a rolling restart does not
-        stop the next one before. Later it stays ready without a quorum: it still serves the
-        partitions that it leads.
+        A node first becomes ready when it has caught up, so that a rolling restart does not stop
+        the next node too early. After that it stays ready without a quorum, because it still serves
+        the partitions that it leads.
         """
         node = self.node
         if self._phase is not None:
             return self._phase
-        if not node.is_ready or (
-            not self._has_caught_up
-            and node.controller is not None
-            and node.controller.controller.leadership.leader_id == NO_NODE
-        ):
+        if not node.is_ready or (not self._has_caught_up and self._lacks_quorum_leader()):
             return "waiting for the quorum"
         if not self._has_caught_up and self._is_behind():
             return "catching up"
         self._has_caught_up = True
         broker = node.image.brokers.get(node.node_id)
-        return (
-            "fenced"
-            if node.broker is not None and (broker is None or broker.fenced)
-            else health.READY
-        )
+        if node.broker is not None and (broker is None or broker.fenced):
+            return "fenced"
+        return health.READY
+
+    def _lacks_quorum_leader(self) -> bool:
+        """True if this node is a controller that knows no leader of the quorum."""
+        role = self.node.controller
+        return role is not None and role.controller.leadership.leader_id == NO_NODE
 
     def _is_behind(self) -> bool:
-        """True if a replica here is not in sync, and can change that.
+        """True if a replica on this node is outside the ISR and is able to catch up.
 
-        One without a leader or a log may need the restart of another node.
+        A replica without a leader or a log does not count: it may need the restart of another node.
         """
         node = self.node
         node_id = self.node.node_id

@@ -1,23 +1,26 @@
-"""Decides whether a node that has only variables may prepare an empty volume.
+"""Decides whether a node that is configured only by variables may prepare an empty volume.
 
-The volume may be new, lost, or just not mounted.
+The volume may be new, lost, or just not mounted. The node must never treat the last two as new.
 
-| the node                                        | prepares the volume                                                |
-|-------------------------------------------------|--------------------------------------------------------------------|
-| has an id that a working quorum does not know   | at once                                                            |
-| is a voter of a cluster that has never worked   | only within an hour of the time in --new-cluster-at                |
-| any other                                       | only after `raftlog disk accept`                                   |
+| the node                                      | prepares the volume                           |
+|-----------------------------------------------|-----------------------------------------------|
+| has an id that a working quorum does not know | at once                                       |
+| is a voter of a cluster that has never worked | only within an hour of `--new-cluster-at`     |
+| any other                                     | only after `raftlog disk accept`              |
 
-The permission to found a cluster is a time, because a variable stays in a deployment for ever: a
-flag would found an empty cluster on the day on which all volumes are missing. The cluster's id is
-not a variable for the same reason. The voter with the lowest id draws a new one, and the others ask
-for it. So even a cluster that is founded by mistake is another cluster: nodes with records refuse
-it, and it can't begin to work without them, because a new cluster needs all its voters.
+The permission to bootstrap a cluster (messages say "found") is a time, because a variable stays in
+a deployment forever. A flag would bootstrap an empty cluster on the day when all volumes are
+missing. For the same reason the cluster id is not a variable. The voter with the lowest id draws a
+new one, and the others ask for it. So a cluster that is bootstrapped by mistake has another id.
+Nodes with records refuse it, and it can't begin to work without them, because a new cluster needs
+all its voters.
 
-Founding needs an answer from every other voter: it is empty, or it belongs to the new cluster. A
-process that has seen a cluster work never founds one. A sole voter has nobody to ask, so it adds no
-voter while its variable names only itself (apis/voters.py). That variable may have been changed
-back, so it first listens for other controllers.
+Bootstrapping needs an answer from every other voter: that it is empty, or that it belongs to the
+new cluster. A process never bootstraps a cluster once it has seen a working one.
+
+A sole voter has no other voter to ask. So it adds no voter while its variable names only itself
+(apis/voters.py). That variable may have been changed back, so the node first listens for other
+controllers.
 """
 
 from __future__ import annotations
@@ -41,8 +44,8 @@ from raftlog.storage.directories.directory_names import is_trash
 from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.text.shell import shell_command
 
-FOUNDING_MS_MAX: Final = 3_600_000
-# A controller that misses a voter dials it within this time.
+BOOTSTRAP_WINDOW_MS: Final = 3_600_000
+# A controller connects to a missing voter within this time.
 LISTENING_MS: Final = PATIENCE_MS + DIAL_TIMEOUT_MS
 PAUSE_S: Final = 0.5
 REMINDER_MS: Final = 60_000
@@ -60,21 +63,21 @@ class Verdict(NamedTuple):
 class Evidence(NamedTuple):
     """The facts that the node knows besides the latest replies."""
 
-    may_found: bool = False  # The hour of --new-cluster-at lasts.
-    # The metadata has the node's id. None unless the active controller has told.
+    may_found: bool = False  # The time is within an hour of --new-cluster-at.
+    # True if the metadata has the node's id. None until an active controller has sent the metadata.
     is_known: bool | None = None
     seen_working: str | None = None  # The id of a cluster that has worked, from an earlier reply.
     is_dialled: bool = False  # A controller with a volume has tried to connect.
-    is_observed: bool = False  # The same for a broker.
-    has_listened: bool = True
+    is_observed: bool = False  # A broker with a volume has tried to connect.
+    has_listened: bool = True  # The node has listened for at least LISTENING_MS.
     is_accepted: bool = False  # The operator has accepted the loss of all log directories.
     accepted_cluster_id: str | None = None
 
 
 def is_empty(files: Files, settings: Settings) -> bool:
-    """True if no directory of the node has any sign of a node.
+    """True if no directory has an identity file, an inventory or a partition.
 
-    If one can't be read, the start of the node reports that.
+    Return False if a directory can't be read. The start of the node then reports the error.
     """
     try:
         directories = {*settings.log_dirs, settings.metadata_directory}
@@ -86,20 +89,21 @@ def is_empty(files: Files, settings: Settings) -> bool:
         ]
     except StorageError:
         return False
-    return not any(
-        name in (checkpoints.META_PROPERTIES, inventory.INVENTORY)
-        or name.rpartition("-")[2].isdigit()
-        for name in names
-    )
+    has_identity = checkpoints.META_PROPERTIES in names or inventory.INVENTORY in names
+    return not has_identity and not any(map(_is_partition_directory, names))
+
+
+def _is_partition_directory(name: str) -> bool:
+    _, _, partition = name.rpartition("-")
+    return partition.isdigit()
 
 
 def decide(settings: Settings, replies: Sequence[Reply], evidence: Evidence) -> Verdict:
     """Decide from the replies of the other controllers."""
     answers = [reply for reply in replies if isinstance(reply, Answer)]
     clusters = sorted({answer.cluster_id for answer in answers})
-    named = sorted(
-        {*clusters, *filter(None, [evidence.accepted_cluster_id or evidence.seen_working])}
-    )
+    known_cluster_id = evidence.accepted_cluster_id or evidence.seen_working
+    named = sorted({*clusters, known_cluster_id}) if known_cluster_id else clusters
     if len(clusters) > 1:
         members = ", ".join(
             (
@@ -117,7 +121,7 @@ def decide(settings: Settings, replies: Sequence[Reply], evidence: Evidence) -> 
             "its loss is accepted, but the acceptance and the controllers name different "
             f"clusters: {', '.join(named)}"
         )
-    # It would lead at once, whatever others have.
+    # A sole voter would elect itself at once, whatever data other controllers have.
     if [voter.node_id for voter in settings.voters] == [settings.node_id]:
         if evidence.is_dialled:
             return Verdict(
@@ -133,8 +137,8 @@ def decide(settings: Settings, replies: Sequence[Reply], evidence: Evidence) -> 
     if evidence.is_accepted and named:
         return Verdict("its loss is accepted", *named)
     if any(answer.has_worked for answer in answers):
-        return _join(settings, answers, is_known=evidence.is_known)
-    verdict = _found(settings, replies, evidence)
+        return _decide_join(settings, answers, is_known=evidence.is_known)
+    verdict = _decide_bootstrap(settings, replies, evidence)
     if evidence.is_accepted and verdict.cluster_id is None:
         return Verdict(
             "its loss is accepted, but no controller tells the id of the cluster. Start one, "
@@ -143,8 +147,10 @@ def decide(settings: Settings, replies: Sequence[Reply], evidence: Evidence) -> 
     return verdict
 
 
-def _join(settings: Settings, answers: Sequence[Answer], *, is_known: bool | None) -> Verdict:
-    """Decide about a cluster that has worked."""
+def _decide_join(
+    settings: Settings, answers: Sequence[Answer], *, is_known: bool | None
+) -> Verdict:
+    """Decide whether the node may join a cluster that has worked: only if it is new there."""
     node_id = settings.node_id
     cluster_id = answers[0].cluster_id
     if is_known or is_voter(node_id, answers):
@@ -163,9 +169,11 @@ def _join(settings: Settings, answers: Sequence[Answer], *, is_known: bool | Non
     return Verdict(f"node {node_id} is new in cluster {cluster_id}{advice}", cluster_id)
 
 
-def _found(settings: Settings, replies: Sequence[Reply], evidence: Evidence) -> Verdict:
-    """Decide while no controller of a cluster that has worked answers."""
-    founded = next((reply.cluster_id for reply in replies if isinstance(reply, Answer)), None)
+def _decide_bootstrap(settings: Settings, replies: Sequence[Reply], evidence: Evidence) -> Verdict:
+    """Decide whether to bootstrap a cluster, while no controller of a working one answers."""
+    new_cluster_id = next(
+        (reply.cluster_id for reply in replies if isinstance(reply, Answer)), None
+    )
     voters = {voter.node_id for voter in settings.voters}
     why = "".join(f" ({reply.reason})" for reply in replies if isinstance(reply, Silence))
     nobody = f"no controller of a working cluster answers{why}"
@@ -177,15 +185,13 @@ def _found(settings: Settings, replies: Sequence[Reply], evidence: Evidence) -> 
             f"{nobody}, but cluster {evidence.seen_working} has worked. Mount the volume. "
             f"If that is lost, run this here: {accept}"
         )
-    lost = (
-        (
+    lost = ""
+    if len(voters) == 1:
+        lost = (
             "If this one is lost, the cluster begins again without topics when you run this "
             f"here: {_accept_with(settings)}. "
         )
-        if len(voters) == 1
-        else ""
-    )
-    if (evidence.is_dialled or evidence.is_observed) and founded is None:
+    if (evidence.is_dialled or evidence.is_observed) and new_cluster_id is None:
         return Verdict(
             f"{nobody}, but a node of an existing cluster has tried to connect. Mount the volume. "
             f"{lost}This process founds no cluster"
@@ -196,22 +202,24 @@ def _found(settings: Settings, replies: Sequence[Reply], evidence: Evidence) -> 
             "To found a new cluster, start all controllers with the present time in "
             f"{NEW_CLUSTER_AT}; it is valid for one hour"
         )
-    if founded is None and settings.node_id != min(voters):
+    if new_cluster_id is None and settings.node_id != min(voters):
         return Verdict(f"node {min(voters)} has not founded the cluster yet{why}")
-    if why or voters - {settings.node_id} - {
-        reply.node_id for reply in replies if not isinstance(reply, Silence)
-    }:
+    answered = {reply.node_id for reply in replies if not isinstance(reply, Silence)}
+    unanswered = voters - {settings.node_id} - answered
+    if why or unanswered:
         return Verdict(
             f"a cluster is founded only when all controllers answer that they have no data{why}"
         )
-    if founded is not None:
+    if new_cluster_id is not None:
         return Verdict(
-            f"node {settings.node_id} is one of the founders of cluster {founded}", founded
+            f"node {settings.node_id} is one of the founders of cluster {new_cluster_id}",
+            new_cluster_id,
         )
     return Verdict(f"founding a new cluster, as {NEW_CLUSTER_AT} allows", new_kafka_id())
 
 
 def _accept_with(settings: Settings, cluster_id: str = "CLUSTER_ID") -> str:
+    """Return the shell command that accepts the loss of all log directories."""
     return " && ".join(
         inventory.accept_command(directory, "--cluster-id", cluster_id)
         for directory in settings.log_dirs
@@ -229,7 +237,7 @@ def is_voter(node_id: NodeId, answers: Sequence[Answer]) -> bool:
 def is_known(node_id: NodeId, image: MetadataImage) -> bool:
     """True if the node is registered, or has replicas.
 
-    A broker that was unregistered keeps them.
+    Replicas count because a broker that was unregistered stays assigned to them.
     """
     has_replicas = any(
         node_id in state.replicas
@@ -242,32 +250,26 @@ def is_known(node_id: NodeId, image: MetadataImage) -> bool:
 async def wait_for_cluster_id(
     settings: Settings, environment: Environment, *, new_cluster_at_ms: int | None
 ) -> str | None:
-    """Return the cluster for which the node may prepare its empty directories, None if they are not
-    empty.
+    """Wait until the node may prepare its empty directories, and return the cluster id for them.
 
-    Raises RaftlogError.
+    Return None as soon as they are not empty. Raises RaftlogError.
 
-    The node waits instead of ending, because commands can be run only in a container that is
-    running.
+    The node waits instead of exiting, because the operator can run commands only in a running
+    container.
     """
     files = environment.files
     clock = environment.clock
     node_id = settings.node_id
     if not is_empty(files, settings):
         return None
-    if len(settings.log_dirs) > 1 and files.exists(whole := ",".join(settings.log_dirs)):
-        raise ConfigError(
-            f"log.dirs is split at each comma. If you mean the directory {whole}, "
-            f'give it in double quotes: "{whole}"'
-        )
-    login, voter = (
-        PeerLogin(settings, settings.controller_listener_names[0]),
-        WaitingVoter(settings),
-    )
+    _refuse_split_directory(files, settings)
+
+    login = PeerLogin(settings, settings.controller_listener_names[0])
+    voter = WaitingVoter(settings)
     known: bool | None = None
     seen_working: str | None = None
-    told = ""
-    told_ms = 0
+    logged_reason = ""
+    logged_ms = 0
     async with voter.listening(environment.network):
         started_ms = clock.monotonic_ms()
         while is_empty(files, settings):
@@ -277,27 +279,18 @@ async def wait_for_cluster_id(
             seen_working = next(
                 (answer.cluster_id for answer in answers if answer.has_worked), seen_working
             )
-            voter.objection = (
-                seen_working
-                and f"node {node_id} is empty, but has seen cluster {seen_working} work"
-            )
-            if (voter.is_dialled or voter.is_observed) and not answers and not seen_working:
-                voter.objection = (
-                    f"node {node_id} is empty, but a node of an existing cluster has tried "
-                    "to connect to it"
-                )
-            if (
-                len(clusters) == 1
-                and any(answer.has_leader for answer in answers)
-                and not known
-                and not is_voter(node_id, answers)
-            ):
+            voter.objection = _objection(node_id, voter, answers, seen_working)
+
+            # Only the metadata shows whether the cluster knows a node that is not a voter.
+            has_leader = len(clusters) == 1 and any(answer.has_leader for answer in answers)
+            if has_leader and not known and not is_voter(node_id, answers):
                 image = await read_metadata(settings, environment, *clusters)
                 known = None if image is None else is_known(node_id, image)
+
             now_ms = clock.wall_ms()
             evidence = Evidence(
                 may_found=new_cluster_at_ms is not None
-                and abs(now_ms - new_cluster_at_ms) <= FOUNDING_MS_MAX,
+                and abs(now_ms - new_cluster_at_ms) <= BOOTSTRAP_WINDOW_MS,
                 is_known=known,
                 seen_working=seen_working,
                 is_dialled=voter.is_dialled,
@@ -314,16 +307,39 @@ async def wait_for_cluster_id(
             verdict = decide(settings, replies, evidence)
             if verdict.cluster_id is not None:
                 logger.info("preparing the empty volume: %s", verdict.reason)
-                # The cluster is new, so nothing is lost.
+                # A new cluster has lost nothing, so remove any acceptance of a loss.
                 if seen_working is None and evidence.accepted_cluster_id is None:
                     for directory in {*settings.log_dirs, settings.metadata_directory}:
                         files.remove(f"{directory}/{inventory.ACCEPTANCE}")
                 return verdict.cluster_id
-            if verdict.reason != told or clock.monotonic_ms() - told_ms >= REMINDER_MS:
+            if verdict.reason != logged_reason or clock.monotonic_ms() - logged_ms >= REMINDER_MS:
                 logger.warning(
                     "%s is empty, and the node waits: %s", settings.data_directory, verdict.reason
                 )
-                told = verdict.reason
-                told_ms = clock.monotonic_ms()
+                logged_reason = verdict.reason
+                logged_ms = clock.monotonic_ms()
             await asyncio.sleep(PAUSE_S)
+    return None
+
+
+def _refuse_split_directory(files: Files, settings: Settings) -> None:
+    """Raise ConfigError if log.dirs is really one directory with a comma in its name."""
+    whole = ",".join(settings.log_dirs)
+    if len(settings.log_dirs) > 1 and files.exists(whole):
+        raise ConfigError(
+            f"log.dirs is split at each comma. If you mean the directory {whole}, "
+            f'give it in double quotes: "{whole}"'
+        )
+
+
+def _objection(
+    node_id: NodeId, voter: WaitingVoter, answers: Sequence[Answer], seen_working: str | None
+) -> str | None:
+    """Return why other waiting voters must not bootstrap a cluster, or None."""
+    if seen_working:
+        return f"node {node_id} is empty, but has seen cluster {seen_working} work"
+    if (voter.is_dialled or voter.is_observed) and not answers:
+        return (
+            f"node {node_id} is empty, but a node of an existing cluster has tried to connect to it"
+        )
     return None
