@@ -134,8 +134,8 @@ class FrameConnection(asyncio.BufferedProtocol):
         The caller makes the handshake, and then calls `proceed`.
         """
         assert self._transport is not None
+        # This keeps `_drain` from handling frames until `proceed` is called.
         self._is_draining = True
-        # `_is_draining` keeps `_drain` from handling frames until `proceed` is called.
         tls = TlsTransport(self._transport, self, turns)
         self._transport = cast(asyncio.Transport, tls)
         return tls

@@ -428,8 +428,7 @@ class Node:
             self._ready.set_result(None)
 
     def _identify(self) -> str:
-        """Return the cluster id in meta.properties, or the expected one if no directory is
-        prepared.
+        """Return the cluster id in meta.properties, or the expected one on a new node.
 
         Raises WrongDirectory if there is no cluster id, or if a directory has another one.
 

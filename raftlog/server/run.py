@@ -102,14 +102,8 @@ def main(
             problem = f"{_source(problem, config, text, overrides)}: {problem}"
         return _print_error(problem, EXIT_USAGE)
 
-    exposed = [] if settings.allow_insecure_listeners else exposed_addresses(settings)
-    if exposed:
-        return _print_error(
-            f"{config}: everybody who can reach {' and '.join(exposed)} would have access. "
-            "Protect it (see `raftlog quorum init --secure`), "
-            "listen on 127.0.0.1, or allow it with --insecure or allow.insecure.listeners=true",
-            EXIT_USAGE,
-        )
+    if exposure := _exposure_problem(settings):
+        return _print_error(f"{config}: {exposure}", EXIT_USAGE)
     if any(settings.protocol_of(end.listener) for end in settings.endpoints):
         _import_logins()
     flaws = _flaws_of_certificates(settings, Path(config))
@@ -149,6 +143,18 @@ def _source(
                 continue
         return source
     return str(config)
+
+
+def _exposure_problem(settings: Settings) -> str | None:
+    """Return why the node must not open its listeners, or None if they are safe or allowed."""
+    exposed = [] if settings.allow_insecure_listeners else exposed_addresses(settings)
+    if not exposed:
+        return None
+    return (
+        f"everybody who can reach {' and '.join(exposed)} would have access. "
+        "Protect it (see `raftlog quorum init --secure`), "
+        "listen on 127.0.0.1, or allow it with --insecure or allow.insecure.listeners=true"
+    )
 
 
 def _flaws_of_certificates(settings: Settings, config: Path) -> list[Flaw]:

@@ -98,6 +98,7 @@ class TlsTransport(asyncio.Protocol):
         if self._handshake.done():
             self._read()
         else:
+            # Read no more until its turn, or unauthenticated clients could fill the memory.
             self._socket.pause_reading()
             self._turns.take(self._continue_handshake)
 

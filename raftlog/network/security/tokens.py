@@ -43,7 +43,7 @@ ALGORITHMS: Final = (
 JWKS_BYTES_MAX: Final = 1024 * 1024
 JWKS_TIMEOUT_S: Final = 5.0
 REFRESH_MS_MIN: Final = 10_000  # Tokens with unknown keys can't make this node ask more often.
-PAIRS_MAX: Final = 100  # In a client's first message.
+PAIRS_MAX: Final = 100  # Key-value pairs in a client's first message.
 MESSAGE_BYTES_MAX: Final = 128 * 1024  # `joserfc` refuses larger tokens.
 REFUSED: Final = b'{"status":"invalid_token"}'
 

@@ -63,7 +63,7 @@ class MetricsServer:
         self._registry.register(self)
 
     def collect(self) -> list[Any]:
-        """Return the families that `render` has read. prometheus_client calls this in the thread."""
+        """Return the families that `render` has read. Called by prometheus_client, in a thread."""
         return self._families
 
     async def render(self) -> bytes:

@@ -460,7 +460,7 @@ def _share_group_families(broker: BrokerRole) -> Generator[None, None, list[Any]
 
 
 def _share_state_families(broker: BrokerRole) -> Generator[None, None, list[Any]]:
-    """Return the progress of share groups in the partitions whose states this broker coordinates."""
+    """Return the progress of share groups, from the share states that this broker coordinates."""
     from prometheus_client.core import GaugeMetricFamily
 
     text = (

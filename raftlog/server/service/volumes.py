@@ -288,9 +288,12 @@ async def wait_for_cluster_id(
                 known = None if image is None else is_known(node_id, image)
 
             now_ms = clock.wall_ms()
+            may_bootstrap = (
+                new_cluster_at_ms is not None
+                and abs(now_ms - new_cluster_at_ms) <= BOOTSTRAP_WINDOW_MS
+            )
             evidence = Evidence(
-                may_found=new_cluster_at_ms is not None
-                and abs(now_ms - new_cluster_at_ms) <= BOOTSTRAP_WINDOW_MS,
+                may_found=may_bootstrap,
                 is_known=known,
                 seen_working=seen_working,
                 is_dialled=voter.is_dialled,
@@ -312,6 +315,7 @@ async def wait_for_cluster_id(
                     for directory in {*settings.log_dirs, settings.metadata_directory}:
                         files.remove(f"{directory}/{inventory.ACCEPTANCE}")
                 return verdict.cluster_id
+
             if verdict.reason != logged_reason or clock.monotonic_ms() - logged_ms >= REMINDER_MS:
                 logger.warning(
                     "%s is empty, and the node waits: %s", settings.data_directory, verdict.reason
