@@ -210,7 +210,7 @@ def test_certificates_that_cant_be_loaded_are_tried_again(
             lambda _: Stores(NODE, "é"),
             "can't use the trusted certificates in 'ssl.truststore.certificates': ",
         ),
-        (certificates, "_load_apart", lambda *_: 1 / 0, "ZeroDivisionError: division by zero"),
+        (certificates, "_load_off_loop", lambda *_: 1 / 0, "ZeroDivisionError: division by zero"),
     )
 
     async def main() -> None:
