@@ -1,14 +1,20 @@
 """The `raftlog` command, installed as the package raftlog_cli.
 
-It parses and prints; the package raftlog does the work.
+It parses arguments and prints results. The package raftlog does the work.
 
-main.py       the entry point, and the module of each command: start here
-commands/     the commands
-terminal/     tables, JSON, questions, progress and signals
+main.py            the entry point, and the modules of each command: start here
+__main__.py        what must happen before main.py is imported
+commands/          the commands
+terminal/          tables, JSON, questions, progress and signals
 
-command.py, common_options.py, options.py   declare a command and its options
-numbers.py, paths.py, completion.py         parse numbers and paths; complete names from a cluster
-outcomes.py, exits.py                       print the results of several changes; the exit statuses
-config_changes.py, moves.py                 what several commands share for configs and for moving
-                                            partitions
+command.py         turns a function into a command
+common_options.py  the options of all commands, such as --bootstrap-server and --json
+options.py         the options and arguments of several commands
+numbers.py         parses numeric options
+paths.py           expands `~` and patterns in paths
+completion.py      tab completion with names from the cluster
+outcomes.py        prints the results of changes of which some may fail
+exits.py           the exit statuses
+config_changes.py  shared by the commands that change configs
+moves.py           shared by the commands that move partitions
 """

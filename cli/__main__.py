@@ -27,8 +27,8 @@ def main() -> None:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(143))
     if "sql" in sys.argv:
         sys.meta_path.insert(0, _WithoutPandas)
-    # Until the command is loaded. Imports make little garbage, and searching for it slows the
-    # start.
+    # Imports make little garbage, and collections would slow the start. main.py turns the collector
+    # on again when the command is loaded.
     gc.disable()
     from .main import main as run
     from .main import needed_commands

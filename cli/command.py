@@ -19,7 +19,8 @@ from .common_options import Given, given_to, needs_no_cluster
 from .numbers import accept_plain_numbers
 from .terminal.output import StatusLine, print_text
 
-READING: Final = frozenset(  # Commands that change nothing.
+# The commands that change nothing.
+READ_ONLY_COMMANDS: Final = frozenset(
     (
         "list",
         "describe",
@@ -58,13 +59,14 @@ class CommandSession(Session):
 
 
 class Command(TyperCommand):
-    """Its help says what a value is, such as TEXT or N, where typer names the Python type."""
+    """A command whose help calls values TEXT or N, instead of naming their Python types."""
 
     def __init__(
         self, name: str | None, *, params: list[Any] | None = None, **settings: Any
     ) -> None:
         for parameter in params or ():
-            if isinstance(parameter, TyperArgument):  # Its own name says it.
+            if isinstance(parameter, TyperArgument):
+                # The name of an argument describes its value, so the help needs no type.
                 parameter.type = copy.copy(parameter.type)
                 parameter.type.get_metavar = lambda *_, **__: ""  # type: ignore[method-assign]
             elif parameter.metavar is None:
@@ -73,20 +75,24 @@ class Command(TyperCommand):
         super().__init__(name, params=params, **settings)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
-        """`TOPIC`, where typer writes `{TOPIC}`."""
+        """Write an argument as `TOPIC` in the usage line, where typer writes `{TOPIC}`."""
         return [piece.strip("{}") for piece in super().collect_usage_pieces(ctx)]
 
 
 def command(
     app: typer.Typer, name: str, *examples: str, is_local: bool = False
 ) -> Callable[[Callable[..., int | None]], Callable[..., int | None]]:
-    """Register a function as a command.
+    """Return a decorator that registers a function as a command.
 
-    Its first argument is the CommandSession, made from the common options; its result is the exit
-    status.
+    The function's first argument is the CommandSession, which is made from the common options. Its
+    other arguments are the command's own options. Its docstring is the help, and its result is the
+    exit status.
 
-    The help ends with the examples, which are written without `raftlog`. A local command does not
-    connect to a cluster.
+    Args:
+        app: The group that gets the command.
+        name: The name that users type.
+        examples: Command lines for the end of the help, without the word `raftlog`.
+        is_local: True if the command does not connect to a cluster.
     """
     shown = "".join(f"\n  raftlog {example}" for example in examples)
 
@@ -96,13 +102,15 @@ def command(
         def run(context: typer.Context, **options: Any) -> int | None:
             given = given_to(context)
             session = CommandSession("", as_json=given.as_json) if is_local else make_session(given)
-            # Users see it before they change the wrong cluster.
-            if session.profile is not None and name not in READING:
+            # Name the profile's cluster before a change, so that users notice a wrong one.
+            if session.profile is not None and name not in READ_ONLY_COMMANDS:
                 print_text(
                     f"cluster {session.profile}: {session.bootstrap_servers}", file=sys.stderr
                 )
             return function(session, **options)
 
+        # typer reads the options from the signature. So `run` gets the signature of the function,
+        # with click's context in place of the session.
         context = inspect.Parameter(
             "context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context
         )
@@ -113,19 +121,20 @@ def command(
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
         run.__name__ = function.__name__
-        documentation = inspect.cleandoc(function.__doc__ or "") + (
-            f"\n\n\b\nExamples:{shown}" if examples else ""
-        )
-        app.command(name, cls=Command, help=documentation)(
-            needs_no_cluster(run) if is_local else run
-        )
+
+        documentation = inspect.cleandoc(function.__doc__ or "")
+        if examples:
+            # click does not rewrap a paragraph that starts with a backspace.
+            documentation += f"\n\n\b\nExamples:{shown}"
+        add_to_app = app.command(name, cls=Command, help=documentation)
+        add_to_app(needs_no_cluster(run) if is_local else run)
         return function
 
     return register
 
 
 def make_session(given: Given) -> CommandSession:
-    """The session of a command. Raises ClientError."""
+    """Return the session that the common options describe. Raises ClientError."""
     servers, config, profile = choose_cluster(given.bootstrap_servers, given.config, given.profile)
     timeout_s = TIMEOUT_S_DEFAULT if given.timeout_s is None else given.timeout_s
     return CommandSession(

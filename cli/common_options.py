@@ -1,8 +1,7 @@
-"""The options that all commands have, before and after the command's name: where the cluster is,
-how to print, how long to wait.
+"""The options that all commands have: where the cluster is, how to print, how long to wait.
 
-They are added to all commands at once, so that none can miss one. If a command has an option of the
-same name, its own counts.
+They are accepted before and after the command's name. They are added to all commands at once, so
+that no command can miss one. A command's own option overrides a common option of the same name.
 """
 
 from __future__ import annotations
@@ -24,6 +23,7 @@ from .terminal.output import print_text
 NEEDS_NO_CLUSTER: Final = "needs_no_cluster"  # An attribute of the function of a command.
 UNUSED_HELP: Final = "Not used by this command, which needs no cluster."
 
+# The flags and the click settings of each option.
 OPTIONS: Final[Mapping[str, tuple[tuple[str, ...], Mapping[str, Any]]]] = {
     "bootstrap_servers": (
         ("--bootstrap-server", "-b"),
@@ -81,7 +81,8 @@ OPTIONS: Final[Mapping[str, tuple[tuple[str, ...], Mapping[str, Any]]]] = {
         {"is_flag": True, "hidden": True, "help": "Print the traceback of an error."},
     ),
 }
-OF_CLUSTERS: Final = ("bootstrap_servers", "timeout_s", "config", "profile")
+# The options that matter only to a command that connects to a cluster.
+CLUSTER_OPTIONS: Final = ("bootstrap_servers", "timeout_s", "config", "profile")
 
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -98,9 +99,9 @@ class Given(NamedTuple):
 
 
 def add_common_options(command: Any) -> None:
-    """Add the options to a command of click, and to all commands below it.
+    """Add the common options to a click command, and to all commands below it.
 
-    Let all their paths begin with `~`.
+    This also lets `~` mean the home directory in all their path parameters.
     """
     taken = {
         flag
@@ -111,11 +112,11 @@ def add_common_options(command: Any) -> None:
     for name, (flags, settings) in OPTIONS.items():
         free = [flag for flag in flags if flag not in taken]
         if free:
-            unused = {"help": UNUSED_HELP} if is_local and name in OF_CLUSTERS else {}
+            unused = {"help": UNUSED_HELP} if is_local and name in CLUSTER_OPTIONS else {}
             option = TyperOption(
                 param_decls=[f"common_{name}", *free],
                 expose_value=False,
-                callback=_note,
+                callback=_store_value,
                 **{**settings, **unused},
             )
             accept_plain_numbers(option)
@@ -126,8 +127,8 @@ def add_common_options(command: Any) -> None:
         add_common_options(each)
 
 
-def _note(context: Any, option: Any, value: Any) -> None:
-    """Keep the value of an option for the command. The last one of a command line counts."""
+def _store_value(context: Any, option: Any, value: Any) -> None:
+    """Store the value of an option in the context. If it is repeated, the last value is used."""
     name = option.name.removeprefix("common_")
     if value in (None, False) or name == "traceback":  # `main` reads --traceback itself.
         return
@@ -141,7 +142,7 @@ def _note(context: Any, option: Any, value: Any) -> None:
 
 
 def given_to(context: Any) -> Given:
-    """The common options of the command that runs in this context."""
+    """Return the common options of the command that runs in this context."""
     given: Given = context.obj or Given()
     return given
 

@@ -1,5 +1,4 @@
-"""Tab completion of topics, groups, transactional ids, brokers and configs, with names from the
-cluster.
+"""Tab completion with names from the cluster: topics, groups, transactional ids and brokers.
 
 After any failure, nothing is offered.
 """
@@ -36,13 +35,10 @@ def names_from_cluster(
             from raftlog.client.brokers import Brokers
 
             with Brokers(_session(context)) as brokers:
-                found.extend(
-                    sorted(name for name in names(brokers) if name.startswith(incomplete))[
-                        :OFFERED_MAX
-                    ]
-                )
+                matches = sorted(name for name in names(brokers) if name.startswith(incomplete))
+                found.extend(matches[:OFFERED_MAX])
 
-    # A socket's time-out limits one call, not all of them together.
+    # A thread limits the total time. A socket's time-out would limit only one call.
     asking = threading.Thread(target=ask, daemon=True)
     asking.start()
     asking.join(TIMEOUT_S)

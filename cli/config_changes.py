@@ -1,4 +1,7 @@
-"""Makes the changes of `configs set`, `configs unset` and `topics alter`, and prints the results."""
+"""The shared part of `configs set`, `configs unset` and `topics alter`.
+
+A change that may give up archived data is shown and confirmed before it is sent.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ from .command import CommandSession
 from .outcomes import Outcome, report
 from .terminal.output import confirm, print_warning
 
+# The configs whose change may give up archived data.
 MAY_GIVE_UP: Final = ("archive.claim", "remote.storage.enable")
 OPERATION_NAMES: Final = ("set", "unset", "append", "subtract")
 
@@ -73,7 +77,8 @@ def _show_losses(
     """Print the archived data that the changes give up. Return False if there is none."""
     if not any(each.name in MAY_GIVE_UP for each in changes):
         return False
-    from raftlog.admin.archive_losses import archive_losses  # It loads the protocol, which is slow.
+    # This import loads the protocol, which is slow.
+    from raftlog.admin.archive_losses import archive_losses
 
     try:
         losses = archive_losses(brokers, resources, changes)

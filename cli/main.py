@@ -1,5 +1,4 @@
-"""Entry point of the `raftlog` command: loads the modules of a command, and prints every failure as
-one line.
+"""The entry point of `raftlog`: loads a command, runs it, and prints any failure as one line.
 
 Exit status: 0 done, 1 failed, 2 wrong usage, 3 cluster unreachable, 4 only warnings, 130
 interrupted.
@@ -129,7 +128,7 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
 
 
 class Group(TyperGroup):
-    """All its commands have the common options.
+    """A group of commands that all have the common options.
 
     Its help shows the whole first paragraph of each command's help, where click shows one line.
     """
@@ -155,7 +154,7 @@ class Program(Group):
 
 
 def make_app(names: Iterable[str] = COMMANDS) -> typer.Typer:
-    """The command line with only these commands.
+    """Return the application with only these commands.
 
     Importing all of them would double the time that a command takes to start.
     """
@@ -185,20 +184,22 @@ def make_app(names: Iterable[str] = COMMANDS) -> typer.Typer:
 
 
 def needed_commands(arguments: list[str]) -> Iterable[str]:
-    """Return the commands that the arguments name, or all of them to suggest one.
+    """Return the names of the commands that must be loaded for these arguments.
 
-    An option may have such a name as its value.
+    These are all commands that any argument names, because the value of an option may also be the
+    name of a command. If no argument names one, all are needed to suggest one.
     """
-    # Tab completion has no arguments, and needs all commands.
+    # The general help is printed from TASKS.
     if arguments in (["--help"], ["-h"]):
         return ()
     named = [argument for argument in arguments if argument in COMMANDS]
     before = arguments[: arguments.index(named[0])] if named else arguments
-    return (
-        COMMANDS
-        if {"--help", "-h"} & set(before) or not (named or "--version" in before)
-        else named
-    )
+    if {"--help", "-h"} & set(before):
+        return COMMANDS
+    if named or "--version" in before:
+        return named
+    # Tab completion also comes here: it has no arguments, and needs all commands.
+    return COMMANDS
 
 
 def all_commands() -> None:
@@ -247,18 +248,18 @@ def run(arguments: list[str], *, on_loaded: Callable[[], None] = lambda: None) -
 
 
 def _collect_garbage_again() -> None:
-    """Turn on the collector, which `__main__` has turned off.
+    """Turn on the garbage collector, which `__main__` has turned off.
 
-    The loaded modules stay, so it need not look at them, not even at the exit.
+    The loaded modules live until the exit. They are frozen so that the collector never scans them.
     """
     gc.freeze()
     gc.enable()
 
 
 def _cleaning_up(names: Iterable[str]) -> AbstractContextManager[None]:
-    """Stop the schema registries that a command starts.
+    """Return a context that stops the schema registries which a command has started.
 
-    A node starts none, and must not load the code.
+    `raftlog start` starts none, and a node must not load the registry's code.
     """
     if list(names) == ["start"]:
         return nullcontext()
@@ -268,7 +269,8 @@ def _cleaning_up(names: Iterable[str]) -> AbstractContextManager[None]:
 
 
 def _reader_gone() -> int:
-    """The reader of the pipe has ended, as `head` does. That is not an error."""
+    """Return success after the reader of the output pipe has ended, as `head` does."""
+    # Python flushes standard output at the exit, which would fail on the closed pipe.
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return 0
 
@@ -286,10 +288,8 @@ def _report(error: Exception) -> int:
         if type(error).__name__ == "NoArgsIsHelpError":
             print(message, file=sys.stderr)
         else:
-            print_error(
-                message.rstrip(".")
-                + (f" (see {context.command_path} --help)" if context is not None else "")
-            )
+            hint = "" if context is None else f" (see {context.command_path} --help)"
+            print_error(message.rstrip(".") + hint)
         return EXIT_USAGE
     if type(error).__name__ == "Abort":
         return EXIT_INTERRUPTED
@@ -300,6 +300,7 @@ def _report(error: Exception) -> int:
     elif isinstance(error, RaftlogError):
         print_error(str(error))
     elif was_interrupted():
+        # A C library may have turned the KeyboardInterrupt into this error.
         return EXIT_INTERRUPTED
     else:
         print_error(

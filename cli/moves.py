@@ -1,5 +1,6 @@
-"""Options and output that the commands for moves share: `topics reassign`, and `cluster rebalance`,
-`decommission` and `replace`.
+"""The options and output of the commands that move partitions.
+
+These are `topics reassign`, `cluster rebalance`, `cluster decommission` and `cluster replace`.
 """
 
 from __future__ import annotations
@@ -46,7 +47,8 @@ DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Only show the pla
 def showing_progress(session: CommandSession) -> Iterator[OnProgress]:
     """Yield a callback that shows measurements as a bar and prints events.
 
-    After Ctrl-C, the library's note becomes the error.
+    The library may add a note to a KeyboardInterrupt. It is then raised as Interrupted, with that
+    note as its message.
     """
     with ExitStack() as bar:
         move_bar = None
@@ -102,9 +104,9 @@ def print_plan(session: CommandSession, plan: MovePlan, throttle_bytes: int) -> 
             f", at least {timedelta(seconds=plan.duration_s)} with "
             f"{size_text(throttle_bytes)}/s on each broker"
         )
-    copies = counted(sum(len(move.adding) for move in plan.moves), "replica")
+    new_replicas = counted(sum(len(move.adding) for move in plan.moves), "replica")
     print_text(
-        f"{counted(len(plan.moves), 'partition')} to change, {copies} to copy ({size})"
+        f"{counted(len(plan.moves), 'partition')} to change, {new_replicas} to copy ({size})"
         if plan.moves
         else "no partition has to move"
     )
@@ -151,6 +153,7 @@ def ask_and_cancel(
 
 
 def failures(failed: dict[TopicPartition, ClientError]) -> list[Outcome]:
+    """Return the outcomes of the partitions that failed, sorted by partition."""
     return [of_partition(key, failed[key]) for key in sorted(failed)]
 
 

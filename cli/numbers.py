@@ -13,8 +13,8 @@ from raftlog.text.times import parse_duration
 
 SECONDS: Final = "SECONDS"  # The metavar of options that take seconds.
 NUMBER_TYPES: Final = ("int", "int range", "float", "float range")
-# The sizes of the numbers that do not have 32 bits, as most in Kafka's protocol do. Some are used
-# by the command only.
+# The sizes of numbers in bits, by parameter name. All others have 32 bits, like most numbers in
+# Kafka's protocol. Some of these numbers are never sent to a broker.
 BITS: Final = {
     "replication_factor": 16,
     **dict.fromkeys(
@@ -24,8 +24,9 @@ BITS: Final = {
 
 
 def accept_plain_numbers(parameter: Any) -> None:
-    """Let a numeric option accept marks between thousands, and refuse a number that Kafka's
-    protocol has no place for.
+    """Let a numeric option accept thousands separators, and check its range.
+
+    The number must fit the field of Kafka's protocol, see BITS. Other parameters are not changed.
     """
     if parameter.type.name not in NUMBER_TYPES:
         return

@@ -1,6 +1,4 @@
-"""The results of a command that does the same to several things: some may fail while the others are
-done.
-"""
+"""The results of a command that changes several things, of which some may fail."""
 
 from __future__ import annotations
 
@@ -73,7 +71,8 @@ def problem_of(
 ) -> ClientError | None:
     """Make a change, and return its error of this kind, if any.
 
-    The error is without the subject that `Admin` adds: an Outcome has its own.
+    `Admin` wraps an error to add its subject. This returns the inner error, because an Outcome has
+    its own subject.
     """
     try:
         change()
@@ -85,8 +84,9 @@ def problem_of(
 def of_partitions(
     done: Mapping[TopicPartition, Mapping[str, Any]], failed: Mapping[TopicPartition, ClientError]
 ) -> list[Outcome]:
-    """Return the outcomes of the partitions that succeeded, each with more fields for JSON, and of
-    those that failed.
+    """Return the outcomes of the partitions that succeeded, and of those that failed.
+
+    `done` has further JSON fields for each partition.
     """
     return [
         *(of_partition(key, None, **fields) for key, fields in done.items()),
@@ -95,7 +95,10 @@ def of_partitions(
 
 
 def of_partition(partition: TopicPartition, result: ClientError | object, **fields: Any) -> Outcome:
-    """The outcome for one partition. If it succeeded, JSON also has `fields`."""
+    """Return the outcome for one partition.
+
+    It has failed if `result` is a ClientError. Otherwise its JSON also has `fields`.
+    """
     identity = {"topic": partition.topic, "partition": partition.partition}
     if isinstance(result, ClientError):
         return Outcome(str(partition), identity, result)

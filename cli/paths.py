@@ -46,9 +46,10 @@ def expand_patterns(paths: Iterable[str]) -> list[str]:
 
     found: list[str] = []
     for path in paths:
-        is_pattern = ("*" in path or "?" in path.removeprefix("\\\\?\\")) and not os.path.lexists(
-            path
-        )
+        # The question mark in the prefix of a long Windows path is not a wildcard.
+        has_wildcard = "*" in path or "?" in path.removeprefix("\\\\?\\")
+        is_pattern = has_wildcard and not os.path.lexists(path)
+        # Brackets are escaped, so that only `*` and `?` are wildcards.
         matches = sorted(glob.glob(path.replace("[", "[[]"))) if is_pattern else [path]
         if not matches:
             raise ClientError(f"{path}: no such file or directory")

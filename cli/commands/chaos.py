@@ -76,7 +76,7 @@ def check(
 ) -> int:
     """Check a recorded history of client operations for lost, duplicated or reordered records.
 
-    The exit status is 1 if there are any.
+    The exit status is 1 if the history has an anomaly.
     """
     from raftlog.chaos.history_file import check_history
 
@@ -193,10 +193,10 @@ def run(
         ),
     ] = None,
 ) -> int:
-    """Start a cluster and clients, inject faults, and check that no acknowledged record is lost and
-    that writes resume in time.
+    """Start a cluster and clients, inject faults, and check the results.
 
-    The exit status is 0 only if all checks pass.
+    It checks that no acknowledged record is lost, and that writes resume in time. The exit status
+    is 0 only if all checks pass.
     """
     with needed_for("this command"):
         import confluent_kafka  # noqa: F401
@@ -229,7 +229,14 @@ def run(
     )
     if options.in_namespaces and (missing := what_is_missing()) is not None:
         raise ClientError(missing)
-    view = JsonView() if as_json else LiveView() if sys.stdout.isatty() else View()
+
+    view: View
+    if as_json:
+        view = JsonView()
+    elif sys.stdout.isatty():
+        view = LiveView()
+    else:
+        view = View()
     chaos = ChaosRun(options, on_event=view.event, on_tick=view.draw)
     view.timeline = chaos.timeline
     try:
@@ -238,6 +245,7 @@ def run(
     except (ClientError, KeyboardInterrupt):  # The logs may tell why the run ended early.
         print_directory(chaos.directory)
         raise
+
     if report is not None:
         from raftlog.chaos.report import write
 

@@ -81,8 +81,9 @@ def get(
         print_text(f"all configs of {resource} have their default values; --all shows them")
         return
     print_rows(["name", "value", "source", "type"], [shown(config) for config in configs])
-    for config in configs if docs else ():
-        print_text(f"\n{config.name}\n{documentation_text(config.documentation)}")
+    if docs:
+        for config in configs:
+            print_text(f"\n{config.name}\n{documentation_text(config.documentation)}")
 
 
 @command(app, "set")
@@ -141,7 +142,9 @@ def list_all(
         ),
     ] = None,
 ) -> None:
-    """List all topics and brokers, and the groups and client metrics subscriptions that have
+    """List the resources that can have configs.
+
+    These are all topics and brokers, and the groups and client metrics subscriptions that have
     configs.
     """
     with connect(ConfigAdmin, session) as admin:

@@ -72,7 +72,7 @@ def console(
     socket_number: Annotated[
         int | None,
         typer.Option(
-            "--socket", hidden=True, help="Serve on this open socket. See `local.lazy_console`."
+            "--socket", hidden=True, help="Serve on this open socket. See `local.up.lazy_console`."
         ),
     ] = None,
     idle_s: Annotated[
@@ -99,18 +99,17 @@ def console(
     if registry is not None:
         require("--registry", extra="registry")
     session = replace(session, shows_waiting=False)
-    key = os.environ.get(KEY_VARIABLE) or (
-        secrets.token_urlsafe(16) if needs_key(session, is_local=listen in LOOPBACK) else None
-    )
+    key = os.environ.get(KEY_VARIABLE) or None
+    if key is None and needs_key(session, is_local=listen in LOOPBACK):
+        key = secrets.token_urlsafe(16)
     app = make_app(
         session, key=key, hosts=hosts or (), registry=registry, path=path, warn=print_error
     )
-    with (
-        listening(listen, port)
-        if socket_number is None
-        else sockets.passed(socket_number) as listener
-    ):
-        address = address_of(listen, listener.getsockname()[1], key=key, path=path)
+
+    listener = listening(listen, port) if socket_number is None else sockets.passed(socket_number)
+    with listener:
+        _, bound_port, *_ = listener.getsockname()
+        address = address_of(listen, bound_port, key=key, path=path)
         if session.as_json:
             print_json({"address": address})
         else:
@@ -122,7 +121,7 @@ def console(
 
 
 def listening(host: str, port: int) -> socket.socket:
-    """Raises ClientError if the port is taken."""
+    """Return a listening socket. Raises ClientError if the port is in use."""
     from raftlog.errors import ConfigError
     from raftlog.registry.web import listen
 
@@ -133,14 +132,12 @@ def listening(host: str, port: int) -> socket.socket:
 
 
 def address_of(listen: str, port: int, *, key: str | None, path: str = "") -> str:
-    """The address for a browser on this machine."""
-    host = (
-        "localhost"
-        if listen in (*LOOPBACK, *ALL_ADDRESSES)
-        else f"[{listen}]"
-        if ":" in listen
-        else listen
-    )
-    return f"http://{host}:{port}{path.removesuffix('/')}/" + (
-        "" if key is None else f"?{KEY_PARAMETER}={key}"
-    )
+    """Return the URL of the console for a browser on this machine."""
+    if listen in (*LOOPBACK, *ALL_ADDRESSES):
+        host = "localhost"
+    elif ":" in listen:
+        host = f"[{listen}]"
+    else:
+        host = listen
+    query = "" if key is None else f"?{KEY_PARAMETER}={key}"
+    return f"http://{host}:{port}{path.removesuffix('/')}/{query}"

@@ -21,9 +21,8 @@ WIDTH_MAX: Final = 120  # Longer lines are hard to read.
 
 
 def register(app: typer.Typer) -> None:
-    command(app, "docs", "docs tutorial", "docs configuration | grep retention", is_local=True)(
-        docs
-    )
+    examples = ("docs tutorial", "docs configuration | grep retention")
+    command(app, "docs", *examples, is_local=True)(docs)
 
 
 def docs(
@@ -32,8 +31,9 @@ def docs(
         str | None, typer.Argument(help="The name of a page. Default: list the pages.")
     ] = None,
 ) -> None:
-    """Show the manual: a tutorial, guides, and references of commands, settings, metrics and Python
-    names.
+    """Show the manual: a tutorial, guides and references.
+
+    The references cover commands, settings, metrics and Python names.
     """
     pages = {path.stem: path for path in MANUAL.rglob("*.md")}
     if page is None:

@@ -1,6 +1,4 @@
-"""`raftlog doctor`: says what is wrong with a cluster or a data directory, what it means, and which
-command fixes it.
-"""
+"""`raftlog doctor`: report the problems of a cluster or a data directory, and their fixes."""
 
 from __future__ import annotations
 
@@ -62,10 +60,8 @@ def doctor(
 ) -> int:
     """Say what is wrong with a cluster or soon will be, what it means, and which command fixes it.
 
-    Changes nothing.
-
-    The exit status is 0 if nothing was found, 1 if there are problems, and 4 if there are only
-    warnings, or if checks could not be made.
+    The command changes nothing. The exit status is 0 if nothing was found, 1 if there are problems,
+    and 4 if there are only warnings, or if checks could not be made.
     """
     ignore = check_names(ignored or (), "--ignore")
     if directory is not None:
@@ -77,28 +73,23 @@ def doctor(
         raise InvalidArgument("--scrub needs DIR; `raftlog cluster scrub` checks a running cluster")
     else:
         found = diagnose_cluster(session, ignore=ignore)
+
     if session.as_json:
         skipped = [{"check": each.check, "reason": each.reason} for each in found.skipped]
-        print_json(
-            {"findings": list(map(finding_row, found)), "skipped": skipped}
-            | ({"notes": list(found.notes)} if found.notes else {})
-        )
+        notes = {"notes": list(found.notes)} if found.notes else {}
+        print_json({"findings": list(map(finding_row, found)), "skipped": skipped, **notes})
     else:
         for finding in found:
             show(finding)
         for note in found.notes:
             print_text(note)
+
         levels = Counter(finding.level for finding in found)
-        print_text(
-            ", ".join(counted(levels[level], level) for level in Level if levels[level])
-            or "nothing is wrong"
-        )
+        counts = [counted(levels[level], level) for level in Level if levels[level]]
+        print_text(", ".join(counts) or "nothing is wrong")
         for reason in dict.fromkeys(each.reason for each in found.skipped):
-            print_text(
-                "not checked: "
-                f"{', '.join(each.check for each in found.skipped if each.reason == reason)} "
-                f"({reason})"
-            )
+            checks = [each.check for each in found.skipped if each.reason == reason]
+            print_text(f"not checked: {', '.join(checks)} ({reason})")
     return exit_status([finding.level for finding in found], is_complete=not found.skipped)
 
 
@@ -131,7 +122,7 @@ def show(finding: Finding) -> None:
 def wrapped(text: str, indent: str) -> str:
     """Return the text in lines that fit on the terminal.
 
-    It stays one line elsewhere, so that `grep` finds it.
+    In a pipe or file it stays on one line, so that `grep` finds it.
     """
     if not sys.stdout.isatty():
         return indent + text

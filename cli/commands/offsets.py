@@ -44,8 +44,9 @@ def offsets(
         typer.Option("--internal", help="Include internal topics, such as __consumer_offsets."),
     ] = False,
 ) -> int:
-    """Show the start and end offset of partitions, or with --at the first offset at or after a
-    time.
+    """Show the start and end offset of partitions, or the offset at a time.
+
+    With --at, show the first offset at or after that time.
     """
     if at is not None and at not in SPECIAL_TIMES:
         parse_timestamp(at, "--at")  # So that an error names the option.
@@ -55,18 +56,14 @@ def offsets(
             ranges = admin.describe_offsets(
                 chosen or None, internal=internal, on_error=failed.__setitem__
             )
-            rows, columns = (
-                {key: range_row(each) for key, each in ranges.items()},
-                ["earliest", "latest", "records_max"],
-            )
+            rows = {key: range_row(each) for key, each in ranges.items()}
+            columns = ["earliest", "latest", "records_max"]
         else:
             found = admin.find_offsets(
                 chosen or None, at=at, internal=internal, on_error=failed.__setitem__
             )
-            rows, columns = (
-                {key: time_row(each, as_json=session.as_json) for key, each in found.items()},
-                ["offset", "timestamp"],
-            )
+            rows = {key: time_row(each, as_json=session.as_json) for key, each in found.items()}
+            columns = ["offset", "timestamp"]
     return report(
         session,
         of_partitions(rows, failed),
@@ -82,9 +79,6 @@ def range_row(offsets: OffsetRange) -> dict[str, Any]:
 
 
 def time_row(found: FoundOffset, *, as_json: bool) -> dict[str, Any]:
-    return {
-        "offset": found.offset,
-        "timestamp": found.timestamp_ms
-        if as_json or found.timestamp_ms is None
-        else iso_time(found.timestamp_ms),
-    }
+    if as_json or found.timestamp_ms is None:
+        return {"offset": found.offset, "timestamp": found.timestamp_ms}
+    return {"offset": found.offset, "timestamp": iso_time(found.timestamp_ms)}

@@ -1,4 +1,4 @@
-"""`raftlog profile`: names for the clusters that somebody works with."""
+"""`raftlog profile`: give names to clusters, and choose the one that commands use."""
 
 from __future__ import annotations
 
@@ -29,8 +29,9 @@ ProfileArgument = Annotated[str, typer.Argument(metavar="NAME", autocompletion=c
     "--client-config raftlog-data/security/admin.properties profile add mine",
 )
 def add(session: CommandSession, name: Annotated[str, typer.Argument(metavar="NAME")]) -> None:
-    """Name the cluster that --bootstrap-server and --client-config describe, or change what a name
-    stands for.
+    """Name the cluster that --bootstrap-server and --client-config describe.
+
+    A profile that already has this name is replaced.
     """
     if not name or name.startswith("-") or not name.isprintable():
         raise InvalidArgument(f"{name!r} can't be the name of a profile")
@@ -56,14 +57,11 @@ def use(
     found = read_profiles()
     profile = None if name is None else found.find(name)
     write_profiles(found._replace(current=name))
-    report(
-        session,
-        name,
-        profile,
-        "commands use no profile"
-        if profile is None
-        else f"commands use {name}: {profile.bootstrap_servers}",
-    )
+    if profile is None:
+        line = "commands use no profile"
+    else:
+        line = f"commands use {name}: {profile.bootstrap_servers}"
+    report(session, name, profile, line)
 
 
 @command(app, "list", is_local=True)

@@ -73,25 +73,18 @@ def registry(
         from raftlog.registry.logins import needs_login
         from raftlog.registry.web import is_loopback
     properties = session.properties
-    if (
-        not is_loopback(listen)
-        and not insecure
-        and (certificate is None or not needs_login(properties))
-    ):
-        problem = (
-            "everybody who reaches this machine could change schemas"
-            if not needs_login(properties)
-            else "passwords could be read on the way"
-        )
-        other = (
-            ""
-            if certificate is not None or not needs_login(properties)
-            else "add --certificate, or "
-        )
-        raise InvalidArgument(
-            f"{problem} with --listen {listen}; "
-            f"{other}{'--insecure to allow that' if other else 'add --insecure to allow that'}"
-        )
+    # A registry that other machines can reach needs both logins and HTTPS.
+    if not is_loopback(listen) and not insecure:
+        if not needs_login(properties):
+            raise InvalidArgument(
+                f"everybody who reaches this machine could change schemas with --listen {listen}; "
+                "add --insecure to allow that"
+            )
+        if certificate is None:
+            raise InvalidArgument(
+                f"passwords could be read on the way with --listen {listen}; "
+                "add --certificate, or --insecure to allow that"
+            )
 
     async def run() -> None:
         stopped = asyncio.Event()

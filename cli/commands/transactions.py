@@ -50,9 +50,7 @@ def list_all(
         ),
     ] = None,
 ) -> None:
-    """List transactional ids with the state of their last transaction, and the broker that
-    coordinates them.
-    """
+    """List transactional ids with the state of their last transaction, and their coordinator."""
     states = kafka_names(state, STATES, "--state")
     duration_ms = None if longer_than is None else parse_duration(longer_than, "--longer-than")
     with connect(TransactionAdmin, session) as admin:
@@ -71,8 +69,7 @@ def list_all(
 
 @command(app, "describe")
 def describe(session: CommandSession, names: IdArguments) -> int:
-    """Show the last transaction of transactional ids: its state, its producer, its age and its
-    partitions.
+    """Show the last transaction of transactional ids: its state, producer, age and partitions.
 
     With --json, each transactional id is one line.
     """
@@ -206,27 +203,12 @@ def abort(
     """
     if bool(names) == (topic is not None) or (topic is None) != (start_offset is None):
         raise InvalidArgument("give either transactional ids, or --topic and --start-offset")
-    hanging = (
-        None
-        if topic is None or start_offset is None
-        else (parse_partition(topic, "--topic"), start_offset)
-    )
-    subject = (
-        ", ".join(names or ())
-        if hanging is None
-        else f"the transaction at offset {start_offset} of {hanging[0]}"
-    )
-    confirm(f"Abort {subject}?", yes=yes)
+    if topic is not None and start_offset is not None:
+        partition = parse_partition(topic, "--topic")
+        return abort_hanging(session, partition, start_offset, yes=yes)
+
+    confirm(f"Abort {', '.join(names or ())}?", yes=yes)
     with connect(TransactionAdmin, session) as admin:
-        if hanging is not None:
-            partition, offset = hanging
-            admin.abort_hanging_transaction(partition, start_offset=offset)
-            fields = {
-                "topic": partition.topic,
-                "partition": partition.partition,
-                "start_offset": offset,
-            }
-            return report(session, [Outcome(subject, fields)], done="aborted")
         outcomes = [
             Outcome(
                 f"transaction of {name}",
@@ -236,3 +218,18 @@ def abort(
             for name in names or ()
         ]
     return report(session, outcomes, done="aborted")
+
+
+def abort_hanging(
+    session: CommandSession, partition: TopicPartition, start_offset: int, *, yes: bool
+) -> int:
+    subject = f"the transaction at offset {start_offset} of {partition}"
+    confirm(f"Abort {subject}?", yes=yes)
+    with connect(TransactionAdmin, session) as admin:
+        admin.abort_hanging_transaction(partition, start_offset=start_offset)
+        fields = {
+            "topic": partition.topic,
+            "partition": partition.partition,
+            "start_offset": start_offset,
+        }
+        return report(session, [Outcome(subject, fields)], done="aborted")

@@ -1,9 +1,10 @@
-"""What a command shows and asks.
+"""The output, questions and signal handling of the commands.
 
-output.py        tables, JSON, errors and progress: start here
-signals.py       Ctrl-C and SIGTERM
-markdown.py      shows the pages of the manual
-damage_table.py  the table of damaged and repaired offsets
-background.py    `up --detach`
-chaos_view.py, prepared_node.py    the output of chaos runs and of commands that prepare a node
+output.py         tables, JSON, errors, questions and progress: start here
+signals.py        Ctrl-C and SIGTERM
+markdown.py       shows the pages of the manual
+damage_table.py   the table of damaged and repaired offsets
+background.py     `up --detach`
+chaos_view.py     the output during a chaos run
+prepared_node.py  the output of the commands that prepare a node
 """

@@ -14,11 +14,12 @@ from raftlog.system.background import detach
 
 
 def go_to_background(log_path: Path) -> Callable[[], LogFile]:
-    """Continue in a new process that outlives this one, and return the function to call there when
-    the cluster is ready.
+    """Continue the command in a new process that outlives this one.
 
-    This process then ends. Until then the new one writes to our terminal, so that people see what
-    happens, and why it failed. Afterwards it writes to the log, which the function returns.
+    In the new process, this returns a function to call when the cluster is ready. The original
+    process ends after that call. Until then, the new process writes to the same terminal, so that
+    users see what happens, and why a start has failed. Afterwards it writes to the log file, which
+    the function returns.
     """
     release = detach(raftlog_command(*sys.argv[1:]))
     if isinstance(release, int):

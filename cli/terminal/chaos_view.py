@@ -52,7 +52,7 @@ class View:
         print(f"{event.at_s:7.1f}  {event.text}", flush=True)
 
     def draw(self) -> None:
-        """Called often. The view decides when to draw."""
+        """Print the state if LINE_PAUSE_S has passed since it was last printed."""
         if time.monotonic() - self._drawn_s < LINE_PAUSE_S or not self.timeline.samples:
             return
         self._drawn_s = time.monotonic()
@@ -83,7 +83,7 @@ class JsonView(View):
 
 
 def state(timeline: Timeline) -> dict[str, Any]:
-    """The current state. `in_sync` tells for each partition if all replicas are in sync."""
+    """Return the current state. `in_sync` tells for each partition if all replicas are in sync."""
     view = timeline.samples[-1].view
     return {
         "at_s": round(timeline.now_s(), 1),
@@ -95,9 +95,7 @@ def state(timeline: Timeline) -> dict[str, Any]:
 
 
 class LiveView(View):
-    """Draws the timeline of the last minutes: faults, acknowledged writes per second, and the
-    leaders and ISRs.
-    """
+    """Draws the last minutes: faults, acknowledged writes per second, leaders and ISRs."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -151,7 +149,7 @@ def _labelled(label: str, row: Text) -> Text:
 
 
 def band_row(bands: list[Band], first_s: int, end_s: int) -> Text:
-    """One cell for each second, in the colour of the current fault."""
+    """Return a row with one cell for each second, in the colour of the fault at that time."""
     from rich.text import Text
 
     row = Text()
@@ -166,7 +164,7 @@ def band_row(bands: list[Band], first_s: int, end_s: int) -> Text:
 
 
 def sparkline(values: list[int]) -> str:
-    """A bar chart with one character for each value."""
+    """Return a bar chart with one character for each value."""
     top = max(values, default=0) or 1
     return "".join(
         BLOCKS[0 if value == 0 else 1 + value * (len(BLOCKS) - 2) // top] for value in values
@@ -174,9 +172,9 @@ def sparkline(values: list[int]) -> str:
 
 
 def leader_rows(timeline: Timeline, first_s: int, end_s: int) -> list[Text]:
-    """One row for each partition, with the leader in each second.
+    """Return one row for each partition, with the id of its leader in each second.
 
-    It is in reverse colours while a replica is not in sync.
+    The id is in reverse colours while a replica is not in sync.
     """
     from rich.text import Text
 

@@ -48,8 +48,9 @@ class Page(Markdown):
 
 
 def _list_rows(table: Table) -> Iterator[RenderableType]:
-    """Each row as its first cell, and below it the names and values of the others that are not
-    empty.
+    """Yield each row as its first cell, with the other cells and their headers below it.
+
+    Empty cells are left out.
     """
     _, *headers = (column.header for column in table.columns)
     for first, *others in zip(*(column.cells for column in table.columns), strict=True):

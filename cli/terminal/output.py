@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 NUMBER: Final = re.compile(r"-?(\d+|\d{1,3}(,\d{3})+)(\.\d+)?( ([KMGT]i)?B|\+)?")
 NO_VALUE: Final = "-"
+# The names that JSON fields had in earlier versions. Scripts may still use them.
 FORMER_NAMES: Final[Mapping[str, str]] = {
     "under_replicated": "under-replicated",
     "in_sync": "in-sync",
@@ -57,7 +58,7 @@ def print_warning(text: str) -> None:
 
 
 def with_former_names(data: Any) -> Any:
-    """The same JSON document, in which these fields also have the names of earlier versions."""
+    """Return the JSON document with each field of FORMER_NAMES also under its former name."""
     if isinstance(data, list):
         return [with_former_names(item) for item in data]
     if not isinstance(data, dict):
@@ -152,10 +153,10 @@ def is_at_terminal() -> bool:
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Ask the user at the terminal.
+    """Ask the user to confirm, unless `yes` is set. Raises ClientError if the answer is no.
 
-    Scripts are not asked, but `n` or `no` on their input counts. Raises ClientError if the answer
-    is no.
+    Without a terminal there is no question, and the command continues. But `n` or `no` on standard
+    input still stops it.
     """
     if yes:
         return
@@ -198,9 +199,9 @@ def progress_bar(*, total: float | None) -> Iterator[Callable[[float, str], None
 
 
 class StatusLine(Status):
-    """Says on the terminal what a command waits for, if that takes long.
+    """A line on the terminal that says what a command waits for, if that takes long.
 
-    `clear` it before other output.
+    Call `clear` before printing anything else.
     """
 
     def __init__(self, *, enabled: bool = True) -> None:
@@ -250,14 +251,12 @@ class LiveDisplay:
 
 
 def _cell(value: object) -> str:
-    """A value in one line, so that a name can't pretend to be another row."""
+    """Return a value as one line, so that a name with a line break can't look like another row."""
     if isinstance(value, (list, tuple)):
         value = ",".join(map(str, value)) or None
-    return (
-        NO_VALUE
-        if value is None
-        else printable(str(value)).replace("\n", "\\u000a").replace("\t", "\\u0009")
-    )
+    if value is None:
+        return NO_VALUE
+    return printable(str(value)).replace("\n", "\\u000a").replace("\t", "\\u0009")
 
 
 def _is_numeric(cells: Sequence[str]) -> bool:

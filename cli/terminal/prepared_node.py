@@ -1,4 +1,4 @@
-"""Output of the commands that prepare a node: `quorum init`, `cluster add` and `cluster replace`."""
+"""Output of the commands that prepare a node: `quorum init`, `cluster add`, `cluster replace`."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ def print_prepared(node: PreparedNode, *, as_json: bool) -> None:
         )
     if node.is_first and node.other_commands:
         _print_other_nodes(node)
-    what = (
-        "them all"
-        if node.further_ids
-        else "or restart the service of its machine, which runs it,"
-        if machine_directory(node.config)
-        else "this node"
-    )
+
+    if node.further_ids:
+        what = "them all"
+    elif machine_directory(node.config):
+        what = "or restart the service of its machine, which runs it,"
+    else:
+        what = "this node"
     print_text(f"start {what} with: {start_command(node.config, insecure=node.is_exposed)}")
     if node.awaits_vote:
         print_text(

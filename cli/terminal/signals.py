@@ -1,4 +1,8 @@
-"""What Ctrl-C and SIGTERM do to a command."""
+"""What Ctrl-C and SIGTERM do to a command.
+
+Both raise KeyboardInterrupt. That exception can get lost: a finalizer drops it, and a C library may
+turn it into another error. So the signal is also recorded, and long work calls `check_interrupted`.
+"""
 
 from __future__ import annotations
 
@@ -12,16 +16,16 @@ from raftlog.system.signals import HANGUP_SIGNALS, STOP_SIGNALS, listen_for_stop
 from ..exits import EXIT_INTERRUPTED
 
 
-class _Memory:
-    """Whether this process was interrupted: an error that follows may come from that."""
+class _Received:
+    """The signals that this process has received. A later error may be caused by one of them."""
 
     is_interrupted = False
-    must_end = False  # The signal was not that of Ctrl-C.
+    must_end = False  # True after a signal other than Ctrl-C.
 
 
 def _interrupt(number: object = None, *_: object) -> None:
-    _Memory.is_interrupted = True
-    _Memory.must_end |= number != signal.SIGINT
+    _Received.is_interrupted = True
+    _Received.must_end |= number != signal.SIGINT
     raise KeyboardInterrupt
 
 
@@ -50,12 +54,11 @@ def raising_on_hangup() -> Iterator[None]:
 
 @contextmanager
 def noting_signals() -> Iterator[Callable[[], bool]]:
-    """Yield a function that tells whether Ctrl-C or SIGTERM has arrived, so that the command can
-    finish its work.
+    """Yield a function that tells whether Ctrl-C or SIGTERM has arrived.
 
-    A second one interrupts it.
-
-    An earlier signal counts, too, because its KeyboardInterrupt may have been dropped.
+    The first signal raises nothing, so that the command can finish its work. A second one
+    interrupts it. A signal from before this context counts, too, because its KeyboardInterrupt may
+    have been dropped.
     """
     before = {number: signal.getsignal(number) for number in STOP_SIGNALS}
     has_arrived = False
@@ -82,7 +85,7 @@ def was_interrupted() -> bool:
 
     A library in C may have turned it into another error, and a finalizer drops it.
     """
-    return _Memory.is_interrupted
+    return _Received.is_interrupted
 
 
 def check_interrupted() -> None:
@@ -99,12 +102,13 @@ def forget_ctrl_c() -> bool:
 
     Return False if another signal has asked the process to end.
     """
-    _Memory.is_interrupted = _Memory.must_end
-    return not _Memory.must_end
+    _Received.is_interrupted = _Received.must_end
+    return not _Received.must_end
 
 
 def end_quietly_on_signals() -> None:
-    """End the process at once on Ctrl-C, while it has nothing to finish: KeyboardInterrupt would
-    print a traceback.
+    """Let Ctrl-C end the process at once.
+
+    Call this when nothing is left to clean up. A KeyboardInterrupt would then print a traceback.
     """
     signal.signal(signal.SIGINT, lambda *_: os._exit(EXIT_INTERRUPTED))

@@ -1,7 +1,8 @@
 """The `raftlog cluster` command.
 
-command.py        show and unregister brokers; log_dirs.py shows their disks, features.py the
-                  feature levels
+command.py        show and unregister brokers; it defines the group, so start here
+log_dirs.py       show the disks of the brokers
+features.py       show and change feature levels
 scrub.py          let the brokers check and repair their files
 archive.py        archive everything now, or make room in the archive
 add.py            prepare a node for a running cluster

@@ -62,13 +62,14 @@ def add(
     ] = None,
     overrides: SetOption = None,
 ) -> None:
-    """Prepare a new broker for a running cluster, with the cluster's id, controllers and settings.
+    """Prepare a new broker for a running cluster. Run this on the new machine.
 
-    Run this on the new machine.
+    The broker gets the cluster's id, controllers and settings. After its start, `raftlog cluster
+    rebalance` gives it partitions.
 
     If the cluster was created with --secure, copy its folder `security` to this machine, and give
-    the admin.properties in it with --client-config: the node gets the cluster's files from there,
-    except ca.key. After the start, `raftlog cluster rebalance` gives the broker partitions.
+    the admin.properties in it with --client-config. The node gets the cluster's files from there,
+    except ca.key.
     """
     from raftlog.local.nodes.joining import add_node
 

@@ -47,7 +47,7 @@ def archive(
     yes: YesOption = False,
 ) -> None:
     """Archive everything now, and wait until a restore would have it."""
-    # It loads the protocol, which is slow.
+    # This import loads the protocol, which is slow.
     from raftlog.admin.archive import WAIT_S_DEFAULT, ArchiveAdmin
 
     wait_s = WAIT_S_DEFAULT if wait_s is None else wait_s

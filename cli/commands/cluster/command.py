@@ -100,10 +100,7 @@ def unregister(
     ],
     yes: YesOption = False,
 ) -> None:
-    """Remove the registration of a broker that will not come back.
-
-    Its replicas stay assigned to it.
-    """
+    """Unregister a broker that will not come back. Its replicas stay assigned to it."""
     with Brokers(session) as brokers:
         check_stopped(brokers, node_id)
         confirm(f"Unregister broker {node_id}?", yes=yes)

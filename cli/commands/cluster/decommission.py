@@ -1,6 +1,4 @@
-"""`raftlog cluster decommission` and `replace`: take a broker out of the cluster, or put a new
-machine in its place.
-"""
+"""`raftlog cluster decommission` and `replace`: remove a broker, or replace its machine."""
 
 from __future__ import annotations
 
@@ -50,14 +48,14 @@ def decommission(
     throttle_bytes: ThrottleOption = THROTTLE_DEFAULT,
     yes: YesOption = False,
 ) -> None:
-    """Move all partitions of a broker to the others, wait until you have stopped it, and unregister
-    it.
+    """Move all partitions of a broker to the others, and unregister it.
 
-    A raftlog broker gets no new partitions until the next `raftlog cluster rebalance`.
-    After an interruption, run the command again to continue.
+    Before it unregisters the broker, the command waits until you have stopped it. A raftlog broker
+    gets no new partitions until the next `raftlog cluster rebalance`. After an interruption, run
+    the command again to continue.
     """
     try:
-        take_out(
+        ask_and_decommission(
             session,
             node_id,
             only_empty=only_empty,
@@ -99,8 +97,7 @@ def replace(
     yes: YesOption = False,
     overrides: SetOption = None,
 ) -> None:
-    """Replace a broker whose machine or disk is lost: by a new node with the same id, or by the
-    other brokers.
+    """Replace a broker whose machine or disk is lost, by a new node or by the other brokers.
 
     With --dir, a new node takes its id, its replicas and, if it was a controller, its vote. A
     cluster of three servers needs this.
@@ -114,7 +111,7 @@ def replace(
         with Brokers(session) as brokers:
             check_replaceable(brokers, survey(brokers), node_id, by_new_node=False)
         try:
-            take_out(
+            ask_and_decommission(
                 session,
                 node_id,
                 only_empty=False,
@@ -129,6 +126,7 @@ def replace(
             )
             raise ClientError(f"node {node_id} is also a controller: {instead}") from None
         return
+
     if dry_run:
         raise InvalidArgument("--dry-run is for a replacement without --dir")
     from raftlog.local.nodes.replacing import replace_node
@@ -156,7 +154,7 @@ def replace(
         )
 
 
-def take_out(
+def ask_and_decommission(
     session: CommandSession,
     node_id: int,
     *,

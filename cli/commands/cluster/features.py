@@ -83,11 +83,10 @@ def describe(session: CommandSession) -> None:
 def upgrade(
     session: CommandSession, wanted: FeatureOption = None, validate_only: ValidateOption = False
 ) -> int:
-    """Raise features to higher levels, all or none.
+    """Raise the levels of features, all or none.
 
-    Without --feature, raise all to the highest that the nodes support.
-
-    Afterwards, nodes that do not support a level can't join the cluster.
+    Without --feature, all features get the highest level that the nodes support. Afterwards, nodes
+    that do not support a level can't join the cluster.
     """
     levels = parse_levels(wanted or ())
     if not levels:
@@ -105,7 +104,7 @@ def downgrade(
     unsafe: Annotated[bool, typer.Option("--unsafe", help="Allow the loss of metadata.")] = False,
     validate_only: ValidateOption = False,
 ) -> int:
-    """Lower features to lower levels, all or none."""
+    """Lower the levels of features, all or none."""
     return update(
         session,
         parse_levels(wanted or ()),
@@ -135,16 +134,9 @@ def update(
 
 
 def parse_levels(wanted: Sequence[str]) -> dict[str, int]:
-    """Parse the levels of features by name. Raises InvalidArgument."""
+    """Parse the values of --feature into levels by feature name. Raises InvalidArgument."""
     levels = parse_pairs(wanted, "--feature")
-    wrong = next(
-        (
-            level
-            for level in levels.values()
-            if not (level.isascii() and level.isdigit() and int(level) <= LEVEL_MAX)
-        ),
-        None,
-    )
-    if wrong is not None:
-        raise InvalidArgument(f"level {wrong!r} is not a number from 0 to {LEVEL_MAX}")
+    for level in levels.values():
+        if not (level.isascii() and level.isdigit() and int(level) <= LEVEL_MAX):
+            raise InvalidArgument(f"level {level!r} is not a number from 0 to {LEVEL_MAX}")
     return {name: int(level) for name, level in levels.items()}

@@ -40,9 +40,7 @@ def log_dirs(
         bool, typer.Option("--replicas", "-r", help="Show each replica, with its size and lag.")
     ] = False,
 ) -> int:
-    """Show the log directories of brokers, with their size, their free space and the end of their
-    last scrub.
-    """
+    """Show the log directories of brokers: size, free space, and when the last scrub ended."""
     failed: dict[int, ClientError] = {}
     with Brokers(session) as brokers:
         admin = connect(ClusterAdmin, brokers)
@@ -77,7 +75,10 @@ def log_dirs(
 
 
 def scrub_times(brokers: Brokers, node_ids: Iterable[int]) -> dict[tuple[int, str], int]:
-    """Return when each directory was last scrubbed, as far as its broker tells that."""
+    """Return when each directory was last scrubbed, by broker and path.
+
+    A directory is left out if it was never scrubbed, or if its broker does not report scrubs.
+    """
     from raftlog.admin.queries.scrubs import required_report
 
     times: dict[tuple[int, str], int] = {}

@@ -1,6 +1,4 @@
-"""`raftlog cluster move-replicas`: move the replicas of one broker to another of its log
-directories.
-"""
+"""`raftlog cluster move-replicas`: move replicas between the log directories of one broker."""
 
 from __future__ import annotations
 
@@ -40,20 +38,13 @@ def move_replicas(
 ) -> int:
     """Move replicas of a broker to another of its log directories, while clients use them.
 
-    Without TOPIC, move all.
-
-    `raftlog cluster log-dirs --replicas` shows the copies in progress as future replicas.
+    Without TOPIC, all replicas move. `raftlog cluster log-dirs --replicas` shows the moves in
+    progress as future replicas.
     """
     failed: dict[TopicPartition, ClientError] = {}
     with connect(MoveAdmin, session) as admin:
         moving = admin.move_replicas(
             node_id, directory=directory, partitions=chosen or None, on_error=failed.__setitem__
         )
-    return report(
-        session,
-        [
-            *(of_partition(key, None, broker=node_id, directory=directory) for key in moving),
-            *failures(failed),
-        ],
-        done="moving",
-    )
+    started = [of_partition(key, None, broker=node_id, directory=directory) for key in moving]
+    return report(session, [*started, *failures(failed)], done="moving")

@@ -49,11 +49,10 @@ def rebalance(
     throttle_bytes: ThrottleOption = THROTTLE_DEFAULT,
     yes: YesOption = False,
 ) -> int:
-    """Distribute the partitions evenly over the brokers: replicas, leaders and data, in different
-    racks, with few moves.
+    """Distribute replicas, leaders and data evenly over the brokers, with few moves.
 
-    This gives partitions to new brokers, but not to cordoned ones. Your own throttles stay. After
-    an interruption, run it again to continue.
+    The replicas of a partition go to different racks. New brokers get partitions, but cordoned ones
+    do not. Your own throttles stay. After an interruption, run the command again to continue.
     """
     if sum((watch, dry_run, cancel)) > 1:
         raise InvalidArgument("--watch, --dry-run and --cancel exclude each other")
@@ -69,18 +68,22 @@ def rebalance(
         plan = admin.rebalance(
             throttle=throttle_bytes, wait=watch, dry_run=dry_run, on_plan=ask, progress=progress
         )
+
     has_moves = plan.moves or plan.ongoing
+    if dry_run:
+        state = "planned"
+    elif has_moves and not watch:
+        state = "started"
+    else:
+        state = "done"
+
     if session.as_json:
-        print_plan_json(
-            plan, "planned" if dry_run else "started" if has_moves and not watch else "done"
-        )
-    elif has_moves and not dry_run:
+        print_plan_json(plan, state)
+    elif state == "started":
         print_text(
-            "done"
-            if watch
-            else (
-                "started; --watch shows the progress and removes the throttle at the end, "
-                "--cancel takes back the moves"
-            )
+            "started; --watch shows the progress and removes the throttle at the end, "
+            "--cancel takes back the moves"
         )
+    elif state == "done" and has_moves:
+        print_text("done")
     return 0

@@ -76,14 +76,17 @@ def broker_row(broker: BrokerScrub) -> dict[str, Any]:
 
 
 def show(result: Scrub) -> None:
+    """Print the damage, what prevents its repair, and a summary."""
     if result.damage:
         print_damage(result.damage)
         print_text()
-    waiting = (found for found in result.damage if found.obstacle)
-    for line in dict.fromkeys(
+    obstacles = [
         f"{found.topic}-{found.partition} on broker {found.broker}: {found.obstacle}"
-        for found in waiting
-    ):
+        for found in result.damage
+        if found.obstacle
+    ]
+    # Several damaged ranges of one replica can have the same obstacle.
+    for line in dict.fromkeys(obstacles):
         print_text(line)
     for broker in result.brokers:
         if broker.unlisted_count:

@@ -1,3 +1,5 @@
-"""The `raftlog groups` command: command.py lists, describes and deletes groups and removes members;
-offsets.py changes their offsets.
+"""The `raftlog groups` command.
+
+command.py  list, describe and delete groups, and remove members: start here
+offsets.py  reset and delete committed offsets
 """

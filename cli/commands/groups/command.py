@@ -100,10 +100,10 @@ def describe(
 ) -> int:
     """Show the state of groups, and the committed offset, lag and member of each partition.
 
-    With --watch, say why a group lags.
-
     A partition without a committed offset has no known lag. For a share group, the start is the
-    first record that it has not finished. With --json, each group is one line.
+    first record that it has not finished.
+
+    With --watch, it also says why a group lags. With --json, each group is one line.
     """
     with Brokers(session) as brokers:
         admin = connect(GroupAdmin, brokers)
@@ -175,9 +175,8 @@ def remove(
             instance_ids=instances or (),
             all_members=everyone,
         )
-        confirm(
-            f"Remove {counted(len(remove_members(dry_run=True)), 'member')} from {name}?", yes=yes
-        )
+        chosen = remove_members(dry_run=True)
+        confirm(f"Remove {counted(len(chosen), 'member')} from {name}?", yes=yes)
         removed = remove_members(on_error=failed.__setitem__)
     outcomes = [
         Outcome(
@@ -191,6 +190,7 @@ def remove(
 
 
 def describe_all(admin: GroupAdmin, names: list[str]) -> dict[str, GroupDescription | ClientError]:
+    """Return the description of each group, or the error that prevented it."""
     failed: dict[str, ClientError] = {}
     return {**admin.describe_groups(names, on_error=failed.__setitem__), **failed}
 
@@ -222,42 +222,62 @@ def show(group: GroupDescription, progress: GroupProgress | None, *, with_member
 
     `progress` is None unless the group is watched.
     """
+    print_head(group, progress)
+    if progress is not None:
+        for reason in progress.reasons:
+            print_lag_reason(reason)
+    if with_members and group.members:
+        print_text()
+        print_members(group)
+    print_text()
+    print_partitions(group)
+
+
+def print_head(group: GroupDescription, progress: GroupProgress | None) -> None:
     shown = {
         key: value
         for key, value in head_of(group).items()
         if not (key in ("epoch", "assignment_epoch") and value is None)
     }
-    unknown = sum(each.lag is None for each in group.partitions)
-    why = "not read yet" if group.type == SHARE else "without a committed offset"
-    lag_text = (
-        f"{group.lag:,} to {group.lag_max:,} ({counted(unknown, 'partition')} {why})"
-        if unknown
-        else f"{group.lag:,}"
-    )
-    shown |= {"members": len(group.members), "lag": lag_text}
+    shown |= {"members": len(group.members), "lag": lag_text(group)}
     if progress is not None:
         shown["pace"] = str(progress.pace) if group.members else "the group has no members"
     print_pairs(shown)
-    for reason in () if progress is None else progress.reasons:
-        print_text(f"\n{reason.text} {reason.advice}")
-        for key, offset in reason.next_records:
-            words = with_options(
-                [key.topic], "--partition", key.partition, "--offset", offset, "--count", 50
-            )
-            print_text(f"  {shell_command('raftlog', 'consume', *words)}")
-    if with_members and group.members:
-        print_text()
-        members = [
-            member_row(member) | {"owns": partitions_text(member.assigned) or "-"}
-            for member in group.members
-        ]
-        optional = [
-            column
-            for column in ("instance", "rack", "epoch", "regex")
-            if any(row[column] is not None for row in members)
-        ]
-        print_rows(["member", "client", "host", *optional, "owns"], members)
-    print_text()
+
+
+def lag_text(group: GroupDescription) -> str:
+    """Return the lag as a number, or as a range if the lag of some partitions is unknown."""
+    unknown_count = sum(each.lag is None for each in group.partitions)
+    if not unknown_count:
+        return f"{group.lag:,}"
+    why = "not read yet" if group.type == SHARE else "without a committed offset"
+    return f"{group.lag:,} to {group.lag_max:,} ({counted(unknown_count, 'partition')} {why})"
+
+
+def print_lag_reason(reason: LagReason) -> None:
+    """Print why a group lags, and the commands that show the records that it reads next."""
+    print_text(f"\n{reason.text} {reason.advice}")
+    for key, offset in reason.next_records:
+        words = with_options(
+            [key.topic], "--partition", key.partition, "--offset", offset, "--count", 50
+        )
+        print_text(f"  {shell_command('raftlog', 'consume', *words)}")
+
+
+def print_members(group: GroupDescription) -> None:
+    members = [
+        member_row(member) | {"owns": partitions_text(member.assigned) or "-"}
+        for member in group.members
+    ]
+    optional = [
+        column
+        for column in ("instance", "rack", "epoch", "regex")
+        if any(row[column] is not None for row in members)
+    ]
+    print_rows(["member", "client", "host", *optional, "owns"], members)
+
+
+def print_partitions(group: GroupDescription) -> None:
     if group.type == SHARE:
         rows = [share_row(each) | {"members": len(each.members)} for each in group.partitions]
         print_rows(["topic", "partition", "start", "end", "lag", "members"], rows)
@@ -269,7 +289,8 @@ def show(group: GroupDescription, progress: GroupProgress | None, *, with_member
 
 
 def summary_row(group: GroupSummary, *, as_json: bool) -> dict[str, Any]:
-    lag = group.lag if group.lag is None or group.is_lag_complete or as_json else f"{group.lag}+"
+    is_lower_bound = group.lag is not None and not group.is_lag_complete
+    lag = f"{group.lag}+" if is_lower_bound and not as_json else group.lag
     return {
         "group": group.name,
         "state": group.state,
@@ -281,14 +302,16 @@ def summary_row(group: GroupSummary, *, as_json: bool) -> dict[str, Any]:
 
 
 def head_of(group: GroupDescription) -> dict[str, Any]:
+    """Return the fields that a description starts with, both as text and as JSON."""
+    coordinator = None
+    if group.coordinator is not None:
+        coordinator = f"{group.coordinator} ({group.coordinator_address})"
     return {
         "group": group.name,
         "state": group.state,
         "type": group.type,
         "assignor": group.assignor,
-        "coordinator": None
-        if group.coordinator is None
-        else f"{group.coordinator} ({group.coordinator_address})",
+        "coordinator": coordinator,
         "epoch": group.epoch,
         "assignment_epoch": group.assignment_epoch,
     }
@@ -336,13 +359,16 @@ def member_row(member: Member) -> dict[str, Any]:
 
 
 def partition_row(each: GroupPartition) -> dict[str, Any]:
-    owner = next(
-        ((one.member_id, one.client_id, one.host, one.instance_id) for one in each.members),
-        (None,) * 4,
-    )
-    return position_row(each, "committed") | dict(
-        zip(("member", "client", "host", "instance"), owner, strict=True)
-    )
+    row = position_row(each, "committed")
+    owner = next(iter(each.members), None)
+    if owner is None:
+        return row | dict.fromkeys(("member", "client", "host", "instance"))
+    return row | {
+        "member": owner.member_id,
+        "client": owner.client_id,
+        "host": owner.host,
+        "instance": owner.instance_id,
+    }
 
 
 def share_row(each: GroupPartition) -> dict[str, Any]:

@@ -79,16 +79,20 @@ def reset_offsets(
 ) -> int:
     """Show which offsets a group would get, and commit them with --execute.
 
-    Before that, stop the members of the group.
+    Stop the members of the group before you use --execute.
 
     Without --topic, this changes all partitions for which the group has committed an offset. A new
-    offset before the start of a partition becomes its start, one after its end becomes its end.
+    offset outside a partition's range becomes the partition's start or end.
     """
     if execute and dry_run:
         raise InvalidArgument("--execute and --dry-run exclude each other")
     execute = execute or (yes and not dry_run)
     if to_timestamp is not None:
-        parse_timestamp(to_timestamp, "--to-timestamp")  # For an error that names the option.
+        # The library parses it again, but its error would not name the option.
+        parse_timestamp(to_timestamp, "--to-timestamp")
+    duration_ms = None if by_duration is None else parse_duration(by_duration, "--by-duration")
+
+    # The arguments of `Admin.reset_offsets` for each option, or None if it was not given.
     ways: dict[str, dict[str, Any] | None] = {
         "--to-earliest": {"to": "earliest"} if to_earliest else None,
         "--to-latest": {"to": "latest"} if to_latest else None,
@@ -96,13 +100,12 @@ def reset_offsets(
         "--to-offset": None if to_offset is None else {"to": to_offset},
         "--shift-by": None if shift_by is None else {"shift_by": shift_by},
         "--to-timestamp": None if to_timestamp is None else {"to_time": to_timestamp},
-        "--by-duration": None
-        if by_duration is None
-        else {"to_time": f"-{parse_duration(by_duration, '--by-duration')}ms"},
+        "--by-duration": None if duration_ms is None else {"to_time": f"-{duration_ms}ms"},
     }
     given = [way for way in ways.values() if way is not None]
     if len(given) != 1:
         raise InvalidArgument(f"give exactly one of {', '.join(ways)}")
+
     failed: dict[TopicPartition, ClientError] = {}
     with connect(GroupAdmin, session) as admin:
         try:
@@ -117,6 +120,7 @@ def reset_offsets(
             raise ClientError(
                 f"group {name} has no committed offsets: give the topics by --topic"
             ) from None
+
     if result.warning is not None and session.as_json:
         raise ClientError(result.warning)
     outcomes = [
@@ -132,7 +136,8 @@ def reset_offsets(
         columns=columns,
         summary={"group": name, "dry_run": not execute},
     )
-    if result.warning is not None:  # People want to see first what would change.
+    # Without --json, the warning comes after the table, so that users see what would change.
+    if result.warning is not None:
         raise ClientError(result.warning)
     if not (execute or session.as_json):
         print_text("\nnothing is changed yet: --execute commits the new offsets")

@@ -1,7 +1,14 @@
 """The commands that work on this machine, one file each.
 
-Their logic is in `raftlog.local` and `raftlog.datadir`.
+Their logic is in `raftlog.local`, `raftlog.datadir` and `raftlog.restore`.
 
-options.py has the option that `up`, `status` and `down` share. up_view.py prints what happens while
-`up` runs.
+up.py, status.py, down.py  run, show and stop a cluster on this machine: start with up.py
+up_view.py                 prints what happens while `up` runs
+options.py                 the option --dir of these commands and of `restore`
+start.py, service.py       run a node; print its systemd unit
+restore.py                 make a new cluster from an archive
+disk.py                    accept a new disk, or free a full one
+log.py                     print data files; restore or discard records that were set aside
+certificates.py            issue the certificate of a node
+migrate.py                 prepare a node's directory for Apache Kafka or for raftlog
 """

@@ -1,7 +1,6 @@
-"""`raftlog certificates`: issue and renew the certificate of a node of a cluster that was created
-with --secure.
+"""`raftlog certificates`: issue and renew the certificate of a node.
 
-Needs no running cluster.
+It is for clusters that were created with --secure. The cluster need not be running.
 """
 
 from __future__ import annotations
@@ -51,8 +50,10 @@ def issue(
         ),
     ] = False,
 ) -> None:
-    """Give a node a new key and certificate, for the names and addresses in its settings and in its
-    present certificate.
+    """Give a node a new key and certificate.
+
+    The certificate is valid for the names and addresses in the node's settings and in its current
+    certificate.
 
     Run this to renew a certificate, and after you have changed the address of a node. A running
     node uses the new one at once.

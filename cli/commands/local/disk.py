@@ -1,6 +1,4 @@
-"""`raftlog disk`: let a node on this machine continue with a new disk, without logs that it has
-lost, or after its disk was full.
-"""
+"""`raftlog disk`: let a node on this machine continue after a lost disk or a full disk."""
 
 from __future__ import annotations
 
@@ -66,7 +64,8 @@ def accept(
         if session.as_json:
             print_json({"directory": str(directory.absolute()), "state": state})
         else:
-            print_text(f"{directory}: {OUTCOMES[state]}" if directories[1:] else OUTCOMES[state])
+            prefix = f"{directory}: " if len(directories) > 1 else ""
+            print_text(prefix + OUTCOMES[state])
     return 0
 
 
@@ -99,8 +98,7 @@ def free(
         typer.Option("--execute", help="Delete the records. Without this, they are only shown."),
     ] = False,
 ) -> int:
-    """Delete the oldest records of topics from the full disk of a stopped node, so that it can
-    start.
+    """Delete the oldest records of topics from a stopped node's full disk, so that it can start.
 
     This can't be undone. The other replicas delete the same records when this node leads their
     partition again. Compacted and internal topics are refused. A tiered topic loses only segments
@@ -121,6 +119,7 @@ def free(
         execute=execute,
         on_plan=lambda plan: _show(plan, as_json=session.as_json),
     )
+
     if plan.kept and not plan.deletions:
         print_error(
             "nothing can be deleted, because this disk may have the only copy: "
@@ -147,16 +146,17 @@ def free(
 
 
 def _show(plan: FreeingPlan, *, as_json: bool) -> None:
+    """Print which records the plan deletes, and warn of its limits and risks."""
     _show_kept(plan)
     if not plan.deletions:
         return
     if as_json:
         for each in plan.deletions:
-            offsets = {"start_offset": each.start_offset, "end_offset": each.end_offset}
             print_json(
                 {
                     **each.name._asdict(),
-                    **offsets,
+                    "start_offset": each.start_offset,
+                    "end_offset": each.end_offset,
                     "size_bytes": each.size_bytes,
                     "written_ms": each.written_ms,
                 }
@@ -191,7 +191,10 @@ def _show(plan: FreeingPlan, *, as_json: bool) -> None:
 
 
 def _show_kept(plan: FreeingPlan) -> None:
-    """Print each reason once, because a store that is down affects all partitions."""
+    """Warn of the segments that can't be deleted.
+
+    Each reason is printed once, because an archive that is down affects all partitions.
+    """
     places: dict[str, list[str]] = {}
     for kept in plan.kept:
         places.setdefault(kept.reason, []).append(f"{kept.name} from offset {kept.offset}")

@@ -1,5 +1,6 @@
-"""`raftlog log`: print the files of a data directory of raftlog or Kafka, and restore or discard
-records that were set aside.
+"""`raftlog log`: print data files, and restore or discard records that were set aside.
+
+`dump` reads the files of both raftlog and Kafka.
 """
 
 from __future__ import annotations
@@ -175,12 +176,13 @@ def restore(
     ] = None,
     batch_mib_max: BatchLimitOption = None,
 ) -> int:
-    """Write records that a replica has set aside to the end of their partition, with their keys,
-    headers and timestamps.
+    """Write records that a replica has set aside to the end of their partition.
 
-    Run it on the broker's machine. It leaves out records that the partition has already, so it can
-    be repeated. It also leaves out aborted transactions and, in a compacted topic, records whose
-    key has a newer value. A missing topic is created. The files stay.
+    Run it on the broker's machine. The records keep their keys, headers and timestamps. A missing
+    topic is created. The files stay.
+
+    It leaves out records that the partition has already, so it can be repeated. It also leaves out
+    aborted transactions and, in a compacted topic, records whose key has a newer value.
     """
     from raftlog.client.brokers import Brokers
     from raftlog.datadir.set_aside_replay import restore_records
@@ -227,16 +229,15 @@ def _outcome_text(target: TopicPartition, counts: Counts) -> str:
         "of open transactions": counts.undecided,
     }
     others = ", ".join(f"{count:,} {why}" for why, count in left_out.items() if count)
-    return f"wrote {counted(counts.written, 'record')} to {target}" + (
-        f"; left out {others}" if others else ""
-    )
+    written = f"wrote {counted(counts.written, 'record')} to {target}"
+    return f"{written}; left out {others}" if others else written
 
 
 @command(app, "discard", "log discard /srv/raftlog/data/aside+orders-0.*-stray", is_local=True)
 def discard(session: CommandSession, directories: AsideArguments, yes: YesOption = False) -> None:
-    """Delete records that a replica has set aside.
+    """Delete records that a replica has set aside. This can't be undone.
 
-    This can't be undone. The broker may be running.
+    The broker may be running.
     """
     from raftlog.datadir.set_aside_records import discard_records
 
@@ -270,9 +271,9 @@ def _decoder(metadata: bool | None, offsets: bool | None) -> Decoder:
 
 
 def _line(entry: dict[str, Any], *, in_batch: bool) -> str:
-    names = [name for name in _FIRST if name in entry and name != "type"] + [
-        name for name in entry if name not in _FIRST
-    ]
+    """Format an entry as NAME=VALUE pairs. A record is indented below its batch."""
+    names: list[str] = [name for name in _FIRST if name in entry and name != "type"]
+    names += [name for name in entry if name not in _FIRST]
     text = " ".join(f"{name}={_shown(name, entry[name])}" for name in names)
     return f"  {text}" if in_batch else f"{entry['type']} {text}"
 

@@ -1,5 +1,4 @@
-"""`raftlog migrate`: prepare the directory of a stopped node for Apache Kafka, or one of Kafka for
-raftlog.
+"""`raftlog migrate`: prepare a stopped raftlog node for Apache Kafka, or the reverse.
 
 Needs no cluster.
 """
@@ -68,23 +67,20 @@ def from_kafka(
     return _report(session, prepare_for_raftlog(directory, config=config))
 
 
-def _report(session: CommandSession, handover: KafkaMigration) -> int:
-    examined = handover.examined
-    written = handover.written
-    start = handover.start_command
+def _report(session: CommandSession, migration: KafkaMigration) -> int:
+    examined = migration.examined
+    written = migration.written
+    start = migration.start_command
     if session.as_json:
-        found = {
-            "obstacles": examined.obstacles,
-            "notes": examined.notes,
-            "settings": written and str(written),
-            "start": start,
-        }
         print_json(
             {
                 "cluster_id": examined.cluster_id,
                 "node_id": examined.node_id,
                 "directories": examined.directories,
-                **found,
+                "obstacles": examined.obstacles,
+                "notes": examined.notes,
+                "settings": None if written is None else str(written),
+                "start": start,
             }
         )
     else:

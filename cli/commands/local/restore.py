@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from raftlog.restore.moments import At
     from raftlog.restore.procedure import Restore, RestoreOptions
 
-OF_PARTITIONS: Final = ("present", "missing", "unknown")  # The fields of a torn transaction.
+# The fields of a torn transaction that are lists of partitions.
+PARTITION_FIELDS: Final = ("present", "missing", "unknown")
 
 
 def register(app: typer.Typer) -> None:
@@ -93,14 +94,20 @@ def restore(
         bool,
         typer.Option(
             "--secure",
-            help="Accept only TLS with a login. This is the default if the cluster was closed.",
+            help=(
+                "Accept only TLS with a login. "
+                "This is the default if the original cluster used TLS, logins or ACLs."
+            ),
         ),
     ] = False,
     insecure: Annotated[
         bool,
         typer.Option(
             "--insecure",
-            help="Give access to everybody who reaches the nodes, also if it was closed.",
+            help=(
+                "Give access to everybody who reaches the nodes, "
+                "even if the original cluster used TLS, logins or ACLs."
+            ),
         ),
     ] = False,
     security: Annotated[
@@ -118,7 +125,7 @@ def restore(
             "--topic",
             "-t",
             metavar="PATTERN",
-            help="Restore only such topics. Can be repeated. Default: all.",
+            help="Restore only the topics that match. Can be repeated. Default: all.",
         ),
     ] = None,
     deleted: Annotated[
@@ -134,7 +141,8 @@ def restore(
         typer.Option(
             "--list",
             help=(
-                "Only list the moments that can be restored. With --at, the last one is its choice."
+                "Only list the moments that can be restored. "
+                "With --at, the list ends with the moment that --at chooses."
             ),
         ),
     ] = False,
@@ -191,7 +199,8 @@ def restore(
     drop_expired: Annotated[
         bool,
         typer.Option(
-            "--drop-expired", help="Let the new cluster delete such records, also from the archive."
+            "--drop-expired",
+            help="Let the new cluster delete expired records, also from the archive.",
         ),
     ] = False,
     dry_run: Annotated[
@@ -201,18 +210,23 @@ def restore(
     yes: Annotated[
         bool,
         typer.Option(
-            "--yes", "-y", help="Take the archive at once, even if its cluster is still running."
+            "--yes",
+            "-y",
+            help="Take the archive over at once, even if its cluster is still running.",
         ),
     ] = False,
     overrides: SetOption = None,
 ) -> int:
     """Make a new cluster from an archive, in an empty directory. Start it with `raftlog up`.
 
-    Groups and deletions return to the archive's newest moment, so no group skips input. Later
-    records are kept, unless --at is given. It has the topics, configs, groups, users, ACLs, quotas
-    and schemas of the archive. Tiered records stay there, the others are downloaded. The new
-    cluster takes the archive over: the former one can neither upload nor delete any more. An
-    interrupted restore can be repeated.
+    The new cluster has the topics, configs, groups, users, ACLs, quotas and schemas of the archive.
+    Tiered records stay in the archive, and the others are downloaded.
+
+    Groups and deletions return to the archive's newest moment (a consistent restore point), so no
+    group skips input. Later records are kept, unless --at is given.
+
+    The new cluster takes the archive over: the original cluster can neither upload nor delete any
+    more. An interrupted restore can be repeated.
     """
     from raftlog.restore.procedure import RestoreOptions, restore_cluster
 
@@ -248,12 +262,10 @@ def restore(
         if progress.completed is None:
             status.clear()
             print_warning(progress.text)
+        elif progress.total is None:
+            status.show(progress.text)
         else:
-            status.show(
-                progress.text
-                if progress.total is None
-                else f"{progress.text}: {progress.completed:,.0f} of {progress.total:,.0f}"
-            )
+            status.show(f"{progress.text}: {progress.completed:,.0f} of {progress.total:,.0f}")
 
     try:
         result = restore_cluster(options, on_progress=show)
@@ -263,6 +275,7 @@ def restore(
         raise
     finally:
         status.clear()
+
     if session.as_json:
         own = {
             "cluster_id": result.cluster_id,
@@ -274,7 +287,8 @@ def restore(
     else:
         show_findings(result)
         show_next_steps(result, options)
-    # Damage to other moments fails a check, but not a restore that does not need them.
+
+    # Damage to other moments fails a dry run, but not a restore, which does not need them.
     is_damaged = result.findings.losses or (dry_run and result.findings.damaged_moments)
     return EXIT_FAILED if result.needs_choice or (is_damaged and not accept_loss) else EXIT_OK
 
@@ -309,9 +323,10 @@ def show_moments(session: CommandSession, archive: str, settings: dict[str, str]
 
 
 def torn_rows(result: Restore) -> list[dict[str, Any]]:
+    """Return a row for each transaction that the archive has, or may have, only in part."""
     return [
         asdict(torn)
-        | {name: [str(each) for each in getattr(torn, name)] for name in OF_PARTITIONS}
+        | {name: [str(each) for each in getattr(torn, name)] for name in PARTITION_FIELDS}
         | {"certain": torn.is_certain}
         for torn in result.findings.torn_transactions
     ]
@@ -322,6 +337,12 @@ def time_text(time_ms: int | None) -> str | None:
 
 
 def show_findings(result: Restore) -> None:
+    """Print a table for each kind of finding, and then a summary."""
+    show_tables(result)
+    show_summary(result)
+
+
+def show_tables(result: Restore) -> None:
     findings = result.findings
     partitions = [
         asdict(each) | {"complete_until": time_text(each.complete_ms)}
@@ -342,7 +363,7 @@ def show_findings(result: Restore) -> None:
         {"moment": iso_time(each.moment_ms), "problems": len(each.losses), "first": each.losses[0]}
         for each in findings.damaged_moments
     ]
-    for title, columns, rows in (
+    tables = (
         (
             "Partitions",
             ("topic", "partition", "source", "start", "end", "lost", "complete_until"),
@@ -355,7 +376,7 @@ def show_findings(result: Restore) -> None:
         ),
         (
             "Transactions that are torn, or may be",
-            ("transactional_id", "certain", "count", "first", "last", *OF_PARTITIONS),
+            ("transactional_id", "certain", "count", "first", "last", *PARTITION_FIELDS),
             torn,
         ),
         (
@@ -365,11 +386,16 @@ def show_findings(result: Restore) -> None:
         ),
         ("Deleted topics, which --deleted restores", ("topic", "topic_id", "deleted"), deleted),
         ("Moments that are damaged", ("moment", "problems", "first"), damaged),
-    ):
+    )
+    for title, columns, rows in tables:
         if rows:
             print_text(f"{title}:")
             print_rows(columns, rows)
             print_text()
+
+
+def show_summary(result: Restore) -> None:
+    findings = result.findings
     found = ", ".join(
         counted(count, "ACL" if name == "acls" else name.removesuffix("s"))
         for name, count in findings.counts.items()
@@ -380,25 +406,25 @@ def show_findings(result: Restore) -> None:
         "complete_until": time_text(findings.complete_ms),
     }
     print_pairs({"former_cluster": findings.former_cluster_id, **times, "found": found})
-    for line in (
-        *(f"lost: {loss}" for loss in findings.losses),
-        *(f"note: {notice}" for notice in findings.notices),
-    ):
-        print_text(line)
+    for loss in findings.losses:
+        print_text(f"lost: {loss}")
+    for notice in findings.notices:
+        print_text(f"note: {notice}")
 
 
 def show_next_steps(result: Restore, options: RestoreOptions) -> None:
     is_for_machines = options.voters is not None
     print_text()
     if result.cluster_id is None:
-        needs = ["--accept-loss"] * bool(result.findings.losses) + [
-            "--keep-expired or --drop-expired"
-        ] * result.needs_choice
-        print_text(
-            "nothing was changed"
-            + (f"; a restore would need {', and '.join(needs)}" if needs else "")
-        )
+        needs = []
+        if result.findings.losses:
+            needs.append("--accept-loss")
+        if result.needs_choice:
+            needs.append("--keep-expired or --drop-expired")
+        hint = f"; a restore would need {', and '.join(needs)}" if needs else ""
+        print_text(f"nothing was changed{hint}")
         return
+
     relation = "has taken over" if options.takes_over else "only reads"
     if options.download:
         relation = "does not use"

@@ -42,10 +42,11 @@ def service(
     from raftlog.local.service.systemd_unit import unit_of
 
     unit = unit_of(directory, user=user, insecure=insecure)
-    is_inner = directory.is_dir() and machine_directory(directory / CONFIG_FILE) != directory
-    if warning := left_out_warning(
-        directory / CONFIG_FILE if is_inner else directory, "raftlog service"
-    ):
+    is_node_directory = (
+        directory.is_dir() and machine_directory(directory / CONFIG_FILE) != directory
+    )
+    path = directory / CONFIG_FILE if is_node_directory else directory
+    if warning := left_out_warning(path, "raftlog service"):
         print_warning(warning)
     if session.as_json:
         print_json({"unit": unit})

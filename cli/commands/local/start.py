@@ -1,4 +1,4 @@
-"""`raftlog start`: run one node in this process, or the brokers of a machine in one process each."""
+"""`raftlog start`: run one node in this process, or a machine's brokers in one process each."""
 
 from __future__ import annotations
 
@@ -75,15 +75,16 @@ def start(
             metavar="TIME",
             envvar=NEW_CLUSTER_AT,
             help=(
-                "Without a file: let controllers with empty volumes found a cluster within an "
-                "hour of this time, such as 2026-01-31T12:00Z."
+                "Without a file: let controllers with empty volumes bootstrap a new cluster "
+                "within an hour of this time, such as 2026-01-31T12:00Z."
             ),
         ),
     ] = "",
     overrides: SetOption = None,
 ) -> int:
-    """Run one node with the settings in a .properties file, or all brokers of a machine, until
-    Ctrl-C or SIGTERM.
+    """Run one node, or all brokers of a machine, until Ctrl-C or SIGTERM.
+
+    A node reads its settings from the .properties file of --config.
 
     With the directory of a machine that was prepared by `quorum init --brokers`, it runs all its
     brokers, and restarts those that crash.
@@ -102,6 +103,8 @@ def start(
     service = service_options(
         config, settings, health_listener=health_listener, new_cluster_at=new_cluster_at
     )
+
+    # If --config is a directory, use the file in it. `directory` is set only for a machine.
     directory = None
     if config is not None and os.path.isfile(config / CONFIG_FILE):
         directory = config if machine_to_run(config) else None
@@ -115,9 +118,12 @@ def start(
         correct_paths_of_node(config, warn=print_warning)
     if directory is not None:
         return _start_machine(directory, settings, log_file)
-    if config is not None and (warning := left_out_warning(config, "raftlog start -c")):
+
+    warning = None if config is None else left_out_warning(config, "raftlog start -c")
+    if warning:
         print_warning(warning)
-    with noting_signals() as is_stopped:  # An import could swallow a KeyboardInterrupt.
+    # Record signals instead of raising them: an import could swallow a KeyboardInterrupt.
+    with noting_signals() as is_stopped:
         from raftlog.server import run
 
         return run.main(
@@ -135,5 +141,6 @@ def _start_machine(directory: Path, settings: dict[str, str], log_file: Path | N
     stop = Stop()
     for number in STOP_SIGNALS:
         signal.signal(number, lambda *_: stop.request())
+    # A signal from before these handlers has not requested the stop.
     check_interrupted()
     return run_machine(directory, overrides=settings, log_path=log_file, stop=stop)

@@ -26,7 +26,7 @@ def register(app: typer.Typer) -> None:
 def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAULT) -> int:
     """Show the cluster of `raftlog up` in a directory: its nodes, and whether all are ready.
 
-    The exit status is 1 if not.
+    The exit status is 1 if the cluster is not ready.
     """
     up = shell_command(
         "raftlog", "up", *([] if directory == DIRECTORY_DEFAULT else ["--dir", str(directory)])

@@ -184,16 +184,19 @@ def up(
         if cluster.files.protection is not None and not session.as_json:
             print_text(cluster.files.protection.how_to_connect())
             print_text(how_to_watch(cluster.files.prometheus_config))
+
         stop = Stop()
         for number in STOP_SIGNALS:
             signal.signal(number, lambda *_: stop.request())
+        # A signal from before these handlers has not requested the stop.
         check_interrupted()
-        kind = (
-            JsonView
-            if session.as_json
-            else LiveView
-            if sys.stdout.isatty() and not detach
-            else View
-        )
-        with kind(cluster, release=release) as view:
+
+        view_class: type[View]
+        if session.as_json:
+            view_class = JsonView
+        elif sys.stdout.isatty() and not detach:
+            view_class = LiveView
+        else:
+            view_class = View
+        with view_class(cluster, release=release) as view:
             return EXIT_OK if run_cluster(cluster, view, stop) else EXIT_FAILED

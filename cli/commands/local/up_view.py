@@ -7,7 +7,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 from raftlog.client.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
 from raftlog.client.session import BOOTSTRAP_DEFAULT
@@ -26,6 +26,15 @@ if TYPE_CHECKING:
 
 EVENTS_SHOWN: Final = 8
 REFRESH_S: Final = 0.25
+STATE_STYLES: Final = {"ready": "", "starting": "yellow"}  # All other states are red.
+
+
+class _Health(NamedTuple):
+    """The parts of a cluster's state whose changes are printed as events."""
+
+    controller: int | None
+    under_replicated: int
+    leaderless: int
 
 
 class View(Observer):
@@ -37,15 +46,15 @@ class View(Observer):
     def __init__(
         self, cluster: OpenCluster, *, release: Callable[[], LogFile] | None = None
     ) -> None:
-        """`release` lets a detached command return when the cluster is ready.
+        """With --detach, `release` is called when the cluster is ready.
 
-        Further output goes to the log that it returns.
+        It lets the user's command return. Further output goes to the log file that it returns.
         """
         self.supervisor = cluster.supervisor
         self.where = shell_command(cluster.options.directory)
         self._release = release
         self._log: LogFile | None = None
-        self._before: tuple[int | None, int, int] | None = None
+        self._before: _Health | None = None
         self._ready = False
 
     def __enter__(self) -> Self:
@@ -67,7 +76,7 @@ class View(Observer):
             self._log = self._release()
 
     def _announce(self, ready: Ready, *, export: str | None) -> None:
-        """`export` is a command for the user's shell."""
+        """Print that the cluster is ready. `export` is the result of `export_of`."""
         self.event(
             "ready",
             (
@@ -92,16 +101,19 @@ class View(Observer):
             self._log.rotate_if_full()
         if view is None or not self._ready:
             return
-        now = (view.controller, view.under_replicated, view.leaderless)
+        now = _Health(view.controller, view.under_replicated, view.leaderless)
         before = self._before
         self._before = now
-        if before is None or now[0] != before[0]:
+        if before is None or now.controller != before.controller:
+            controller = "none" if now.controller is None else f"node {now.controller}"
+            self.event("controller", f"active controller: {controller}")
+        if before is None:
+            return
+        if now.under_replicated != before.under_replicated or now.leaderless != before.leaderless:
             self.event(
-                "controller", f"active controller: {'none' if now[0] is None else f'node {now[0]}'}"
-            )
-        if before is not None and now[1:] != before[1:]:
-            self.event(
-                "partitions", f"under-replicated partitions: {now[1]}, without a leader: {now[2]}"
+                "partitions",
+                f"under-replicated partitions: {now.under_replicated}, "
+                f"without a leader: {now.leaderless}",
             )
 
 
@@ -186,18 +198,15 @@ class LiveView(View):
                 no_wrap=True,
             )
         for node in self.supervisor.nodes:
-            known = view is not None and node.node_id in view.brokers
+            is_listed = view is not None and node.node_id in view.brokers
             role = "voter" if view is None else view.role_of(node.node_id)
-            state = (
-                "ready"
-                if known and node.state.value == "running"
-                else "starting"
-                if node.state.value == "running"
-                else node.state.value
-            )
+            state: str = node.state.value
+            if state == "running":
+                # The process runs, but the node is ready only when the cluster lists it.
+                state = "ready" if is_listed else "starting"
             leads = str(view.leads.get(node.node_id, 0)) if view is not None else "-"
             in_sync = str(view.in_sync.get(node.node_id, 0)) if view is not None else "-"
-            style = "" if state == "ready" else "yellow" if state == "starting" else "red"
+            style = STATE_STYLES.get(state, "red")
             table.add_row(
                 str(node.node_id),
                 node.address,
@@ -217,12 +226,12 @@ class LiveView(View):
 
 
 def export_of(servers: str, environ: Mapping[str, str]) -> str | None:
-    """The shell command with which the other commands find a cluster without logins.
+    """Return the shell command that points other commands to a cluster without logins.
 
-    None if they find it anyway.
+    Return None if they find this cluster already.
     """
     found = environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT).split(",")
-    # Its file names another cluster.
+    # The client properties in this variable belong to another cluster.
     steps = [SHELL.unset_variable(CONFIG_VARIABLE)] if environ.get(CONFIG_VARIABLE) else []
     if not set(found) <= set(servers.split(",")):
         steps.append(SHELL.set_variable(BOOTSTRAP_VARIABLE, servers))
@@ -230,7 +239,7 @@ def export_of(servers: str, environ: Mapping[str, str]) -> str | None:
 
 
 def summary_line(view: ClusterView | None) -> str:
-    """A summary of all partitions in one line."""
+    """Return a summary of all partitions in one line."""
     if view is None:
         return "waiting for a node to answer"
     state = (

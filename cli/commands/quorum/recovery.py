@@ -1,6 +1,4 @@
-"""`raftlog quorum recover`: bring a cluster back after a majority of its controllers has lost its
-disks.
-"""
+"""`raftlog quorum recover`: bring a cluster back after most controllers have lost their disks."""
 
 from __future__ import annotations
 
@@ -54,8 +52,9 @@ def recover(
     ] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
 ) -> None:
-    """Bring the cluster back after a majority of the controllers has lost its disks, or has damaged
-    metadata logs.
+    """Bring the cluster back after a majority of the controllers has lost its metadata logs.
+
+    Use this if their disks are lost, or if their metadata logs are damaged.
 
     Stop one controller that still has its disk, and run this on its machine. Let the other
     controllers run: the command asks them, and names the one with the most complete metadata log if
@@ -119,6 +118,7 @@ def recover(
 
 
 def rows_of(plan: Plan) -> list[dict[str, Any]]:
+    """Return a row for each metadata log that the plan has compared."""
     return [
         {
             "node": each.node_id,

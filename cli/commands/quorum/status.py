@@ -18,9 +18,7 @@ COLUMNS: Final = ("node", "role", "log_end", "lag", "last_fetch_ms", "last_caugh
 
 @command(app, "status")
 def status(session: CommandSession) -> None:
-    """Show the leader of the metadata quorum, and how far each voter and observer has replicated
-    the metadata log.
-    """
+    """Show the leader of the metadata quorum, and the progress of each voter and observer."""
     with connect(QuorumAdmin, session) as admin:
         quorum = admin.describe_quorum()
     rows = [dict(zip(COLUMNS, astuple(replica), strict=True)) for replica in quorum.replicas]

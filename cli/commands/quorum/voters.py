@@ -1,6 +1,4 @@
-"""`raftlog quorum add-voter` and `remove-voter`: change the controllers that vote, while the
-cluster is running.
-"""
+"""`raftlog quorum add-voter` and `remove-voter`: change the voters of a running cluster."""
 
 from __future__ import annotations
 

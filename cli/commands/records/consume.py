@@ -234,7 +234,9 @@ def consume(
         where=where or None,
         group=group,
         share_group=share_group,
-        acknowledge=parse_answer(share_group, accept=accept, release=release, reject=reject),
+        acknowledge=parse_acknowledgement(
+            share_group, accept=accept, release=release, reject=reject
+        ),
         read_committed=is_read_committed(isolation, default=output is not None),
     )
     if output is None:
@@ -271,6 +273,7 @@ def print_records(
     """Print the records until their end or Ctrl-C. Raises ClientError."""
     with Brokers(session) as brokers:
         consumption = Consumption(brokers, topics, options, warn=print_error, note=print_error)
+    # The printer and the reader need each other. The lambda runs only after `reader` is set.
     printer = Printer(write, lambda: waiting_for(reader, options))
     decode = decoder(session, registry, consumption.topics)
     reader: Reader | ShareReader = consumption.open_reader(printer, decode)
@@ -298,6 +301,7 @@ def decoder(
 
 
 def waiting_for(reader: Reader | ShareReader, options: ConsumeOptions) -> str:
+    """Return the text of the status line, which is shown while no record is printed."""
     if isinstance(reader, ShareReader):
         return f"waiting for records of group {options.share_group} …"
     if not reader.has_partitions:
@@ -312,7 +316,7 @@ def waiting_for(reader: Reader | ShareReader, options: ConsumeOptions) -> str:
 
 
 def parse_offset(text: str) -> int:
-    """Raises InvalidArgument."""
+    """Parse --offset: a number, or one of OFFSET_WORDS. Raises InvalidArgument."""
     try:
         offset = OFFSET_WORDS[text] if text in OFFSET_WORDS else int(text)
     except ValueError:
@@ -322,7 +326,9 @@ def parse_offset(text: str) -> int:
     return max(offset, OFFSET_MIN)
 
 
-def parse_answer(share_group: str | None, *, accept: bool, release: bool, reject: bool) -> str:
+def parse_acknowledgement(
+    share_group: str | None, *, accept: bool, release: bool, reject: bool
+) -> str:
     """Return how a share group's records are acknowledged. Raises InvalidArgument."""
     flags = {ACCEPT: accept, RELEASE: release, REJECT: reject}
     chosen = [answer for answer, is_given in flags.items() if is_given]

@@ -1,6 +1,4 @@
-"""The output of `raftlog consume`: records on standard output, and what the reader waits for on the
-terminal.
-"""
+"""The output of `raftlog consume`: records on standard output, and a status line on a terminal."""
 
 from __future__ import annotations
 
@@ -22,7 +20,7 @@ from ...terminal.output import StatusLine, print_error
 PRETTY: Final = r"%J\n"
 JSON_FORMS: Final = ("json", "jsonl", "ndjson")  # Values of --format that mean --json.
 COLOURED_BYTES_MAX: Final = 100_000
-# The time for a string that is cut off grows with the square of its length.
+# The time to colour an unterminated string grows with the square of its length.
 COLOURED_LINE_BYTES_MAX: Final = 2_000
 
 
@@ -37,7 +35,7 @@ class Printer(Events):
         self._interrupts = Interrupts(is_impatient=True)
 
     def print_all(self, records: Generator[Consumed]) -> bool:
-        """Return False after Ctrl-C."""
+        """Print the records. Return True at their end, and False after Ctrl-C."""
         try:
             with self._interrupts, closing(records):
                 for record in records:
@@ -87,11 +85,7 @@ def writer(form: str | None, *, pretty: bool, as_json: bool) -> Callable[[Consum
     if form is not None and form.lower() == "csv":
         return csv_writer(for_terminal=for_terminal)
     if as_json or (form is not None and form.lower() in JSON_FORMS):
-        return (
-            (lambda record: printable(json_line(record).decode()).encode())
-            if for_terminal
-            else json_line
-        )
+        return printable_json_line if for_terminal else json_line
     if form is not None and len(form) > 1 and form.replace("-", "").isalnum():
         print_error(
             f"warning: --format {form} prints this word for each record; use csv, json, "
@@ -104,8 +98,12 @@ def writer(form: str | None, *, pretty: bool, as_json: bool) -> Callable[[Consum
     )
 
 
+def printable_json_line(record: Consumed) -> bytes:
+    return printable(json_line(record).decode()).encode()
+
+
 def csv_writer(*, for_terminal: bool) -> Callable[[Consumed], bytes]:
-    """The names of the columns come with the first record."""
+    """Return a function that formats a record as CSV. Its first result includes the header."""
     before = iter([CSV_HEADER])
 
     def write(record: Consumed) -> bytes:
@@ -116,7 +114,7 @@ def csv_writer(*, for_terminal: bool) -> Callable[[Consumed], bytes]:
 
 
 def coloured_json(text: bytes) -> bytes:
-    """The text with the colours of a terminal. NO_COLOR=1 switches them off."""
+    """Return JSON with terminal colours, unless it is too large. NO_COLOR=1 switches them off."""
     if len(text) > COLOURED_BYTES_MAX or max(map(len, text.split(b"\n"))) > COLOURED_LINE_BYTES_MAX:
         return text
     from rich.console import Console

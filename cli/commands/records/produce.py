@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import ExitStack, nullcontext
+from collections.abc import Iterable
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final
 
 import typer
 
 from raftlog.admin.queries.topics import ensure_topic
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import InvalidArgument
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.delivery_problems import NEEDS_KEY
 from raftlog.records.producing import ProduceOptions, with_original_topic
 from raftlog.records.sending.partitioners import named_partitioner
@@ -33,7 +34,7 @@ from raftlog.records.text.input import (
     table_kind,
     table_options,
 )
-from raftlog.records.text.lines import Headers
+from raftlog.records.text.lines import Headers, Record
 from raftlog.records.text.rejects import Rejects
 from raftlog.system.files import can_seek
 from raftlog.system.terminal import END_OF_INPUT_KEYS
@@ -259,11 +260,12 @@ def produce(
 ) -> int:
     """Send one record for each line of standard input or a file.
 
-    The exit status is 1 if a record was not acknowledged.
+    A topic that does not exist is created if the cluster has auto.create.topics.enable=true. If the
+    input comes from another topic, the new topic gets the partitions of the original, and with
+    --registry its newest schemas.
 
-    A topic that does not exist is created if the cluster has auto.create.topics.enable=true. If it
-    is a copy, it gets the partitions of the original, and with --registry its newest schemas. A
-    transaction ends within the delivery time-out, or is aborted.
+    A transaction ends within the delivery time-out, or is aborted. The exit status is 1 if a record
+    was not acknowledged.
     """
     derives_schema = str(schema) == DERIVE
     options = ProduceOptions(
@@ -295,22 +297,16 @@ def produce(
         ),
     )
     declared = declared_for_csv(types, is_csv=csv, schema=schema)
-    if file is not None and os.path.isdir(file) and next(file.rglob("*.parquet"), None):
-        pattern = f"{file.as_posix()}/**/*.parquet".replace("'", "''")
-        joining = shell_command(
-            "raftlog", "sql", f"from read_parquet('{pattern}')", "--output", "all.parquet"
-        )
-        raise InvalidArgument(
-            f"{file} is a directory; make one file of it, with its partition columns: {joining}"
-        )
+    if file is not None:
+        refuse_parquet_directory(file)
+
     interactive = file is None and sys.stdin.isatty()
     with (
         nullcontext(sys.stdin.buffer) if file is None else opened(file) as source,
-        nullcontext()
-        if rejects_file is None
-        else Rejects(rejects_file, warn=print_error) as rejects,
+        open_rejects(rejects_file) as rejects,
         ExitStack() as stack,
     ):
+        # Read the input as records: the rows of a Parquet, Arrow or Avro file, or lines of text.
         refuse = None if rejects is None else rejects.add
         kind = table_kind(source) if file is not None and encoding != AS_BYTES else None
         has_partitions = False
@@ -318,25 +314,19 @@ def produce(
             rows, own_schema = table_rows(source, kind, layout, encoding)
             has_partitions = rows.has_partitions
             found = registry_for_rows(session, stack, topic, registry, schema)
-            records = records_of_rows(
-                rows,
-                found,
-                topic,
-                own_schema if derives_schema and own_schema else schema,
-                refuse,
-            )
+            value_schema = own_schema if derives_schema and own_schema else schema
+            records = records_of_rows(rows, found, topic, value_schema, refuse)
         elif derives_schema:
             raise InvalidArgument(
                 f"--schema {DERIVE} needs a Parquet, Arrow or Avro file; "
                 "`raftlog sql --output` makes one of CSV or JSON"
             )
         else:
-            lines = (
-                source
-                if interactive
-                else lines_from(source, encoding, name="the input" if file is None else None)
-            )
+            name = "the input" if file is None else None
+            lines = source if interactive else lines_from(source, encoding, name=name)
             records = layout.records(lines, note=print_error, rejects=rejects)
+
+        # Convert the values of text. The rows of a file were encoded above.
         if declared:
             records = typed_records(
                 session, records, declared, topic=topic, registry=registry, refuse=refuse
@@ -349,10 +339,12 @@ def produce(
             records = options.encode(
                 records, schemas, original=original, rejects=rejects, note=note, warn=print_error
             )
+
         producer = options.open_producer(session, warn=print_error, lingers=not interactive)
         is_topic_new = False
         if not has_topic(producer, topic, timeout_s=session.timeout_s):
-            if not interactive:  # Create no topic for input that is not valid.
+            if not interactive:
+                # Read the first record now, so that invalid input creates no topic.
                 records = chain(list(islice(records, 1)), records)
             with Brokers(session) as brokers:
                 if is_topic_new := ensure_topic(brokers, topic):
@@ -361,10 +353,11 @@ def produce(
                         records = with_partitions(session, producer, topic, records, note=note)
         if has_partitions:
             named = named_partitioner(partitioner, session.properties)
-            records = Placement(records, is_topic_new, print_error, note, partitioner=named).placed(
-                records, session, producer, topic
-            )
-        quiet = replace(session, shows_waiting=False)  # There is a progress bar.
+            placement = Placement(records, is_topic_new, print_error, note, partitioner=named)
+            records = placement.placed(records, session, producer, topic)
+
+        # The progress bar takes the place of the status line.
+        quiet = replace(session, shows_waiting=False)
         sender = options.open_sender(
             quiet, producer, rejects=rejects, warn=print_error, advise=advise
         )
@@ -375,20 +368,44 @@ def produce(
                     records, rate=rate, poll_every=1, refresh=sender.warn_of_refusal
                 )
             else:
-                size_bytes = os.fstat(source.fileno()).st_size if can_seek(source) else None
-                with progress_bar(total=size_bytes) as move:
-
-                    def refresh() -> None:
-                        move(0 if size_bytes is None else source.tell(), sender.counts)
-
-                    problem = sender.send_all(
-                        records, rate=rate, poll_every=POLL_EVERY, refresh=refresh
-                    )
+                problem = send_with_progress(sender, records, source, rate=rate)
             if problem is None or sender.sent or session.as_json:
                 report(sender, rejects, acks=acks, as_json=session.as_json)
             if problem is not None:
                 raise problem
     return 0 if sender.is_complete else EXIT_FAILED
+
+
+def refuse_parquet_directory(path: Path) -> None:
+    """Raise InvalidArgument for a directory of Parquet files, with a command that joins them."""
+    if os.path.isdir(path) and next(path.rglob("*.parquet"), None):
+        pattern = f"{path.as_posix()}/**/*.parquet".replace("'", "''")
+        joining = shell_command(
+            "raftlog", "sql", f"from read_parquet('{pattern}')", "--output", "all.parquet"
+        )
+        raise InvalidArgument(
+            f"{path} is a directory; make one file of it, with its partition columns: {joining}"
+        )
+
+
+def open_rejects(path: Path | None) -> AbstractContextManager[Rejects | None]:
+    return nullcontext() if path is None else Rejects(path, warn=print_error)
+
+
+def send_with_progress(
+    sender: Sender, records: Iterable[Record], source: BinaryIO, *, rate: float | None
+) -> ClientError | None:
+    """Send the records, with a bar that shows how much of `source` has been read.
+
+    Return the error that has ended the sending early, if any.
+    """
+    size_bytes = os.fstat(source.fileno()).st_size if can_seek(source) else None
+    with progress_bar(total=size_bytes) as move:
+
+        def refresh() -> None:
+            move(0 if size_bytes is None else source.tell(), sender.counts)
+
+        return sender.send_all(records, rate=rate, poll_every=POLL_EVERY, refresh=refresh)
 
 
 def parse_headers(pairs: list[str] | None) -> Headers:
@@ -407,11 +424,9 @@ def advise(error: KafkaError, reason: str) -> str:
     """Add the options that would avoid a refusal."""
     if error.name() == "_UNKNOWN_PARTITION":
         return f"{reason}; --partition -1 lets the keys choose the partitions"
-    return (
-        f"{reason}; see --key, --key-separator and --key-field"
-        if reason.endswith(NEEDS_KEY)
-        else reason
-    )
+    if reason.endswith(NEEDS_KEY):
+        return f"{reason}; see --key, --key-separator and --key-field"
+    return reason
 
 
 def report(sender: Sender, rejects: Rejects | None, *, acks: str, as_json: bool) -> None:
@@ -420,20 +435,19 @@ def report(sender: Sender, rejects: Rejects | None, *, acks: str, as_json: bool)
     reason = None if sender.first_error is None else sender.why_refused(sender.first_error)
     if as_json:
         acknowledged = sender.acknowledged if acks != "0" else None
-        fields = {
+        fields: dict[str, Any] = {
             "sent": sender.sent,
             "acknowledged": acknowledged,
             "failed": sender.failed,
             "seconds": round(seconds, 3),
         }
-        refused = {} if rejects is None else {"refused": rejects.count}
-        print_json(
-            fields
-            | ({} if sender.committed is None else {"committed": sender.committed})
-            | refused
-            | {"error": reason}
-        )
+        if sender.committed is not None:
+            fields["committed"] = sender.committed
+        if rejects is not None:
+            fields["refused"] = rejects.count
+        print_json(fields | {"error": reason})
         return
+
     speed = f" ({sender.acknowledged / seconds:,.0f}/s)" if seconds > 0.5 else ""
     failure = "" if reason is None else f"; first failure: {reason}"
     if rejects is not None and rejects.count:

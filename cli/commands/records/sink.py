@@ -103,8 +103,9 @@ def sink(
     ] = False,
     repair: Annotated[bool, typer.Option("--repair", help=REPAIR_HELP)] = False,
 ) -> int:
-    """Copy each committed record of a topic exactly once into a table of Delta Lake or Iceberg,
-    until it is stopped.
+    """Copy each committed record of a topic exactly once into a table of Delta Lake or Iceberg.
+
+    It runs until it is stopped, unless --until-end is given.
 
     It creates the table, and continues after the table's last commit. Records that do not fit the
     columns go into a second table, whose name ends in _errors. `raftlog docs sink` has the details.
@@ -178,6 +179,7 @@ def _print_repaired(repaired: Repaired, place: str) -> None:
 
 
 def _store(delta: str | None, iceberg: str | None, catalog: str | None) -> Store:
+    """Return the store of the one table that the options name. Raises ClientError."""
     if delta and iceberg is None and catalog is None:
         with needed_for("--delta", extra="delta"):
             from raftlog.tables.sinks.delta import DeltaStore

@@ -30,7 +30,8 @@ from .table_output import FORMS, Warnings, print_batches, save_batches
 if TYPE_CHECKING:
     from raftlog.tables.client import TableClient
 
-COMPLETION_SAMPLE: Final = 1000  # The user waits for it after Tab.
+# The records from which tab completion infers columns. They are few, because the user waits.
+COMPLETION_SAMPLE: Final = 1000
 REGISTRY_HELP: Final = (
     "The schema registry: a URL, `local`, `config` or `none`. Default: "
     "that of the client properties, or else `local`."
@@ -101,32 +102,20 @@ def sql(
     """Query topics with SQL.
 
     A topic is a table of its committed records, and can be joined with other topics and with local
-    files.
+    files. The fields of the values are columns, and so are _partition, _offset, _timestamp, _key
+    and _headers.
 
-    The fields of the values are columns, and so are _partition, _offset, _timestamp, _key and
-    _headers. A topic whose name has a dot or a hyphen needs double quotes. `raftlog docs tables`
-    has the details.
+    A topic whose name has a dot or a hyphen needs double quotes. `raftlog docs tables` has the
+    details.
     """
-    if form is not None and form not in FORMS:
-        raise InvalidArgument(f"--format must be table, csv or json, not {form!r}")
-    if (form is not None and output is not None) or (
-        session.as_json and form not in (None, "json")
-    ):
-        raise InvalidArgument(
-            f"--format {form} and {'--json' if output is None else '--output'} exclude each other"
-        )
-    if query is not None and file is not None:
-        raise InvalidArgument("a query and --file exclude each other")
-    if query is not None and query.endswith(".sql") and os.path.isfile(query):
-        raise InvalidArgument(
-            f"{query} is a file; run its statements with: "
-            f"{shell_command('raftlog', 'sql', '--file', query)}"
-        )
+    check_format(form, output, as_json=session.as_json)
+    check_query(query, file)
     with needed_for("raftlog sql", extra="tables"):
         from raftlog.tables import files
         from raftlog.tables.client import TableClient
         from raftlog.tables.sql import check_options
         from raftlog.tables.sql import query as run_query
+
     if output is not None:
         files.check_new(output)
     is_shell = query is None and file is None and is_typed()
@@ -179,6 +168,31 @@ def sql(
             sys.stdout.flush()  # CSV is written past the buffer of the other forms.
 
 
+def check_format(form: str | None, output: Path | None, *, as_json: bool) -> None:
+    """Raise InvalidArgument if --format is unknown, or conflicts with --output or --json."""
+    if form is None:
+        return
+    if form not in FORMS:
+        raise InvalidArgument(f"--format must be table, csv or json, not {form!r}")
+    if output is not None:
+        raise InvalidArgument(f"--format {form} and --output exclude each other")
+    if as_json and form != "json":
+        raise InvalidArgument(f"--format {form} and --json exclude each other")
+
+
+def check_query(query: str | None, file: Path | None) -> None:
+    """Raise InvalidArgument if a query comes with --file, or is the name of a .sql file."""
+    if query is None:
+        return
+    if file is not None:
+        raise InvalidArgument("a query and --file exclude each other")
+    if query.endswith(".sql") and os.path.isfile(query):
+        raise InvalidArgument(
+            f"{query} is a file; run its statements with: "
+            f"{shell_command('raftlog', 'sql', '--file', query)}"
+        )
+
+
 def is_typed() -> bool:
     """True if the input comes from a terminal."""
     return sys.stdin.isatty()
@@ -222,5 +236,7 @@ def run_shell(
 
 
 class Silence(Events):
+    """Drops the warnings of a reader during tab completion."""
+
     def warn(self, problem: str) -> None:
         """A warning would be printed into the line that the user is typing."""

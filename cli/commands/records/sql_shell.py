@@ -1,6 +1,4 @@
-"""The shell of `raftlog sql`: reads statements from a terminal, and continues after errors and
-Ctrl-C.
-"""
+"""The interactive shell of `raftlog sql`. It continues after errors and Ctrl-C."""
 
 from __future__ import annotations
 
@@ -25,7 +23,8 @@ HISTORY_FILE: Final = "sql_history"  # It is beside the profiles.
 EXIT_WORDS: Final = ("exit", "quit", ".exit", ".quit", "\\q")
 HELP_WORDS: Final = ("help", ".help", "\\?")
 TABLES_WORDS: Final = (".tables", "\\dt", "\\d")
-COMMAND_SIGNS: Final = (".", "\\")  # The commands of other shells begin so, and have no semicolon.
+# The first characters of the commands of other SQL shells. Such commands have no semicolon.
+COMMAND_SIGNS: Final = (".", "\\")
 HELP: Final = (
     "End each statement with a semicolon. SHOW TABLES lists the topics, and Tab completes names. "
     f"{END_OF_INPUT_KEYS} or `exit` ends."
@@ -39,7 +38,7 @@ class Shell:
         self._unfinished = ""  # The lines of a statement that has no semicolon yet.
 
     def run(self) -> None:
-        """Return at the end of the input.
+        """Read and run statements until the end of the input.
 
         Raises KeyboardInterrupt for SIGTERM, and if the terminal is closed.
         """

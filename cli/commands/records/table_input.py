@@ -55,14 +55,15 @@ def table_rows(
             if layout.key_field in file.rows.schema.names
             else layout.key_field.split(",")
         )
-    return Rows(
+    rows = Rows(
         as_topic_rows(file.rows),
         key_columns,
         layout.key,
         layout.headers,
         layout.partition,
         print_error,
-    ), file.schema
+    )
+    return rows, file.schema
 
 
 def registry_for_rows(
@@ -88,7 +89,10 @@ def records_of_rows(
     schema: Path | Schema | None,
     refuse: Refuse | None,
 ) -> Iterator[Record]:
-    """Raises ClientError, and so does the iterator."""
+    """Return the rows as records, encoded with a schema if there is a registry.
+
+    Raises ClientError, and so does the iterator.
+    """
     if registry is None:
         return rows.records()
     if schema == Path(DERIVE):

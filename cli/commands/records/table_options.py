@@ -1,6 +1,4 @@
-"""The option --types, and the options of `raftlog produce --csv` for what can't be recognised in a
-table.
-"""
+"""The option --types, and the options that describe the input of `raftlog produce --csv`."""
 
 from __future__ import annotations
 

@@ -32,6 +32,8 @@ PAGE_BYTES: Final = 4 * 2**20
 
 
 class Warnings(Events):
+    """Prints the warnings of a reader, and stops the reader after a signal."""
+
     def __init__(self, status: Status) -> None:
         self._status = status
 
@@ -44,8 +46,9 @@ class Warnings(Events):
 
 
 def print_batches(rows: pa.RecordBatchReader, form: str, status: Status) -> None:
+    """Print the rows in one of FORMS, while they are read."""
     from raftlog.tables.files import write_csv
-    from raftlog.tables.rows import json_rows, texts_of
+    from raftlog.tables.rows import json_rows
 
     def batches() -> Iterator[pa.RecordBatch]:
         for batch in rows:
@@ -54,30 +57,48 @@ def print_batches(rows: pa.RecordBatchReader, form: str, status: Status) -> None
 
     if form == "csv" and not sys.stdout.isatty():
         write_csv(sys.stdout.buffer, rows.schema, batches())
-    elif form == "csv":  # A terminal gets control characters escaped.
-        write_csv(text := io.BytesIO(), rows.schema, [])
-        print_text(text.getvalue().decode().removesuffix("\n"))
+    elif form == "csv":
+        _print_escaped_csv(rows.schema, [], has_header=True)
         for batch in batches():
-            write_csv(text := io.BytesIO(), rows.schema, [batch], has_header=False)
-            print_text(text.getvalue().decode().removesuffix("\n"))
+            _print_escaped_csv(rows.schema, [batch], has_header=False)
     elif form == "json":
         for batch in batches():
             for row in json_rows(batch):
                 print_text(exact_json.dumps(row).decode())
     else:
-        page: list[Sequence[object]] = []
-        size_bytes = 0
-        for batch in batches():
-            step = max(1, len(batch) * PAGE_BYTES // max(1, batch.nbytes))
-            for part in (batch[start : start + step] for start in range(0, len(batch), step)):
-                if len(page) >= PAGE_ROWS or size_bytes >= PAGE_BYTES:
-                    print_table(rows.schema.names, page)
-                    page = []
-                    size_bytes = 0
-                page += zip(*map(texts_of, part.columns), strict=True)
-                size_bytes += part.nbytes
-        status.clear()
-        print_table(rows.schema.names, page)
+        _print_pages(rows.schema, batches(), status)
+
+
+def _print_escaped_csv(
+    schema: pa.Schema, batches: Iterable[pa.RecordBatch], *, has_header: bool
+) -> None:
+    """Print CSV for a terminal, on which control characters must be escaped."""
+    from raftlog.tables.files import write_csv
+
+    text = io.BytesIO()
+    write_csv(text, schema, batches, has_header=has_header)
+    print_text(text.getvalue().decode().removesuffix("\n"))
+
+
+def _print_pages(schema: pa.Schema, batches: Iterable[pa.RecordBatch], status: Status) -> None:
+    """Print the rows as tables. A new one begins after PAGE_ROWS rows or PAGE_BYTES bytes."""
+    from raftlog.tables.rows import texts_of
+
+    page: list[Sequence[object]] = []
+    size_bytes = 0
+    for batch in batches:
+        # A large batch is split into parts of about PAGE_BYTES.
+        part_rows = max(1, len(batch) * PAGE_BYTES // max(1, batch.nbytes))
+        for start in range(0, len(batch), part_rows):
+            part = batch[start : start + part_rows]
+            if len(page) >= PAGE_ROWS or size_bytes >= PAGE_BYTES:
+                print_table(schema.names, page)
+                page = []
+                size_bytes = 0
+            page += zip(*map(texts_of, part.columns), strict=True)
+            size_bytes += part.nbytes
+    status.clear()
+    print_table(schema.names, page)
 
 
 def save_batches(
@@ -108,6 +129,7 @@ def save_topic(
     until_ms: int | None,
     registry: str | None,
 ) -> None:
+    """Write the committed records of a topic to a new Parquet or CSV file."""
     with needed_for("--output", extra="tables"):
         from raftlog.tables.client import TableClient
         from raftlog.tables.files import check_new

@@ -16,7 +16,7 @@ from .registry_option import open_registry
 
 
 def declared_for_csv(types: list[str] | None, *, is_csv: bool, schema: Path | None) -> Declaration:
-    """Raises InvalidArgument."""
+    """Parse --types, and check it against the other options. Raises InvalidArgument."""
     if types and not is_csv:
         raise InvalidArgument("--types needs --csv")
     if types and schema is not None:
@@ -38,7 +38,7 @@ def typed_records(
 ) -> Iterator[Record]:
     """Return the rows as JSON with the declared types.
 
-    The registry only has their subject. Raises ClientError.
+    The registry is used to look up `subject:NAME`, not to encode the records. Raises ClientError.
     """
     with needed_for("--types", extra="registry"):
         from raftlog.records.schemas.typed_cells import TypedCells

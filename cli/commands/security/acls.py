@@ -164,10 +164,8 @@ def remove(
     if user is None and not resources:
         raise InvalidArgument("name a user, a resource, or both")
     whose = "ACLs" if user is None else f"ACLs of {user}"
-    confirm(
-        f"Remove all {whose}{' for ' if resources else ''}{', '.join(map(str, resources))}?",
-        yes=yes,
-    )
+    scope = f" for {', '.join(map(str, resources))}" if resources else ""
+    confirm(f"Remove all {whose}{scope}?", yes=yes)
     with connect(AclAdmin, session) as admin:
         removed = admin.delete_acls(
             user,

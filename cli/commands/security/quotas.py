@@ -105,7 +105,7 @@ def alter(
     *,
     done: str,
 ) -> int:
-    """Change quotas, all or none. None removes one."""
+    """Change quotas, all or none. The value None removes a quota."""
     check_owner(user, client_id, ip)
     whose = ", ".join(f"{kind} {name}" for kind, name in owner_of(user, client_id, ip).items())
     if not whose:
@@ -115,9 +115,10 @@ def alter(
     with connect(QuotaAdmin, session) as admin:
         try:
             removed = [name for name in changes if name not in quotas]
-            for name in admin.alter_quotas(
+            unknown = admin.alter_quotas(
                 user=user, client_id=client_id, ip=ip, quotas=quotas, unset=removed
-            ):
+            )
+            for name in unknown:
                 print_warning(f"raftlog: there is no quota {name!r}; the quotas are {QUOTAS}")
         except Refused as error:
             problem = error

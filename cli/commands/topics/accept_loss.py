@@ -1,4 +1,8 @@
-"""`raftlog topics accept-loss`: lets readers pass damaged offsets of which no copy is left."""
+"""`raftlog topics accept-loss`: let consumers skip damaged records that can't be repaired.
+
+The command shows the offsets first. It then refuses if an intact copy may still exist, unless
+--force is given. Last it asks, and gives up the records that it has shown.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,7 @@ def accept_loss(
         if is_wanted and not force:
             refuse_doubts(loss, force_option="--force")
         if any(found.needs_whole_copy for found in loss.damage):
-            name_archive(brokers)
+            warn_of_archive(brokers)
         for doubt in loss.doubts:
             print_warning(f"Warning: {doubt}.")
         if is_wanted:
@@ -78,8 +82,11 @@ def accept_loss(
         print_text(f"readers now pass the lost offsets of {counted(len(names), 'partition')}")
 
 
-def name_archive(brokers: Brokers) -> None:
-    """A compacted log is repaired only from another replica, so the archive may be intact."""
+def warn_of_archive(brokers: Brokers) -> None:
+    """Warn that the archive may still have the records, if the cluster has an archive.
+
+    A compacted log is repaired only from another replica, never from the archive.
+    """
     from raftlog.admin.queries.archive import archive_reports
 
     with suppress(ClientError):  # A broker that is down must not prevent --force.

@@ -161,12 +161,14 @@ def delete_records(
             if file is not None
             else plan_of_options(admin.list_partitions(chosen), fixed, anywhere)
         )
-        # Before the question, so that records which arrive while it is open are kept.
+        # Turn the time into offsets before the question, so that records which arrive while the
+        # user decides are kept.
         if time_ms is not None:
             plan = successes(offsets_before(brokers, list(plan), time_ms), failed.__setitem__)
         if not yes:
             deletion = count_deletion(brokers, plan)
             confirm(f"Delete {deletion}?", yes=False)
+            # Delete up to the offsets that were counted, even if the partitions have grown since.
             plan = dict(deletion.limits)
         limits: dict[TopicPartition, Limit] = {
             key: "latest" if offset == HIGH_WATERMARK else offset for key, offset in plan.items()
@@ -186,21 +188,20 @@ def delete_records(
 
 
 def parse_offsets(texts: Sequence[str]) -> tuple[dict[int, int], int | None]:
-    """Parse `0=100` for one partition and `100` for all others.
+    """Parse the values of --offset: `0=100` for one partition, and `100` for all others.
 
-    The offset -1 is the high watermark. Raises InvalidArgument.
+    Return the offsets by partition, and the offset for the other partitions or None. The offset -1
+    is the high watermark. Raises InvalidArgument.
     """
     fixed: dict[int, int] = {}
     anywhere: int | None = None if texts else HIGH_WATERMARK
     for text in texts:
         number, separator, offset = text.rpartition("=")
-        if (
-            not offset.removeprefix("-").isdecimal()
-            or int(offset) < HIGH_WATERMARK
-            or (separator and not number.isdecimal())
-        ):
+        is_offset = offset.removeprefix("-").isdecimal() and int(offset) >= HIGH_WATERMARK
+        if not is_offset or (separator and not number.isdecimal()):
             raise InvalidArgument(f"--offset {text!r} is neither an offset nor PARTITION=OFFSET")
-        if (int(number) in fixed) if separator else anywhere is not None:
+        is_repeated = int(number) in fixed if separator else anywhere is not None
+        if is_repeated:
             raise InvalidArgument(f"--offset {text!r}: another --offset is for the same partition")
         if separator:
             fixed[int(number)] = int(offset)
@@ -227,18 +228,16 @@ def plan_of_options(
 
 
 def plan_of_json(file: Path) -> dict[TopicPartition, int]:
-    """Read `{"partitions": [{"topic": …, "partition": …, "offset": …}], "version": 1}`,
-    kafka-delete-records' format.
+    """Read the offsets from a JSON file in the format of kafka-delete-records.
 
+    The format is `{"partitions": [{"topic": …, "partition": …, "offset": …}], "version": 1}`.
     Raises ClientError.
     """
     plan: dict[TopicPartition, int] = {}
     for item in read_plan(file):
         try:
-            key, offset = (
-                TopicPartition(str(item["topic"]), index(item["partition"])),
-                index(item["offset"]),
-            )
+            key = TopicPartition(str(item["topic"]), index(item["partition"]))
+            offset = index(item["offset"])
         except (KeyError, TypeError, ValueError):
             raise ClientError(
                 f'{file}: {json.dumps(item)} is not like {{"topic": "orders", "partition": 0, '

@@ -166,13 +166,8 @@ def show(session: CommandSession, topic: TopicDescription) -> None:
         "partitions": len(rows),
         "replicas": topic.replication_factor,
     }
-    print_pairs(
-        shown
-        | {
-            "configs": ", ".join(f"{key}={value}" for key, value in sorted(topic.configs.items()))
-            or "(defaults)"
-        }
-    )
+    configs = ", ".join(f"{key}={value}" for key, value in sorted(topic.configs.items()))
+    print_pairs(shown | {"configs": configs or "(defaults)"})
     print_text()
     optional = [
         column
@@ -187,6 +182,7 @@ def delete(session: CommandSession, names: TopicArguments, yes: YesOption = Fals
     """Delete topics with all their records."""
     failed: dict[str, ClientError] = {}
     with Brokers(session) as brokers:
+        # Do not ask if none of the topics exists.
         if topics_of(brokers.metadata(names), internal=True):
             confirm(f"Delete {', '.join(names)} with all records?", yes=yes)
         deleted = connect(TopicAdmin, brokers).delete_topics(names, on_error=failed.__setitem__)
@@ -195,11 +191,9 @@ def delete(session: CommandSession, names: TopicArguments, yes: YesOption = Fals
 
 def parse_assignment(text: str | None) -> list[list[int]] | None:
     """Parse `1:2:3,2:3:1` to one list of brokers per partition. Raises InvalidArgument."""
+    if text is None:
+        return None
     try:
-        return (
-            None
-            if text is None
-            else [[int(node) for node in part.split(":")] for part in text.split(",")]
-        )
+        return [[int(node) for node in part.split(":")] for part in text.split(",")]
     except ValueError:
         raise InvalidArgument(f"--replica-assignment {text!r} is not like 1:2:3,2:3:1") from None

@@ -1,5 +1,7 @@
-"""`raftlog topics elect-leaders`: return leadership to the preferred replicas, or allow an election
-that may lose records.
+"""`raftlog topics elect-leaders`: run a preferred or an unclean leader election.
+
+An unclean election may lose records, so the command first shows the logs and asks. If the user has
+answered at a terminal, it compares the logs again. It elects no leader if there is a new risk.
 """
 
 from __future__ import annotations
@@ -58,7 +60,7 @@ def elect(
             risks = admin.list_leaderless_partitions(chosen or None)
             summary["at_risk"] = [risk_row(risk) for risk in risks]
             if not session.as_json:
-                show(risks, is_all=dry_run)
+                show(risks, is_dry_run=dry_run)
             if dry_run:
                 if session.as_json:
                     print_json(summary)
@@ -74,10 +76,9 @@ def elect(
         elections = admin.elect_leaders(
             chosen or None, unclean=unclean, on_error=failed.__setitem__
         )
-    outcomes, unchanged = (
-        of_partitions({key: {} for key in elections.elected}, failed),
-        elections.unchanged,
-    )
+
+    outcomes = of_partitions({key: {} for key in elections.elected}, failed)
+    unchanged = elections.unchanged
     if not session.as_json and (unchanged or not outcomes):
         print_text(
             f"no change for {counted(len(unchanged), 'partition')}"
@@ -116,10 +117,13 @@ def risk_row(risk: LeaderlessPartition) -> dict[str, Any]:
     }
 
 
-def show(risks: Sequence[LeaderlessPartition], *, is_all: bool) -> None:
-    """Print what may be lost. `is_all` is True if the command prints nothing else."""
+def show(risks: Sequence[LeaderlessPartition], *, is_dry_run: bool) -> None:
+    """Print what may be lost.
+
+    A dry run prints nothing else, so it also says if there is no risk.
+    """
     if not risks:
-        if is_all:
+        if is_dry_run:
             print_text("no partition needs an election")
         return
     rows = [

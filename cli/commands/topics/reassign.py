@@ -115,7 +115,7 @@ def reassign(
     nodes = None if to_brokers is None else parse_numbers(to_brokers)
     is_planned = nodes is not None or replication_factor is not None
     has_target = is_planned or plan is not None
-    for is_wrong, message in (
+    mistakes = (
         (
             sum((generate, execute, verify, cancel)) > 1,
             "--generate, --execute, --verify and --cancel exclude each other",
@@ -138,9 +138,12 @@ def reassign(
         ),
         (throttle_bytes is not None and not execute, "--throttle needs --execute"),
         (save_current is not None and not execute, "--save-current needs --execute"),
-    ):
+    )
+    for is_wrong, message in mistakes:
         if is_wrong:
             raise InvalidArgument(message)
+
+    # The target assignment comes from the file, from the options, or from the moves in progress.
     items = [] if plan is None else read_plan(plan)
     target = {} if plan is None else plan_of_items(items, str(plan))
     with connect(MoveAdmin, session) as admin, showing_progress(session) as progress:
@@ -159,10 +162,12 @@ def reassign(
             if not watch:
                 return show_ongoing(session, ongoing)
             target = {key_of(move): move.replicas_after for move in ongoing}
+
         if generate or not (execute or verify or watch):
             return show_plan(session, target)
         if save_current is not None:
-            # The errors are reported below.
+            # Save the current replicas before any move starts. Errors are ignored here, because
+            # the real call below reports them.
             changes = admin.reassign(target, dry_run=True, on_error=lambda *_: None)
             write_plan(
                 save_current, plan_document({key_of(move): move.replicas for move in changes})
@@ -187,13 +192,13 @@ def reassign(
 def show_ongoing(session: CommandSession, moves: list[Move]) -> int:
     rows = [
         {
-            "topic": m.topic,
-            "partition": m.partition,
-            "replicas": m.replicas_after,
-            "adding": m.adding,
-            "removing": m.removing,
+            "topic": move.topic,
+            "partition": move.partition,
+            "replicas": move.replicas_after,
+            "adding": move.adding,
+            "removing": move.removing,
         }
-        for m in moves
+        for move in moves
     ]
     if rows or session.as_json:
         print_list(
@@ -217,12 +222,10 @@ def show_plan(session: CommandSession, plan: Assignment) -> int:
         for key in sorted(plan)
     ]
     print_rows(["topic", "partition", "replicas", "planned", "adding"], rows)
-    changed, copies = (
-        counted(sum(before[key] != plan[key] for key in plan), "partition"),
-        counted(sum(map(len, adding.values())), "replica"),
-    )
+    changed = counted(sum(before[key] != plan[key] for key in plan), "partition")
+    new_replicas = counted(sum(map(len, adding.values())), "replica")
     print_text(
-        f"\n{changed} of {len(plan)} would change, {copies} would be copied: "
+        f"\n{changed} of {len(plan)} would change, {new_replicas} would be copied: "
         "--execute starts the moves"
     )
     return 0
@@ -234,15 +237,13 @@ def show_started(
     failed: dict[TopicPartition, ClientError],
     throttle_bytes: int | None,
 ) -> int:
+    started = [
+        of_partition(key_of(move), move, replicas=move.replicas_after, before=move.replicas)
+        for move in moves
+    ]
     return report(
         session,
-        [
-            *(
-                of_partition(key_of(move), move, replicas=move.replicas_after, before=move.replicas)
-                for move in moves
-            ),
-            *failures(failed),
-        ],
+        [*started, *failures(failed)],
         done="started",
         line=lambda outcome: (
             f"moving {outcome.subject} from {listed(outcome.fields['before'])} to "
