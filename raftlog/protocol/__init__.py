@@ -1,23 +1,50 @@
-"""From bytes to values and back. Nothing here opens a socket or a file.
+"""Encodes and decodes Kafka's wire protocol and record formats, without I/O.
 
-messages.py       any API message: start here. schemas.py reads and writes it by kio's schemas,
-                  apis.py lists keys and versions
-newer.py, newer_schemas.py    the versions that kio lacks
-schema_modules.py    loads all these schemas quickly
-produce.py, fetch.py, replica_fetch.py    the same for the two busiest APIs, by hand
-batches.py        record batches. partial_batches.py, compression.py and checksum.py do the rest for
-                  them
-control_records.py, lost_schemas.py, consumer_protocol.py, principals.py    smaller formats
-aside_report.py, archive_report.py, health_report.py    what a broker tells `raftlog doctor`
-repair_requests.py, scrub_report.py   our own requests that check and repair replicas; what a broker
-                                      has found
-archive_questions.py    what the commands ask a broker about its archive
-log_ends.py       how the logs of replicas compare, and our own request that reports them
-election_preview.py    our own request that asks whom an unclean election would elect
-clocks.py         our own request with which nodes compare their clocks
-declarations.py   how to declare a record type of an internal topic
-structures.py, primitives.py    what all of these are made of
-frames.py         messages in a stream of bytes
+Start with messages.py for API messages, and with batches.py for records. The message schemas come
+from the library kio.
+
+API messages
+    messages.py           encodes and decodes a message of any API
+    frames.py             splits a byte stream into messages
+    apis.py               the supported versions of each API
+    produce.py            Produce, written by hand for speed
+    fetch.py              Fetch, written by hand for speed
+    replica_fetch.py      the Fetch request of a follower
+    schemas.py            builds readers and writers from kio's schemas
+    schema_modules.py     loads those schemas quickly
+    newer.py              lists the APIs and versions that kio lacks
+    newer_schemas.py      their schemas
+
+Record batches
+    batches.py            reads, validates and writes batches
+    partial_batches.py    checks and compacts batches without decoding whole records
+    control_records.py    transaction markers, and the control records of the metadata log
+    compression.py        gzip, snappy, lz4 and zstd
+    checksum.py           CRC-32C
+
+Building blocks
+    primitives.py         varints, strings, tagged fields and UUIDs
+    structures.py         reads and writes a structure, given its fields
+    declarations.py       declares the record types of the metadata log and of internal topics
+
+Smaller formats and constants
+    consumer_protocol.py  subscriptions and assignments in classic groups
+    principals.py         the principal of a request
+    acls.py, quotas.py    the values in ACLs and client quotas
+    lost_schemas.py       the record in `_schemas` that marks a loss
+
+raftlog's private requests
+    log_ends.py           a broker reports its log ends to the controller
+    election_preview.py   asks which replica an unclean election would elect
+    repair_requests.py    checks and repairs replicas
+    clocks.py             nodes compare their clocks
+
+Hidden broker configs, through which the tools query a broker
+    health_report.py      hung disks, unreachable leaders and failed compactions
+    aside_report.py       set-aside records
+    scrub_report.py       damage and repairs
+    archive_report.py     the state of the archive
+    archive_questions.py  questions and orders about the archive
 """
 
 import raftlog.errors  # noqa: F401  # It loads kio without hypothesis.

@@ -8,13 +8,13 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-WILDCARD: Final = "*"  # As the name of a resource, or as a host: any.
+WILDCARD: Final = "*"  # Matches any resource name, or any host.
 ANY_USER: Final = "User:*"  # As the principal of an ACL.
 CLUSTER_NAME: Final = "kafka-cluster"  # The only resource of the type CLUSTER.
 
 
 class ResourceType(enum.IntEnum):
-    """ANY is only valid in filters."""
+    """The kind of resource that an ACL applies to. ANY is only valid in filters."""
 
     UNKNOWN = 0
     ANY = 1
@@ -27,9 +27,10 @@ class ResourceType(enum.IntEnum):
 
 
 class PatternType(enum.IntEnum):
-    """ANY and MATCH are only valid in filters.
+    """How an ACL matches the names of resources.
 
-    MATCH finds all patterns that apply to the resource with this name.
+    ANY and MATCH are only valid in filters. MATCH finds all patterns that apply to the resource
+    with this name.
     """
 
     UNKNOWN = 0
@@ -40,7 +41,7 @@ class PatternType(enum.IntEnum):
 
 
 class Operation(enum.IntEnum):
-    """ANY is only valid in filters."""
+    """The operation that an ACL allows or denies. ANY is only valid in filters."""
 
     UNKNOWN = 0
     ANY = 1
@@ -61,7 +62,7 @@ class Operation(enum.IntEnum):
 
 
 class Permission(enum.IntEnum):
-    """ANY is only valid in filters."""
+    """Whether an ACL allows or denies. ANY is only valid in filters."""
 
     UNKNOWN = 0
     ANY = 1
@@ -69,8 +70,35 @@ class Permission(enum.IntEnum):
     ALLOW = 3
 
 
+def _bits(*operations: Operation) -> int:
+    return sum(1 << operation for operation in operations)
+
+
 # The authorized operations in responses: a bit for each operation that exists for the resource.
-TOPIC_OPERATIONS: Final = sum(1 << operation for operation in (3, 4, 5, 6, 7, 8, 10, 11))
-GROUP_OPERATIONS: Final = sum(1 << operation for operation in (3, 6, 8, 10, 11))
-CLUSTER_OPERATIONS: Final = sum(1 << operation for operation in (5, 7, 8, 9, 10, 11, 12))
+TOPIC_OPERATIONS: Final = _bits(
+    Operation.READ,
+    Operation.WRITE,
+    Operation.CREATE,
+    Operation.DELETE,
+    Operation.ALTER,
+    Operation.DESCRIBE,
+    Operation.DESCRIBE_CONFIGS,
+    Operation.ALTER_CONFIGS,
+)
+GROUP_OPERATIONS: Final = _bits(
+    Operation.READ,
+    Operation.DELETE,
+    Operation.DESCRIBE,
+    Operation.DESCRIBE_CONFIGS,
+    Operation.ALTER_CONFIGS,
+)
+CLUSTER_OPERATIONS: Final = _bits(
+    Operation.CREATE,
+    Operation.ALTER,
+    Operation.DESCRIBE,
+    Operation.CLUSTER_ACTION,
+    Operation.DESCRIBE_CONFIGS,
+    Operation.ALTER_CONFIGS,
+    Operation.IDEMPOTENT_WRITE,
+)
 OPERATIONS_NOT_REQUESTED: Final = -(2**31)

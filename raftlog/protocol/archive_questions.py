@@ -2,7 +2,7 @@
 
 A question is a hidden config of the broker in DescribeConfigs, and its value is the answer. An
 order is a hidden config in IncrementalAlterConfigs, which the broker carries out and does not
-store. So both need the usual rights on the cluster. A broker without an archive leaves a question
+store. So the usual ACLs of the cluster apply to both. A broker without an archive leaves a question
 out, as Kafka and earlier releases do.
 """
 
@@ -26,7 +26,8 @@ NOW: Final = "now"  # Archive all that is waiting.
 FREE: Final = "free"  # Give up old moments, deleted topics and deleted records.
 FREE_UNNEEDED: Final = "free.unneeded"  # Do the same, but keep all that the newest moment needs.
 FREE_MOMENTS: Final = "free.moments"  # Give up only the old moments.
-UNKNOWN_ORDER: Final = "The archive knows no order"  # The error for any other one begins so.
+# The error message for any other order begins with this text.
+UNKNOWN_ORDER: Final = "The archive knows no order"
 
 LINES_MAX: Final = 50
 ERROR_CHARACTERS_MAX: Final = 2000
@@ -35,8 +36,8 @@ ERROR_CHARACTERS_MAX: Final = 2000
 class Answer(msgspec.Struct, frozen=True, kw_only=True):
     """The answer to a question. While `is_pending`, the broker is still at work: ask again.
 
-    An order that frees may be followed by a space and the `preview_id` of an answer to FREEABLE.
-    It then gives up only what that answer has named.
+    An order that frees storage may end with a space and the `preview_id` of an answer to FREEABLE.
+    The broker then deletes only what that answer has listed.
     """
 
     is_pending: bool = False
@@ -45,7 +46,7 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
     preview_id: str = ""
 
     def format(self) -> str:
-        """Return the answer, with as many lines as fit. A last line counts the others."""
+        """Return the JSON, with as many lines as fit. A last line counts the omitted ones."""
         count = len(self.lines) if self.preview_id else LINES_MAX
         error = self.error[:ERROR_CHARACTERS_MAX]
         while True:
@@ -59,7 +60,7 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def parse(cls, text: str) -> Answer:
-        """Raises ValueError."""
+        """Parse the JSON that `format` returns. Raises ValueError."""
         try:
             return msgspec.json.decode(text, type=cls)
         except msgspec.DecodeError as error:

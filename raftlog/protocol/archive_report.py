@@ -1,8 +1,7 @@
-"""How a broker tells `raftlog doctor` the state of its archive.
+"""A broker's report to `raftlog doctor` about the state of its archive.
 
-It travels as the report in aside_report.py does.
-
-A broker without an archive leaves the config out, as Kafka and earlier releases do.
+The report is JSON in a read-only broker config, which DescribeConfigs returns only to a request
+that names it. A broker without an archive leaves the config out, as Kafka and earlier releases do.
 """
 
 from __future__ import annotations
@@ -55,9 +54,9 @@ class Late(msgspec.Struct, frozen=True):
 
 
 class Stray(msgspec.Struct, frozen=True):
-    """The remote segments of a partition that have records which its log lacks.
+    """The archived segments of a partition that have records which its log lacks.
 
-    `key` is that of the first one.
+    `key` is the object key of the first such segment.
     """
 
     partition: str
@@ -66,16 +65,17 @@ class Stray(msgspec.Struct, frozen=True):
 
 
 class Filling(msgspec.Struct, frozen=True):
-    """How fast a log directory gets records that can't leave it, because uploads are late."""
+    """How fast a log directory fills with records that it must keep because uploads are late."""
 
     path: str
     bytes_per_s: float
 
 
 class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
-    """`unarchived_ms`, `late` and `strays` are about the partitions that the broker leads.
+    """The state of the archive, as one broker sees it.
 
-    The worst come first.
+    `unarchived_ms`, `late` and `strays` cover only the partitions that the broker leads. The worst
+    cases come first. A moment is a consistent restore point of the whole cluster.
     """
 
     url: str
@@ -84,7 +84,7 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     unarchived_ms: int = 0
     state_behind_ms: int = 0  # For how long changes of topics, configs, ACLs and users have waited.
     moment_behind_ms: int = 0  # For how long changes have waited for a moment.
-    moment_holder: str = ""  # From the keeper: what holds that moment back.
+    moment_holder: str = ""  # What delays that moment. Only the archive coordinator reports it.
     # False before the store has confirmed the claim, and while it refuses it.
     is_claimed: bool = True
     is_age_known: bool = True  # Otherwise the two times are estimates, and a restore may lack more.
@@ -95,7 +95,7 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     filling: tuple[Filling, ...] = ()
 
     def format(self) -> str:
-        """Return the report, with lists that are cut so that it fits."""
+        """Return the JSON. The lists are shortened until it fits into BYTES_MAX."""
         count = ITEMS_MAX
         problems = tuple(
             Problem(each.kind, each.work, each.error[:CHARACTERS_MAX]) for each in self.problems
@@ -116,7 +116,7 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def parse(cls, text: str) -> ArchiveReport:
-        """Raises ValueError."""
+        """Parse the JSON that `format` returns. Raises ValueError."""
         try:
             return msgspec.json.decode(text, type=cls)
         except msgspec.DecodeError as error:

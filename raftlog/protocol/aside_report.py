@@ -1,8 +1,7 @@
-"""How a broker tells `raftlog doctor` what it has set aside: as JSON in a read-only broker config
-of DescribeConfigs.
+"""A broker's report to `raftlog doctor` about the records that it has set aside.
 
-It is answered only to a request that names it. Kafka and earlier releases leave unknown names out
-of their response.
+The report is JSON in a read-only broker config, which DescribeConfigs returns only to a request
+that names it. Kafka and earlier releases leave unknown names out of their response.
 """
 
 from __future__ import annotations
@@ -34,26 +33,26 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class AsideReport(msgspec.Struct, frozen=True):
-    """`left_out` counts the directories that did not fit."""
+    """What one broker has set aside. `left_out` counts the directories that did not fit."""
 
     kept: tuple[Kept, ...] = ()
     waiting: tuple[Waiting, ...] = ()
     left_out: int = 0
 
     def format(self) -> str:
+        """Return the JSON. Both lists are halved until it fits, or until they have one item."""
         report = self
         while len(text := msgspec.json.encode(report)) > BYTES_MAX:
             kept = report.kept[: (len(report.kept) + 1) // 2]
-            report = AsideReport(
-                kept, report.waiting[: (len(report.waiting) + 1) // 2], len(self.kept) - len(kept)
-            )
-            if len(kept) <= 1 and len(report.waiting) <= 1:
+            waiting = report.waiting[: (len(report.waiting) + 1) // 2]
+            report = AsideReport(kept, waiting, left_out=len(self.kept) - len(kept))
+            if len(kept) <= 1 and len(waiting) <= 1:
                 return msgspec.json.encode(report).decode()
         return text.decode()
 
     @classmethod
     def parse(cls, text: str) -> AsideReport:
-        """Raises ValueError."""
+        """Parse the JSON that `format` returns. Raises ValueError."""
         try:
             return msgspec.json.decode(text, type=cls)
         except msgspec.DecodeError as error:

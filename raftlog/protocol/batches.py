@@ -27,12 +27,12 @@ __all__ = ["Compression"]
 MAGIC: Final = 2
 HEADER_BYTES: Final = 61
 PREFIX_BYTES: Final = 12  # Base offset and length. They give the batch's size.
-EPOCH_END: Final = 16  # After base offset, length and leader epoch, which the leader writes.
+EPOCH_END: Final = 16  # The end of base offset, length and leader epoch, which the leader writes.
 MAGIC_POSITION: Final = 16
 ATTRIBUTES_POSITION: Final = 22  # The position of the low byte. The high byte is unused.
 CRC_START: Final = 21  # The CRC covers attributes and everything after them.
 BATCH_BYTES_MIN: Final = HEADER_BYTES - PREFIX_BYTES  # The minimum of the length field.
-# No codec comes near: each record has another offset delta.
+# No codec compresses nearly this well, because each record has a different offset delta.
 COMPRESSED_RECORDS_PER_BYTE_MAX: Final = 64
 
 COMPRESSION_MASK: Final = 0x07
@@ -130,13 +130,13 @@ class BatchHeader(NamedTuple):
         """
         if self.max_timestamp_ms >= self.base_timestamp_ms:
             return False
-        # Compaction may remove the first.
+        # After compaction, the base timestamp may belong to a record that was removed.
         has_all_records = self.record_count > self.last_offset_delta
         return has_all_records and not self.attributes & (LOG_APPEND_TIME | DELETE_HORIZON)
 
     @property
     def largest_known_ms(self) -> int:
-        """The largest timestamp of a record that the header tells."""
+        """The largest record timestamp that is known from the header alone."""
         return self.base_timestamp_ms if self.understates_time else self.max_timestamp_ms
 
     @property
@@ -217,12 +217,13 @@ def validate(
 ) -> list[BatchHeader]:
     """Check the batches that are to be appended, and return their headers.
 
-    Batches of this broker itself (`from_client` False) may be control batches, and need no
-    sequence.
+    The broker's own batches (`from_client` False) may be control batches, and need no sequence.
 
-    Raises UnsupportedForMessageFormat for magic 0 and 1, CorruptMessage for a wrong length or CRC
-    and for no batch at all, MessageTooLarge for a batch of more than `batch_bytes_max`, and
-    InvalidRecord for other contradictions in a header.
+    Raises:
+        UnsupportedForMessageFormat: A batch has magic 0 or 1.
+        CorruptMessage: A length or a CRC is wrong, or there is no batch at all.
+        MessageTooLarge: A batch has more than `batch_bytes_max` bytes.
+        InvalidRecord: A header contradicts itself in another way.
     """
     view = records if type(records) is memoryview else memoryview(records)
     end = len(view)
@@ -247,12 +248,11 @@ def validate(
 
 
 def sole_batch(frame: bytes, start: int, end: int) -> CheckedBatch | None:
-    """Return `frame[start:end]` if it is one batch that `validate` accepts from a client, else
-    None.
+    """Return `frame[start:end]` if it is exactly one valid batch from a client, else None.
 
-    This takes half of the time of `validate`, which finds out what is wrong. It also returns None
-    for more records than bytes, so the offsets of batches that are appended together always fit one
-    segment.
+    This is the fast path of `validate`, and takes half of its time. Use `validate` to learn what
+    is wrong. A batch with more records than bytes also gives None, so that the offsets of batches
+    that are appended together always fit into one segment.
     """
     size_bytes = end - start
     if size_bytes < HEADER_BYTES:
@@ -280,6 +280,7 @@ def sole_batch(frame: bytes, start: int, end: int) -> CheckedBatch | None:
         or base_offset != 0
         or not 0 < count <= size_bytes
         or count != last_delta + 1
+        # Most batches have no attributes, and skip the two tests of the bits.
         or (
             attributes and (attributes & CONTROL or attributes & COMPRESSION_MASK > COMPRESSION_MAX)
         )
@@ -291,9 +292,9 @@ def sole_batch(frame: bytes, start: int, end: int) -> CheckedBatch | None:
 
 
 def verify(records: Buffer, position: int = 0) -> BatchHeader:
-    """Check the size and the CRC of the batch at `position`, which a replica or the disk has, and
-    return its header.
+    """Check the size and the CRC of the batch at `position`, and return its header.
 
+    Use this for a batch from the disk or from another replica.
     Raises CorruptMessage, UnsupportedForMessageFormat.
     """
     view = memoryview(records)
@@ -310,6 +311,8 @@ def verify(records: Buffer, position: int = 0) -> BatchHeader:
 
 
 def _check_frame(view: memoryview, position: int, end: int) -> BatchHeader:
+    """Check the magic and the length of the batch at `position`, and return its header."""
+    # The magic is checked before the header's size: a message of an older format may be shorter.
     if end - position <= MAGIC_POSITION:
         raise CorruptMessage(f"{end - position} bytes are too few for a record batch")
     magic = view[position + MAGIC_POSITION]
@@ -331,17 +334,20 @@ def _check_frame(view: memoryview, position: int, end: int) -> BatchHeader:
 
 
 def _check_new_header(header: BatchHeader, *, from_client: bool) -> None:
-    attributes, last_delta, _, _, producer_id, epoch, sequence, count = header[5:]
+    """Raise InvalidRecord unless a batch with this header may be appended to a leader's log."""
+    offset, length, _, _, _, attributes, last_delta, _, _, producer_id, epoch, sequence, count = (
+        header
+    )
     if count <= 0 or count != last_delta + 1:
         raise InvalidRecord(f"{count} records do not match the last offset delta {last_delta}")
-    if count > header[1] and count > header.size_bytes * (
-        COMPRESSED_RECORDS_PER_BYTE_MAX if attributes & COMPRESSION_MASK else 1
-    ):
-        raise InvalidRecord(
-            f"a record batch of {header.size_bytes} bytes can't have {count} records"
-        )
-    if header[0] != 0:
-        raise InvalidRecord(f"the base offset of a produced batch must be 0, not {header[0]}")
+    if count > length:
+        records_per_byte = COMPRESSED_RECORDS_PER_BYTE_MAX if attributes & COMPRESSION_MASK else 1
+        if count > header.size_bytes * records_per_byte:
+            raise InvalidRecord(
+                f"a record batch of {header.size_bytes} bytes can't have {count} records"
+            )
+    if offset != 0:
+        raise InvalidRecord(f"the base offset of a produced batch must be 0, not {offset}")
     if attributes & COMPRESSION_MASK > COMPRESSION_MAX:
         raise InvalidRecord(f"unknown compression {attributes & COMPRESSION_MASK}")
     if not from_client:
@@ -375,7 +381,7 @@ def stamp(
         header.last_offset_delta,
         header.base_timestamp_ms,
         log_append_time_ms,
-        *header[9:],
+        *header[9:],  # From the producer id to the record count.
     )
     crc = extend(crc32c(after_crc), batch[HEADER_BYTES : header.size_bytes])
     return _BEFORE_CRC.pack(base_offset, header.length, leader_epoch, MAGIC, crc) + after_crc
@@ -386,19 +392,12 @@ def build_batch(header: BatchHeader, content: bytes, *, compression: Compression
 
     Length, magic and CRC are computed. The rest is from `header`.
     """
-    covered = (
-        _AFTER_CRC.pack(header.attributes & ~COMPRESSION_MASK | compression, *header[6:]) + content
-    )
-    return (
-        _BEFORE_CRC.pack(
-            header.base_offset,
-            len(covered) + CRC_START - PREFIX_BYTES,
-            header.leader_epoch,
-            MAGIC,
-            crc32c(covered),
-        )
-        + covered
-    )
+    attributes = header.attributes & ~COMPRESSION_MASK | compression
+    # The slice has all fields after the attributes.
+    covered = _AFTER_CRC.pack(attributes, *header[6:]) + content
+    length = len(covered) + CRC_START - PREFIX_BYTES
+    head = _BEFORE_CRC.pack(header.base_offset, length, header.leader_epoch, MAGIC, crc32c(covered))
+    return head + covered
 
 
 # --- encoding -------------------------------------------------------------------------------------
@@ -474,6 +473,11 @@ def encode_batch(
         | (TRANSACTIONAL if transactional else 0)
         | (0 if log_append_time_ms is None else LOG_APPEND_TIME)
     )
+    max_timestamp_ms = log_append_time_ms
+    if max_timestamp_ms is None:
+        max_timestamp_ms = max(record.timestamp_ms for record in records)
+
+    # `build_batch` fills in the length and the CRC.
     header = BatchHeader(
         base_offset=base_offset,
         length=0,
@@ -483,9 +487,7 @@ def encode_batch(
         attributes=attributes,
         last_offset_delta=len(records) - 1,
         base_timestamp_ms=base_timestamp_ms,
-        max_timestamp_ms=max(record.timestamp_ms for record in records)
-        if log_append_time_ms is None
-        else log_append_time_ms,
+        max_timestamp_ms=max_timestamp_ms,
         producer_id=producer_id,
         producer_epoch=producer_epoch,
         base_sequence=base_sequence,
@@ -536,7 +538,8 @@ def iterate_records(batch: Buffer, *, size_bytes_max: int | None = None) -> Iter
         and isinstance(whole, bytes)
         and len(whole) == len(batch) == header.size_bytes
     ):
-        # A large batch comes alone. Copying it would hold the event loop.
+        # The batch fills its whole buffer, as a large batch does. Read it in place, because
+        # copying it would block the event loop.
         content = whole
         position = HEADER_BYTES
     elif size_bytes_max is None or not header.compression:
@@ -554,6 +557,7 @@ def iterate_records(batch: Buffer, *, size_bytes_max: int | None = None) -> Iter
 
 
 def _decode(content: bytes, position: int, header: BatchHeader) -> Iterable[Record]:
+    """Yield the records from `position` on. Raises IndexError for a malformed record."""
     base_offset = header.base_offset
     base_timestamp_ms = header.base_timestamp_ms
     fixed_timestamp_ms = header.max_timestamp_ms if header.is_log_append_time else None
@@ -562,7 +566,7 @@ def _decode(content: bytes, position: int, header: BatchHeader) -> Iterable[Reco
         end = position + size_bytes
         if size_bytes < 0 or end > len(content):
             raise IndexError
-        # After the attributes, which are unused.
+        # Skip one byte of attributes, which are unused.
         timestamp_delta_ms, position = read_varint(content, position + 1)
         offset_delta, position = read_varint(content, position)
         key, position = _read_bytes(content, position)

@@ -1,8 +1,10 @@
 """CRC-32C (Castagnoli), the checksum of record batches and producer snapshots.
 
-google-crc32c uses an instruction of the CPU: 15 GiB/s on one core. Where it has no build, as on
-Alpine, the package crc32c does the same, with a slower call. kio brings it. crcmod works
-everywhere: 0.23 GiB/s if it was compiled.
+The first of these packages that is available computes it:
+
+1. google-crc32c uses a CPU instruction: 15 GiB/s on one core. It has no build for Alpine.
+2. crc32c, a dependency of kio, does the same with more overhead for each call.
+3. crcmod works everywhere: 0.23 GiB/s if it was compiled.
 """
 
 from __future__ import annotations
@@ -35,7 +37,8 @@ def _second_fastest() -> Extend:
 
 def _fastest() -> Extend:
     with warnings.catch_warnings():
-        # It warns of its own fallback, which is slower than crcmod.
+        # Without its C extension, google-crc32c warns about its fallback. That fallback is slower
+        # than crcmod, and is not used here.
         warnings.simplefilter("ignore")
         try:
             from google_crc32c.cext import extend as accelerated
@@ -46,9 +49,9 @@ def _fastest() -> Extend:
 
 
 extend: Final[Extend] = _fastest()
-"""`extend(value, data)` returns the checksum of `data` after other data, whose checksum is `value`.
+"""`extend(value, data)` continues the checksum `value` over `data`.
 
-It is 0 if there is none.
+Pass 0 as `value` to start a new checksum.
 """
 
 

@@ -1,10 +1,10 @@
 """The private request with which nodes compare their clocks, and their report to `raftlog doctor`.
 
-Only controllers advertise the request. The report travels as the one in aside_report.py does.
+Only controllers advertise the request. The report is JSON in a read-only broker config.
 All times are in ms since the Unix epoch, unless they say otherwise.
 """
 
-# Without `from __future__ import annotations`: the types of the fields are read.
+# Do not add `from __future__ import annotations`: the field types are read at run time.
 
 from dataclasses import dataclass, field
 from typing import ClassVar, Final
@@ -20,12 +20,12 @@ UNKNOWN_MS: Final = -1
 class CompareClocksRequest:
     __flexible__: ClassVar[bool] = True
     node_id: int = field(metadata={"kafka_type": "int32"})
-    # Nodes with the same name have one vote. An empty name is a machine of its own.
+    # Nodes on the same machine share one vote. A node with an empty name has its own vote.
     machine: str = field(metadata={"kafka_type": "string"})
     machine_ms: int = field(metadata={"kafka_type": "int64"})
-    # The present time by what a majority has told this node earlier, or UNKNOWN_MS.
+    # The current time, derived from the last time that a majority confirmed, or UNKNOWN_MS.
     confirmed_ms: int = field(metadata={"kafka_type": "int64"})
-    # What the controller's monotonic clock should show now, by its last response.
+    # An estimate of the controller's monotonic clock, derived from its last response.
     controller_ms: int = field(metadata={"kafka_type": "int64"})
 
 
@@ -51,8 +51,9 @@ class CompareClocksResponse:
 
 
 class ClockReport(msgspec.Struct, frozen=True):
-    """`ahead_ms` has the nodes whose machines differ from the cluster's time, by their ids.
+    """What a broker knows about the clocks in the cluster.
 
+    `ahead_ms` has, by node id, how far each wrong clock is ahead of the cluster's time.
     If no majority agrees, `is_confirmed` is False, and the cluster's time is the later one.
     """
 
@@ -65,7 +66,7 @@ class ClockReport(msgspec.Struct, frozen=True):
 
     @classmethod
     def parse(cls, text: str) -> "ClockReport":
-        """Raises ValueError."""
+        """Parse the JSON that `format` returns. Raises ValueError."""
         try:
             return msgspec.json.decode(text, type=cls)
         except msgspec.DecodeError as error:

@@ -20,7 +20,7 @@ from raftlog.errors import CorruptMessage, MessageTooLarge
 # The first guess of the decompressed size, if the data does not give it.
 OUTPUT_BYTES_MIN: Final = 1 << 16
 OUTPUT_GROWTH: Final = 4  # Each further guess is larger by this factor.
-# A larger output is mapped. A bytearray is filled with zeros first, while no other thread runs.
+# An output of this size or more uses mmap. A bytearray would be filled with zeros under the GIL.
 MAPPED_BYTES_MIN: Final = 1 << 23
 MAPPED_GROWTH: Final = 2  # Larger steps would waste address space, which may be limited.
 
@@ -29,7 +29,8 @@ XERIAL_MAGIC: Final = b"\x82SNAPPY\x00"
 _XERIAL_HEADER: Final = XERIAL_MAGIC + struct.pack(">ii", 1, 1)
 _XERIAL_BLOCK_BYTES: Final = 32 * 1024
 _INT32: Final = struct.Struct(">i")
-# Only this text distinguishes it from damaged data. A test checks it.
+# cramjam raises the same error for a full output buffer and for damaged data. Only this text tells
+# them apart. A test checks it.
 _OUTPUT_IS_FULL: Final = "failed to write whole buffer"
 
 
@@ -104,6 +105,8 @@ def decompress_bounded(data: Buffer, compression: int, *, size_bytes_max: int) -
     inflate = _INTO.get(compression)
     if inflate is None:
         raise CorruptMessage(f"unknown compression {compression}")
+
+    # Guess the size of the output. If the buffer is too small, start again with a larger one.
     size_bytes = min(max(len(data) * OUTPUT_GROWTH, OUTPUT_BYTES_MIN), size_bytes_max)
     while True:
         output = _allocate(size_bytes)
@@ -114,22 +117,19 @@ def decompress_bounded(data: Buffer, compression: int, *, size_bytes_max: int) -
                 raise CorruptMessage(f"records can't be decompressed: {error}") from None
             if size_bytes >= size_bytes_max:
                 raise _too_large(size_bytes_max) from None
-            del output  # Before the larger one is allocated.
-            size_bytes = min(
-                size_bytes * (OUTPUT_GROWTH if size_bytes < MAPPED_BYTES_MIN else MAPPED_GROWTH),
-                size_bytes_max,
-            )
+            del output  # Free this buffer before the larger one is allocated.
+            growth = OUTPUT_GROWTH if size_bytes < MAPPED_BYTES_MIN else MAPPED_GROWTH
+            size_bytes = min(size_bytes * growth, size_bytes_max)
 
 
 def _allocate(size_bytes: int) -> Buffer:
     """Return a buffer to write into. Raises MemoryError."""
     try:
-        return (
-            bytearray(size_bytes)
-            if size_bytes < MAPPED_BYTES_MIN
-            else memoryview(mmap.mmap(-1, size_bytes))
-        )
-    except OSError:  # Callers would blame a file or a connection.
+        if size_bytes < MAPPED_BYTES_MIN:
+            return bytearray(size_bytes)
+        return memoryview(mmap.mmap(-1, size_bytes))
+    except OSError:
+        # Callers would take an OSError for the failure of a file or a connection.
         raise MemoryError from None
 
 

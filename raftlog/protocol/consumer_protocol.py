@@ -20,7 +20,7 @@ from raftlog.protocol.schemas import (
     data_message,
 )
 
-# In JoinGroup. Groups of other types have data of other forms.
+# The protocol type in JoinGroup. Groups of other types use other formats.
 CONSUMER_PROTOCOL_TYPE: Final = "consumer"
 VERSION_MAX: Final = 3
 
@@ -33,7 +33,7 @@ class ConsumerSubscription(NamedTuple):
 
 
 def read_subscription(metadata: bytes) -> ConsumerSubscription:
-    """Raises ValueError for malformed bytes."""
+    """Decode a member's subscription. Raises ValueError for malformed bytes."""
     version, fields = _read(data_message("consumer_protocol_subscription"), metadata)
     return ConsumerSubscription(
         version, fields.topics, _by_topic(fields.owned_partitions), fields.rack_id
@@ -47,22 +47,20 @@ def read_subscribed_topics(metadata: bytes) -> tuple[str, ...]:
 
     Raises ValueError if that part is malformed.
     """
-    topics: tuple[str, ...] = _read(
-        data_message("consumer_protocol_subscription"), metadata, version_max=0
-    )[1].topics
+    _, fields = _read(data_message("consumer_protocol_subscription"), metadata, version_max=0)
+    topics: tuple[str, ...] = fields.topics
     return topics
 
 
 def read_assignment(data: bytes) -> Mapping[str, frozenset[int]]:
-    """Return the assigned partitions by topic; none for no bytes.
+    """Return the assigned partitions by topic. Empty data is an empty assignment.
 
     Raises ValueError for malformed bytes.
     """
-    return (
-        _by_topic(_read(data_message("consumer_protocol_assignment"), data)[1].assigned_partitions)
-        if data
-        else {}
-    )
+    if not data:
+        return {}
+    _, fields = _read(data_message("consumer_protocol_assignment"), data)
+    return _by_topic(fields.assigned_partitions)
 
 
 def encode_assignment(partitions: Mapping[str, Sequence[int]], *, version: int) -> bytes:
@@ -73,9 +71,8 @@ def encode_assignment(partitions: Mapping[str, Sequence[int]], *, version: int) 
         {"topic": topic, "partitions": sorted(numbers)}
         for topic, numbers in sorted(partitions.items())
     ]
-    data_message("consumer_protocol_assignment").version(written).write(
-        out, {"assigned_partitions": assigned}
-    )
+    schema = data_message("consumer_protocol_assignment").version(written)
+    schema.write(out, {"assigned_partitions": assigned})
     return bytes(out)
 
 
@@ -85,9 +82,10 @@ def _read(
     ITEM_LIMIT.reset(ITEMS_PER_REQUEST_MAX)
     try:
         version: int = INT16.unpack_from(data)[0]
-        return version, api_message.version(min(max(version, 0), version_max)).read(
-            data, INT16.size
-        )[0]
+        # Later versions only add fields at the end, so an older schema can read them.
+        schema = api_message.version(min(max(version, 0), version_max))
+        fields, _ = schema.read(data, INT16.size)
+        return version, fields
     except UNREADABLE as error:
         raise ValueError(f"malformed data of the consumer protocol: {error}") from error
 

@@ -1,4 +1,6 @@
-"""Control records: what brokers and controllers write into a log that clients do not read.
+"""Control records: transaction markers, and Raft's own records in the metadata log.
+
+Brokers and controllers write them. Consumers never pass them to the application.
 
 The key is an int16 version, 0, and an int16 type. Kafka's own readers skip tagged fields that they
 do not know.
@@ -78,10 +80,10 @@ def control_type_of(record: Record) -> int:
     Raises CorruptMessage.
     """
     try:
-        kind: int = _KEY.unpack_from(record.key or b"")[1]
+        _version, kind = _KEY.unpack_from(record.key or b"")
     except struct.error:
         raise CorruptMessage(f"the control record at offset {record.offset} has no type") from None
-    return kind
+    return int(kind)
 
 
 def encode_control_batch(
@@ -113,12 +115,12 @@ def coordinator_epoch_of(record: Record) -> int:
     Raises CorruptMessage.
     """
     try:
-        epoch: int = _END_MARKER.unpack_from(record.value or b"")[1]
+        _version, epoch = _END_MARKER.unpack_from(record.value or b"")
     except struct.error:
         raise CorruptMessage(
             f"the end marker at offset {record.offset} has no coordinator epoch"
         ) from None
-    return epoch
+    return int(epoch)
 
 
 def encode_end_marker(
@@ -138,12 +140,10 @@ def encode_end_marker(
 
 
 def encode_skip(last_offset: Offset, *, epoch: LeaderEpoch) -> bytes:
-    """Return a control batch that is in no log.
+    """Return a control batch that makes a consumer continue after `last_offset`.
 
-    A consumer that gets it continues after `last_offset`.
-
-    It commits a transaction without a producer: all clients know this type, and none has such a
-    transaction.
+    The batch is only sent, and is never stored in a log. It is a commit marker without a producer:
+    all clients know this type, and no client has such a transaction.
     """
     return encode_control_batch(
         ControlType.COMMIT,
@@ -190,7 +190,7 @@ def encode_snapshot_header(header: SnapshotHeader) -> bytes:
 
 
 def decode_snapshot_header(value: bytes) -> SnapshotHeader:
-    """Raises CorruptMessage."""
+    """Decode the value of a snapshot's first record. Raises CorruptMessage."""
     try:
         return _SNAPSHOT_HEADER.read(value, 0)[0]
     except UNREADABLE as error:

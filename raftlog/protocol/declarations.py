@@ -1,5 +1,6 @@
-"""Records that kio has no schemas for, declared as classes whose annotations say the types of their
-fields.
+"""Declares the record types that kio has no schemas for.
+
+A record type is a class. Its annotations give the wire type of each field:
 
     class OffsetKey(NamedTuple):
         group_id: String
@@ -51,8 +52,9 @@ T = TypeVar("T")
 
 
 class Stored(NamedTuple):
-    """An annotation for values that are stored as another type, `kind`: `load` and `dump` convert
-    from it and to it.
+    """An annotation for a value that is stored as another type, `kind`.
+
+    `load` converts from the stored type, and `dump` converts to it.
     """
 
     kind: Any
@@ -63,7 +65,7 @@ class Stored(NamedTuple):
 class Versions(NamedTuple):
     """An annotation for a field that only these versions have.
 
-    In others it is read as `absent`, by default the field's default.
+    In other versions, the field is read as `absent`, or as its default if `absent` is not given.
     """
 
     since: int = 0
@@ -84,9 +86,9 @@ class Layout(Structure, Generic[T]):
         self._is_flexible = flexible
 
     def __getattr__(self, name: str) -> Any:
-        """Prepare the layout when an attribute is missing, which is when it is first used.
+        """Build the layout on first use, when one of its attributes is missing.
 
-        Most versions never are.
+        This saves time at startup, because most versions are never used.
         """
         if name not in ("_absent", "_steps", "_writers"):
             raise AttributeError(name)
@@ -94,18 +96,12 @@ class Layout(Structure, Generic[T]):
         fields = []
         for field, hint, default, versions in declared_fields(self.cls):
             if versions.since <= self._version <= versions.until:
-                fields.append(
-                    Field(
-                        field,
-                        _codec(hint, self._version, flexible=self._is_flexible),
-                        default,
-                        versions.tag,
-                    )
-                )
+                codec = _codec(hint, self._version, flexible=self._is_flexible)
+                fields.append(Field(field, codec, default, versions.tag))
             else:
                 self._absent[field] = default if versions.absent is NODEFAULT else versions.absent
         super().__init__(fields, flexible=self._is_flexible)
-        self._tagged_defaults = {}  # The class has them.
+        self._tagged_defaults = {}  # The declared class supplies the defaults.
         return getattr(self, name)
 
     def read(self, buffer: Buffer, offset: int) -> tuple[T, int]:
@@ -122,16 +118,18 @@ class Layout(Structure, Generic[T]):
 
 
 def declared_fields(cls: type[Any]) -> Iterator[tuple[str, Any, Any, Versions]]:
-    """Name, type, default and versions of each field of a declared class."""
+    """Yield the name, type, default and versions of each field of a declared class."""
     hints = typing.get_type_hints(cls, include_extras=True)
-    names, defaults = (
-        (cls.__struct_fields__, cls.__struct_defaults__)
-        if issubclass(cls, Struct)
-        else (cls._fields, ())
-    )
-    for name, default in zip(
-        names, (NODEFAULT,) * (len(names) - len(defaults)) + defaults, strict=True
-    ):
+    if issubclass(cls, Struct):
+        names = cls.__struct_fields__
+        last_defaults = cls.__struct_defaults__
+    else:
+        names = cls._fields
+        last_defaults = ()
+    # msgspec lists only the defaults of the last fields.
+    defaults = (NODEFAULT,) * (len(names) - len(last_defaults)) + last_defaults
+
+    for name, default in zip(names, defaults, strict=True):
         hint = hints[name]
         versions = ALL_VERSIONS
         if typing.get_origin(hint) is Annotated and isinstance(hint.__metadata__[-1], Versions):
@@ -141,14 +139,17 @@ def declared_fields(cls: type[Any]) -> Iterator[tuple[str, Any, Any, Versions]]:
 
 
 def _codec(hint: Any, version: int, *, flexible: bool) -> Codec:
+    """Return the codec for the annotation of a field."""
     kind, is_nullable = without_none(hint)
     if typing.get_origin(kind) is Annotated:
-        stored = typing.get_args(kind)[1]
+        # The annotation is a `Stored`, or Kafka's name of a primitive type.
+        _python_type, stored, *_ = typing.get_args(kind)
         if isinstance(stored, Stored):
             return converted(
                 _codec(stored.kind, version, flexible=flexible), load=stored.load, dump=stored.dump
             )
         codec = primitive(stored, flexible=flexible)
+        # Numbers and UUIDs have no null on the wire, so they need no check for it.
         if codec.format or stored == "uuid":
             return codec
     elif typing.get_origin(kind) is tuple:

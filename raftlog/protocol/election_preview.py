@@ -1,10 +1,10 @@
-"""The private request that asks the active controller whom an unclean election would elect.
+"""The private request that asks the controller which replica an unclean election would elect.
 
-Only the controller has the brokers' reports, so a client can't work that out. The request changes
-nothing. Brokers forward it, but do not advertise it.
+A client can't compute that, because only the active controller has the brokers' log reports. The
+request changes nothing. Brokers forward it, but do not advertise it.
 """
 
-# Without `from __future__ import annotations`: the types of the fields are read.
+# Do not add `from __future__ import annotations`: the field types are read at run time.
 
 from dataclasses import field
 from typing import ClassVar, Final

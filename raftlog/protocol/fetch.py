@@ -1,6 +1,7 @@
-"""Fetch v4-v18 (key 1): requests are parsed and responses encoded by hand, because this is faster.
+"""Fetch v4-v18 (key 1), parsed and encoded by hand for speed.
 
-Records are not copied.
+Large records are not copied. This is the request path, where each call costs time. So some
+functions are long, and some read a tuple by index.
 
 With 300 partitions, parsing a request takes 0.13 ms and encoding a response 0.22 ms.
 Source: https://kafka.apache.org/protocol#The_Messages_Fetch, KIP-74, KIP-227, KIP-320, KIP-516,
@@ -43,7 +44,7 @@ PARTITIONS_PER_REQUEST_MAX: Final = 1_000_000
 # A request has the consumer's rack, a response the replica to read from (KIP-392).
 RACKS_FROM: Final = 11
 TOPIC_IDS_FROM: Final = 13
-# In a request: the follower does not tell the one that it knows (KIP-1166).
+# In a request, this value means that the follower does not report its high watermark (KIP-1166).
 HIGH_WATERMARK_UNKNOWN: Final = (1 << 63) - 1
 # Smaller records are copied into the response. This is cheaper than one more buffer.
 RECORDS_COPIED_BYTES_MAX: Final = 1024
@@ -51,24 +52,39 @@ _SESSIONS_FROM: Final = 7
 _REPLICA_STATE_FROM: Final = 15
 _ENDPOINTS_FROM: Final = 16
 
-_REQUEST: Final = Struct(">iiib")
-_SESSION: Final = Struct(">ii")
-_REPLICA_STATE: Final = Struct(">iq")
+_REQUEST: Final = Struct(">iiib")  # Max wait, min bytes, max bytes, isolation level.
+_SESSION: Final = Struct(">ii")  # Session id, session epoch.
+_REPLICA_STATE: Final = Struct(">iq")  # Replica id, broker epoch.
+# A partition in a request, from the version in the name on.
 _REQUESTED_V4: Final = Struct(">iqi")
 _REQUESTED_V5: Final = Struct(">iqqi")
 _REQUESTED_V9: Final = Struct(">iiqqi")
 _REQUESTED_V12: Final = Struct(">iiqiqi")
-_RESPONSE: Final = Struct(">hi")
+_RESPONSE: Final = Struct(">hi")  # Error code, session id.
+# A partition in a response: the first four or five fields of `FetchedPartition`.
 _FETCHED_V4: Final = Struct(">ihqq")
 _FETCHED_V5: Final = Struct(">ihqqq")
-_EPOCH_END: Final = Struct(">iq")
-_END_EPOCH: Final = Struct(">qi")
-_PAIR: Final = Struct(">ii")
-_ABORTED: Final = Struct(">qq")
+_EPOCH_END: Final = Struct(">iq")  # A diverging epoch, and its end offset.
+_END_EPOCH: Final = Struct(">qi")  # A snapshot's end offset, and its epoch.
+_PAIR: Final = Struct(">ii")  # A leader or a partition, and the leader epoch.
+_ABORTED: Final = Struct(">qq")  # Producer id, first offset.
+
+# The tagged fields of a request.
+_TAG_CLUSTER_ID: Final = 0
+_TAG_REPLICA_STATE: Final = 1
+# The tagged fields of a partition in a request.
+_TAG_DIRECTORY_ID: Final = 0
+_TAG_HIGH_WATERMARK: Final = 1
+# The tagged field of a response.
+_TAG_NODE_ENDPOINTS: Final = 0
+# The tagged fields of a partition in a response.
+_TAG_DIVERGING: Final = 0
+_TAG_LEADER: Final = 1
+_TAG_SNAPSHOT: Final = 2
 
 
 class FetchPartition(NamedTuple):
-    """One partition of a request. A value of -1 is not given."""
+    """One partition of a request. The value -1 means that a field is not given."""
 
     partition: int
     leader_epoch: int
@@ -156,6 +172,7 @@ def _parse_request(body: memoryview, version: int) -> FetchRequest:
     if version >= _SESSIONS_FROM:
         session_id, session_epoch = _SESSION.unpack_from(body, offset)
         offset += _SESSION.size
+
     count, offset = read_size(body, offset, flexible=flexible)
     parse_partitions = _parse_partitions_flexible if flexible else _parse_partitions_legacy
     topics: list[tuple[Topic, list[FetchPartition]]] = []
@@ -163,8 +180,9 @@ def _parse_request(body: memoryview, version: int) -> FetchRequest:
     for _ in range(count):
         topic, offset = read_topic(body, offset, by_id=by_id, flexible=flexible)
         partitions, offset = parse_partitions(body, offset, version)
-        partitions_left = _fewer(partitions_left, len(partitions))
+        partitions_left = _count_against_limit(partitions_left, len(partitions))
         topics.append((topic, partitions))
+
     forgotten: list[tuple[Topic, tuple[int, ...]]] = []
     if version >= _SESSIONS_FROM:
         forgotten, offset = _parse_forgotten(body, offset, version)
@@ -174,10 +192,11 @@ def _parse_request(body: memoryview, version: int) -> FetchRequest:
     cluster_id = None
     if flexible:
         tagged, _ = read_tagged_fields(body, offset)
-        if 0 in tagged:
-            cluster_id, _ = read_compact_string(tagged[0], 0)
-        if 1 in tagged and version >= _REPLICA_STATE_FROM:
-            replica_id, replica_epoch = _REPLICA_STATE.unpack_from(tagged[1], 0)
+        if _TAG_CLUSTER_ID in tagged:
+            cluster_id, _ = read_compact_string(tagged[_TAG_CLUSTER_ID], 0)
+        if _TAG_REPLICA_STATE in tagged and version >= _REPLICA_STATE_FROM:
+            replica_id, replica_epoch = _REPLICA_STATE.unpack_from(tagged[_TAG_REPLICA_STATE], 0)
+
     return FetchRequest(
         wait_ms_max,
         size_bytes_min,
@@ -194,7 +213,7 @@ def _parse_request(body: memoryview, version: int) -> FetchRequest:
     )
 
 
-def _fewer(left: int, count: int) -> int:
+def _count_against_limit(left: int, count: int) -> int:
     """Return how many partitions a request may still have after a topic with `count` of them.
 
     Raises MalformedFrame.
@@ -209,21 +228,28 @@ def _parse_partitions_flexible(
     body: memoryview, offset: int, _version: int
 ) -> tuple[list[FetchPartition], int]:
     count, offset = read_size(body, offset, flexible=True)
-    _fewer(PARTITIONS_PER_REQUEST_MAX, count)
+    # Refuse an excessive count before any time is spent on the partitions.
+    _count_against_limit(PARTITIONS_PER_REQUEST_MAX, count)
     partitions = []
     for _ in range(count):
         requested = FetchPartition(*_REQUESTED_V12.unpack_from(body, offset))
-        offset += 32
-        if body[offset] == 0:
+        offset += 32  # The size of _REQUESTED_V12.
+        if body[offset] == 0:  # No tagged fields.
             offset += 1
         else:
             tagged, offset = read_tagged_fields(body, offset)
-            if 0 in tagged and len(tagged[0]) == 16:
-                requested = requested._replace(directory_id=uuid_of(bytes(tagged[0])))
-            if 1 in tagged:
-                requested = requested._replace(high_watermark=INT64.unpack_from(tagged[1], 0)[0])
+            if _TAG_DIRECTORY_ID in tagged and len(tagged[_TAG_DIRECTORY_ID]) == 16:
+                directory_id = uuid_of(bytes(tagged[_TAG_DIRECTORY_ID]))
+                requested = requested._replace(directory_id=directory_id)
+            if _TAG_HIGH_WATERMARK in tagged:
+                high_watermark = INT64.unpack_from(tagged[_TAG_HIGH_WATERMARK], 0)[0]
+                requested = requested._replace(high_watermark=high_watermark)
         partitions.append(requested)
-    end = offset + 1 if body[offset] == 0 else read_tagged_fields(body, offset)[1]
+
+    # Skip the topic's tagged fields. The usual case, without any, needs no call.
+    if body[offset] == 0:
+        return partitions, offset + 1
+    _tagged, end = read_tagged_fields(body, offset)
     return partitions, end
 
 
@@ -231,7 +257,7 @@ def _parse_partitions_legacy(
     body: memoryview, offset: int, version: int
 ) -> tuple[list[FetchPartition], int]:
     count, offset = read_size(body, offset, flexible=False)
-    _fewer(PARTITIONS_PER_REQUEST_MAX, count)
+    _count_against_limit(PARTITIONS_PER_REQUEST_MAX, count)
     partitions = []
     for _ in range(count):
         leader_epoch = log_start_offset = -1
@@ -266,14 +292,14 @@ def _parse_forgotten(
     for _ in range(count):
         topic, offset = read_topic(body, offset, by_id=version >= TOPIC_IDS_FROM, flexible=flexible)
         size, offset = read_size(body, offset, flexible=flexible)
-        left = _fewer(left, size)
+        left = _count_against_limit(left, size)
         if offset + 4 * size > len(body):
             raise IndexError
         partitions = tuple(INT32.unpack_from(body, offset + 4 * index)[0] for index in range(size))
         offset += 4 * max(size, 0)
         forgotten.append((topic, partitions))
         if flexible:
-            offset = read_tagged_fields(body, offset)[1]
+            _tagged, offset = read_tagged_fields(body, offset)
     return forgotten, offset
 
 
@@ -299,6 +325,7 @@ def encode_fetch_response(
     out += INT32.pack(throttle_ms)
     if version >= _SESSIONS_FROM:
         out += _RESPONSE.pack(error_code, session_id)
+
     write_size(out, len(topics), flexible=flexible)
     for topic, partitions in topics:
         write_topic(out, topic, flexible=flexible)
@@ -313,15 +340,18 @@ def encode_fetch_response(
                 buffers.append(records)
                 out.clear()
             if flexible:
+                # These are the tagged fields: `diverging`, `leader` and `snapshot`.
                 if fetched[8:] == (None, None, None):
                     out.append(0)
                 else:
                     write_tagged_fields(out, _response_tags(fetched))
         if flexible:
-            out.append(0)
+            out.append(0)  # The topic has no tagged fields.
+
     if flexible:
         if node_endpoints and version >= _ENDPOINTS_FROM:
-            write_tagged_fields(out, {0: encode_node_endpoints(list(node_endpoints))})
+            endpoints = encode_node_endpoints(list(node_endpoints))
+            write_tagged_fields(out, {_TAG_NODE_ENDPOINTS: endpoints})
         else:
             out.append(0)
     if out:
@@ -346,7 +376,7 @@ def _encode_aborted(
     out: bytearray, aborted: Sequence[tuple[int, int]] | None, flexible: bool
 ) -> None:
     if aborted is None:
-        out += b"\0" if flexible else b"\xff\xff\xff\xff"
+        out += b"\0" if flexible else b"\xff\xff\xff\xff"  # A null array.
     else:
         write_size(out, len(aborted), flexible=flexible)
         for producer_id, first_offset in aborted:
@@ -358,18 +388,19 @@ def _encode_aborted(
 def _response_tags(fetched: FetchedPartition) -> dict[int, Buffer]:
     tagged: dict[int, Buffer] = {}
     if fetched.diverging is not None and fetched.diverging != (-1, -1):
-        tagged[0] = _EPOCH_END.pack(*fetched.diverging) + b"\0"
+        tagged[_TAG_DIVERGING] = _EPOCH_END.pack(*fetched.diverging) + b"\0"
     if fetched.leader is not None and fetched.leader != (-1, -1):
-        tagged[1] = encode_pair(*fetched.leader)
+        tagged[_TAG_LEADER] = encode_pair(*fetched.leader)
     if fetched.snapshot is not None and fetched.snapshot != (-1, -1):
-        tagged[2] = _END_EPOCH.pack(*fetched.snapshot) + b"\0"
+        tagged[_TAG_SNAPSHOT] = _END_EPOCH.pack(*fetched.snapshot) + b"\0"
     return tagged
 
 
 class FetchTemplate:
-    """A request for one partition, from v11 on.
+    """The fast path for a client that fetches one partition again and again, from v11 on.
 
-    It recognizes requests with another offset and session epoch, and encodes their responses.
+    The template is made from one request. It recognizes later requests that differ only in the
+    session epoch and the fetch offset, and encodes their responses.
     """
 
     __slots__ = ("_constants", "_flexible", "_head", "_names_aborted", "_request", "_response")
@@ -379,33 +410,41 @@ class FetchTemplate:
     ) -> None:
         flexible = self._flexible = version >= FLEXIBLE_FROM
         self._names_aborted = names_aborted
+
+        # Split the request into: constant bytes, session epoch, constant bytes, fetch offset,
+        # constant bytes.
         topics_at = (4 if version < _REPLICA_STATE_FROM else 0) + _REQUEST.size + _SESSION.size
         _, at = read_size(body, topics_at, flexible=flexible)
         topic, at = read_topic(body, at, by_id=version >= TOPIC_IDS_FROM, flexible=flexible)
-        # The partition and its leader epoch come first.
-        offset_at = read_size(body, at, flexible=flexible)[1] + _PAIR.size
+        _, partition_at = read_size(body, at, flexible=flexible)
+        # The partition's index and its leader epoch come before the fetch offset.
+        offset_at = partition_at + _PAIR.size
         self._request = Struct(
             f">{topics_at - 4}si{offset_at - topics_at}sq{len(body) - offset_at - 8}s"
         )
         self._constants = self._request.unpack(body)[::2]
-        # The header has no tagged fields, and the throttle time is 0.
+
+        # Encode the constant start of the response. The header has no tagged fields, and the
+        # throttle time is 0.
         head = bytearray(5 if flexible else 4)
         head += _RESPONSE.pack(0, request.session_id)
         write_size(head, 1, flexible=flexible)
         write_topic(head, topic, flexible=flexible)
         write_size(head, 1, flexible=flexible)
-        # There is no error.
-        self._head = bytes(head) + INT32.pack(request.topics[0][1][0].partition) + bytes(2)
+        _topic, partitions = request.topics[0]
+        # The last two bytes are the partition's error code, 0.
+        self._head = bytes(head) + INT32.pack(partitions[0].partition) + bytes(2)
         self._response = Struct(f">i{len(self._head)}sqqq")
 
     def match(self, body: memoryview) -> tuple[int, int] | None:
-        """Return the session epoch and the fetch offset of a request, or None if anything else
-        differs.
-        """
+        """Return a request's session epoch and fetch offset, or None if anything else differs."""
         if len(body) != self._request.size:
             return None
         fields = self._request.unpack(body)
-        return (fields[1], fields[3]) if fields[::2] == self._constants else None
+        if fields[::2] != self._constants:
+            return None
+        _, session_epoch, _, fetch_offset, _ = fields
+        return session_epoch, fetch_offset
 
     def respond(
         self,
@@ -416,7 +455,7 @@ class FetchTemplate:
         aborted: Sequence[tuple[int, int]],
         records: Records,
     ) -> list[Records]:
-        """Return what `encode_fetch_response` does for large records."""
+        """Return the same buffers as `encode_fetch_response` returns for large records."""
         flexible = self._flexible
         out = bytearray(
             self._response.pack(
@@ -486,11 +525,17 @@ def _parse_fetched(body: memoryview, offset: int) -> tuple[FetchedPartition, int
         aborted,
         preferred,
     )
-    if body[end] == 0:
+    if body[end] == 0:  # No tagged fields.
         return fetched, end + 1
+
     tagged, end = read_tagged_fields(body, end)
-    return fetched._replace(
-        diverging=_EPOCH_END.unpack_from(tagged[0], 0) if 0 in tagged else None,
-        leader=_PAIR.unpack_from(tagged[1], 0) if 1 in tagged else None,
-        snapshot=_END_EPOCH.unpack_from(tagged[2], 0) if 2 in tagged else None,
-    ), end
+    diverging: tuple[int, int] | None = None
+    leader: tuple[int, int] | None = None
+    snapshot: tuple[int, int] | None = None
+    if _TAG_DIVERGING in tagged:
+        diverging = _EPOCH_END.unpack_from(tagged[_TAG_DIVERGING], 0)
+    if _TAG_LEADER in tagged:
+        leader = _PAIR.unpack_from(tagged[_TAG_LEADER], 0)
+    if _TAG_SNAPSHOT in tagged:
+        snapshot = _END_EPOCH.unpack_from(tagged[_TAG_SNAPSHOT], 0)
+    return fetched._replace(diverging=diverging, leader=leader, snapshot=snapshot), end

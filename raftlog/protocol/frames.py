@@ -1,6 +1,6 @@
-"""Frames: a message after its length, 4 bytes.
+"""Splits a byte stream into frames. A frame is a length of 4 bytes, followed by one message.
 
-They are parsed in the buffer into which they were received.
+Frames are parsed in the receive buffer, without a copy.
 
 The owner of the socket receives into `space()`, reports the size to `received`, and calls
 `next_frame()` until it returns None.
@@ -31,7 +31,7 @@ class MalformedFrame(RaftlogError):
 
 
 def malformed(what: str, error: Exception) -> MalformedFrame:
-    """The error for a message whose reading raised `error`, one of `primitives.UNREADABLE`."""
+    """Turn a reader's `error`, one of `primitives.UNREADABLE`, into a MalformedFrame."""
     reason = str(error) if isinstance(error, ValueError) else "it ends before it is complete"
     return MalformedFrame(f"{what} can't be decoded: {reason}")
 
@@ -51,7 +51,7 @@ class FrameBuffer:
     __slots__ = ("_buffer", "_expected_bytes_max", "_view", "end", "size_bytes_max", "start")
 
     def __init__(self, size_bytes_max: int, *, expected_bytes_max: int = 0) -> None:
-        """A frame of at most `expected_bytes_max` gets its whole space when it is announced."""
+        """A frame of at most `expected_bytes_max` gets all its space once its length arrives."""
         self.size_bytes_max = size_bytes_max
         self._expected_bytes_max = expected_bytes_max
         self._buffer: bytearray | mmap = bytearray()
@@ -76,12 +76,13 @@ class FrameBuffer:
                 self._replace(RECEIVE_BUFFER_BYTES)
             self.start = self.end = 0
             return self._view
+
         pending = end - start
         missing = max(self._frame_end() - end, 1)
         if len(self._buffer) - end < min(missing, RECEIVE_SPACE_BYTES_MIN):
             size = pending + missing
-            # It grows with what has arrived. A peer that only announces a large frame costs no
-            # memory.
+            # Grow in proportion to the bytes that have arrived, so that a peer can't use up memory
+            # by only announcing a large frame.
             if size > self._expected_bytes_max:
                 size = min(size, 4 * pending)
             self._replace(max(RECEIVE_BUFFER_BYTES, size))
@@ -111,9 +112,9 @@ class FrameBuffer:
         return self._view[start + 4 : frame_end]
 
     def kept(self, frame: memoryview) -> memoryview:
-        """Return the last frame so that it stays valid.
+        """Return the last frame in a form that stays valid after the next `space()`.
 
-        A large one is not copied, but takes the buffer with it.
+        A small frame is copied. A large frame keeps the buffer, and this object gets a new one.
         """
         if 2 * len(frame) < len(self._buffer):
             return memoryview(bytes(frame))
@@ -126,7 +127,7 @@ class FrameBuffer:
             self._replace(0)
 
     def _frame_end(self) -> int:
-        """Return the end of the frame at `start`, or the end of its length if that has not arrived."""
+        """Return the end of the next frame, or of its length field if that is incomplete."""
         if self.end - self.start < 4:
             return self.start + 4
         size: int = FRAME_LENGTH.unpack_from(self._buffer, self.start)[0]
@@ -147,8 +148,8 @@ class FrameBuffer:
         Views of the old one may be in use, so it must not change.
         """
         pending = bytes(self._view[self.start : self.end])
-        # Mapped memory only counts where it was used, and is returned at once: with 1,000
-        # connections, that saves up to 64 MB.
+        # With mmap, only the pages that were used take memory, and the system gets them back at
+        # once. With 1,000 connections, that saves up to 64 MB.
         self._buffer = (
             mmap(-1, size_bytes, access=ACCESS_COPY)
             if size_bytes == RECEIVE_BUFFER_BYTES
@@ -156,4 +157,5 @@ class FrameBuffer:
         )
         self._view = memoryview(self._buffer)
         self._buffer[: len(pending)] = pending
-        self.start, self.end = 0, len(pending)
+        self.start = 0
+        self.end = len(pending)

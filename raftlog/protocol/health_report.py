@@ -1,7 +1,7 @@
-"""How a broker tells `raftlog doctor` what keeps it from working: as JSON in a read-only broker
-config.
+"""A broker's report to `raftlog doctor` about what keeps it from working.
 
-It is answered only to a request that names it. Kafka and earlier releases leave unknown names out.
+The report is JSON in a read-only broker config, which DescribeConfigs returns only to a request
+that names it. Kafka and earlier releases leave unknown names out of their response.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 CONFIG_NAME: Final = "raftlog.health"
-# With errors of this length, the report fits into a string of the protocol.
+# With these limits, the report fits into a string of Kafka's protocol.
 LEADERS_MAX: Final = 50
 ERROR_CHARACTERS_MAX: Final = 100
 UNCLEANABLE_MAX: Final = 50
@@ -25,11 +25,14 @@ class HungDisk(msgspec.Struct, frozen=True):
 
 
 class HealthReport(msgspec.Struct, frozen=True):
-    """`unreachable_leaders` has the last error of each broker from which this one can't fetch."""
+    """The problems of one broker.
+
+    `unreachable_leaders` has the last error of each broker from which this one can't fetch.
+    """
 
     hung_disk: HungDisk | None = None
     unreachable_leaders: dict[int, str] = {}
-    uncleanable: tuple[str, ...] = ()  # The first partitions that the cleaner has given up.
+    uncleanable: tuple[str, ...] = ()  # The first partitions that the cleaner can't compact.
     uncleanable_count: int = 0
     release: str = ""  # What `raftlog --version` prints. Brokers before 0.2.0 leave it out.
 
@@ -43,7 +46,7 @@ class HealthReport(msgspec.Struct, frozen=True):
 
     @classmethod
     def parse(cls, text: str) -> HealthReport:
-        """Raises ValueError."""
+        """Parse the JSON that `format` returns. Raises ValueError."""
         try:
             return msgspec.json.decode(text, type=cls)
         except msgspec.DecodeError as error:

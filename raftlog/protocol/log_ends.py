@@ -1,12 +1,11 @@
-"""Where the logs of replicas end, how they compare, and the private request with which a broker
-tells the controller.
+"""Compares the log ends of replicas, and declares the private request that reports them.
 
 The request takes the place of KIP-966's GetReplicaLogInfo, which Kafka 4.4 lacks. It goes from the
 broker to the controller, because a controller may have no login for the listeners of brokers. Only
 controllers advertise it.
 """
 
-# Without `from __future__ import annotations`: the types of the fields are read.
+# Do not add `from __future__ import annotations`: the field types are read at run time.
 
 from collections.abc import Mapping
 from dataclasses import field
@@ -29,8 +28,9 @@ class LogEnd(NamedTuple):
 
 
 def most_complete(ends: Mapping[NodeId, LogEnd]) -> NodeId:
-    """Return the first of the replicas with the newest last epoch and then the highest end, or
-    NO_NODE if there are none.
+    """Return the replica with the most complete log, or NO_NODE if there are no replicas.
+
+    The newest last epoch wins, then the highest end offset. In a tie, the first replica wins.
 
     A log whose records were all deleted has no epoch. Only committed records are deleted, so it
     wins over every log that ends earlier.
@@ -54,10 +54,12 @@ class ReportedLog:
     __flexible__: ClassVar[bool] = True
     topic_id: UUID = field(metadata={"kafka_type": "uuid"})
     partition_index: int = field(metadata={"kafka_type": "int32"})
-    leader_epoch: int = field(metadata={"kafka_type": "int32"})  # The one without a leader.
+    # The epoch in which the partition has no leader.
+    leader_epoch: int = field(metadata={"kafka_type": "int32"})
     last_epoch: int = field(metadata={"kafka_type": "int32"})
     end_offset: int = field(metadata={"kafka_type": "int64"})
     was_durable: bool = field(metadata={"kafka_type": "bool"})
+    # True if the log is untrusted: it may lack records.
     is_doubtful: bool = field(metadata={"kafka_type": "bool"})
     # The log's newest epochs. Earlier releases send only those above the high watermark, or none.
     last_epochs: tuple[ReportedEpoch, ...] = field(metadata={"tag": 0}, default=())

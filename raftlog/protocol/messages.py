@@ -1,6 +1,6 @@
-"""Messages of all APIs.
+"""Encodes and decodes the messages of all APIs, so that handlers need not know the version.
 
-(Produce and Fetch have faster functions of their own.) Handlers need not know the version.
+Produce and Fetch also have faster functions, in produce.py and fetch.py.
 
 A decoded message is a `Fields`. It has the fields of all versions by kio's names, as plain values:
 durations and timestamps are int ms (-1: none), a missing UUID is NO_UUID, arrays are tuples. To
@@ -51,10 +51,9 @@ class RequestHeader(NamedTuple):
 
 
 def parse_request_header(frame: Buffer) -> RequestHeader:
-    """Parse the header of a request: version 2, with tagged fields, where the request's version is
-    flexible, else version 1.
+    """Parse the header of a request. Raises MalformedFrame.
 
-    Raises MalformedFrame.
+    A flexible request has header version 2, with tagged fields. Others have header version 1.
     """
     try:
         api_key, api_version, correlation_id, size = _HEADER.unpack_from(frame, 0)
@@ -77,19 +76,15 @@ def encode_request_header(
     api_key: int, api_version: int, correlation_id: int, client_id: str | None
 ) -> bytes:
     encoded = b"" if client_id is None else client_id.encode()
-    header = (
-        _HEADER.pack(
-            api_key, api_version, correlation_id, -1 if client_id is None else len(encoded)
-        )
-        + encoded
-    )
+    size = -1 if client_id is None else len(encoded)
+    header = _HEADER.pack(api_key, api_version, correlation_id, size) + encoded
     return header + b"\0" if has_flexible_header(api_key, api_version) else header
 
 
 def has_flexible_header(api_key: int, api_version: int) -> bool:
     """True if this version has compact lengths and tagged fields (KIP-482).
 
-    raftlog's private API has none.
+    An API without a schema, such as raftlog's private Raft API, is never flexible.
     """
     return api_version >= FLEXIBLE_HEADER_FROM.get(api_key, NEVER_FLEXIBLE)
 
@@ -106,10 +101,9 @@ def encode_response_header(api_key: int, api_version: int, correlation_id: int) 
 
 
 def response_body_offset(api_key: int, api_version: int, frame: Buffer) -> int:
-    """Return where the body of a response frame begins: after the correlation id and, if it has
-    them, tagged fields.
+    """Return where the body of a response frame begins. Raises MalformedFrame.
 
-    Raises MalformedFrame.
+    The body follows the correlation id and, in a flexible header, the tagged fields.
     """
     if api_key == ApiKey.API_VERSIONS or not has_flexible_header(api_key, api_version):
         return _CORRELATION_ID.size
@@ -139,15 +133,15 @@ def decode_response_in_steps(
 ) -> Generator[None, None, Fields]:
     """Return the fields of a response frame.
 
-    Yield after each small step: thousands of topics take long. Raises MalformedFrame.
+    Yield after each small step, because a response with thousands of topics would block the event
+    loop. Raises MalformedFrame.
     """
-    steps = (
-        api_message(api_key, False)
-        .version(api_version)
-        .read_in_steps(memoryview(frame), response_body_offset(api_key, api_version, frame))
-    )
+    schema = api_message(api_key, False).version(api_version)
+    body_offset = response_body_offset(api_key, api_version, frame)
+    steps = schema.read_in_steps(memoryview(frame), body_offset)
     while True:
-        ITEM_LIMIT.reset(ITEMS_PER_RESPONSE_MAX)  # Others have read messages since the last step.
+        # The limit is shared, and other tasks may have read messages since the last step.
+        ITEM_LIMIT.reset(ITEMS_PER_RESPONSE_MAX)
         try:
             next(steps)
         except StopIteration as stop:
@@ -195,9 +189,8 @@ def encode_request(
 
     Raises AttributeError for a name that no version has.
     """
-    return encode_request_header(
-        api_key, api_version, correlation_id, client_id
-    ) + encode_request_body(api_key, api_version, fields)
+    header = encode_request_header(api_key, api_version, correlation_id, client_id)
+    return header + encode_request_body(api_key, api_version, fields)
 
 
 def encode_request_body(

@@ -3,7 +3,7 @@
 Most of their schemas are in newer_schemas.py. It is loaded on first use, as kio's modules are.
 """
 
-# Without `from __future__ import annotations`: the types of the fields are read.
+# Do not add `from __future__ import annotations`: the field types are read at run time.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -30,6 +30,7 @@ class ApiVersionsRequest5(ApiVersionsRequest):
     node_id: int = field(metadata={"kafka_type": "int32"}, default=-1)
 
 
+# The one version of each API whose schema is raftlog's own, by the API's name in kio's style.
 _VERSIONS: Final[Mapping[str, int]] = {
     "api_versions": 5,
     "delete_groups": 3,
@@ -45,6 +46,7 @@ _VERSIONS: Final[Mapping[str, int]] = {
     "txn_offset_commit": 6,
     "unregister_controller": 0,
 }
+# The request and the response of those that are not in newer_schemas.py.
 _SCHEMAS: Final[Mapping[str, tuple[type, type]]] = {
     "api_versions": (ApiVersionsRequest5, ApiVersionsResponse),
     "raftlog_compare_clocks": (CompareClocksRequest, CompareClocksResponse),
@@ -59,9 +61,9 @@ _SCHEMAS: Final[Mapping[str, tuple[type, type]]] = {
 }
 API_NAMES: Final[Mapping[int, str]] = {
     **api_key_map,
-    int(
-        ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE
-    ): "streams_group_topology_description_update",
+    int(ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE): (
+        "streams_group_topology_description_update"
+    ),
     int(ApiKey.UNREGISTER_CONTROLLER): "unregister_controller",
     int(ApiKey.RAFTLOG_COMPARE_CLOCKS): "raftlog_compare_clocks",
     REPORT_LOG_ENDS: "raftlog_report_log_ends",
@@ -79,7 +81,7 @@ def versions_of(name: str) -> frozenset[int]:
 
 
 def load_schema(name: str, version: int, kind: LoadableEntityType) -> type[Any]:
-    """Return our schema of a message, or else kio's."""
+    """Return raftlog's own schema of a message if there is one, or else kio's."""
     schema: type[Any]
     if _VERSIONS.get(name) != version:
         module, _, class_name = schema_name_map[name][version][kind].partition(":")

@@ -1,11 +1,10 @@
 """Messages of Kafka 4.4 that kio has no schemas for yet, in the form of its schemas.
 
-newer.py lists them.
-
-A version that only adds fields extends kio's newest one. Delete what kio has.
+newer.py lists them. A version that only adds fields is a subclass of kio's newest version. Delete a
+schema from this file when kio has it.
 """
 
-# Without `from __future__ import annotations`: the types of the fields are read.
+# Do not add `from __future__ import annotations`: the field types are read at run time.
 
 from dataclasses import dataclass, field
 from typing import ClassVar, Final

@@ -1,8 +1,8 @@
 """Checks and compacts batches without decoding their records.
 
 Compaction copies the remaining records as they are. The batch keeps its offsets, producer and
-sequences, so a producer's last sequence stays known. Source:
-https://kafka.apache.org/documentation/#recordbatch, KIP-534 (delete horizon).
+sequences, so a producer's last sequence stays known.
+Source: https://kafka.apache.org/documentation/#recordbatch, KIP-534 (delete horizon).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from raftlog.protocol.batches import (
 )
 from raftlog.protocol.compression import Compression, compress, decompress_bounded
 
-COPY_BYTES: Final = 1 << 20  # One copy holds the GIL.
+COPY_BYTES: Final = 1 << 20  # A copy holds the GIL, so large data is copied in parts.
 
 
 class PlacedRecord(NamedTuple):
@@ -53,36 +53,26 @@ def content_of(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> by
 
     Raises CorruptMessage, or MessageTooLarge beyond `size_bytes_max`.
     """
-    return bytes(
-        decompress_bounded(
-            memoryview(batch)[HEADER_BYTES : header.size_bytes],
-            header.compression,
-            size_bytes_max=size_bytes_max,
-        )
-    )
+    payload = memoryview(batch)[HEADER_BYTES : header.size_bytes]
+    return bytes(decompress_bounded(payload, header.compression, size_bytes_max=size_bytes_max))
 
 
 def uncompressed(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> bytes:
     """Return the batch without compression, for a reader that checks no CRC.
 
-    Other threads run meanwhile. Raises as `content_of`.
+    The GIL is released often, so other threads can run. Raises the same errors as `content_of`.
     """
-    content = decompress_bounded(
-        memoryview(batch)[HEADER_BYTES : header.size_bytes],
-        header.compression,
-        size_bytes_max=size_bytes_max,
-    )
+    payload = memoryview(batch)[HEADER_BYTES : header.size_bytes]
+    content = decompress_bounded(payload, header.compression, size_bytes_max=size_bytes_max)
+
+    # Correct the attributes and the length. The CRC stays as it was.
     head = bytearray(batch[:HEADER_BYTES])
     head[ATTRIBUTES_POSITION] &= ~COMPRESSION_MASK
     head[PREFIX_BYTES - 4 : PREFIX_BYTES] = (BATCH_BYTES_MIN + len(content)).to_bytes(4)
-    parts = [
-        bytes(head),
-        *(
-            bytes(content[start : start + COPY_BYTES])
-            for start in range(0, len(content), COPY_BYTES)
-        ),
-    ]
-    del content
+
+    starts = range(0, len(content), COPY_BYTES)
+    parts = [bytes(head), *(bytes(content[start : start + COPY_BYTES]) for start in starts)]
+    del content  # Free it before the join makes another copy.
     return b"".join(parts)  # This releases the GIL if all parts are bytes.
 
 
@@ -99,9 +89,8 @@ def place_records(header: BatchHeader, content: bytes) -> Iterator[PlacedRecord]
         for _ in range(header.record_count):
             start = position
             size_bytes, position = read_varint(content, position)
-            # One byte of attributes, which are unused.
             end = position + size_bytes
-            body = position + 1
+            body = position + 1  # Skip one byte of attributes, which are unused.
             timestamp_delta_ms, position = read_varint(content, body)
             offset_delta, position = read_varint(content, position)
             key_bytes, position = read_varint(content, position)
@@ -134,12 +123,13 @@ def place_records(header: BatchHeader, content: bytes) -> Iterator[PlacedRecord]
 
 def key_and_value(content: bytes, body: int) -> tuple[bytes | None, bytes | None]:
     """Return the key and the value of a record that `place_records` has found at `body`."""
-    _, position = read_varint(content, body)
-    _, position = read_varint(content, position)
+    _timestamp_delta_ms, position = read_varint(content, body)
+    _offset_delta, position = read_varint(content, position)
     key_bytes, position = read_varint(content, position)
     key = content[position : position + key_bytes] if key_bytes >= 0 else None
     value_bytes, position = read_varint(content, position + max(key_bytes, 0))
-    return key, content[position : position + value_bytes] if value_bytes >= 0 else None
+    value = content[position : position + value_bytes] if value_bytes >= 0 else None
+    return key, value
 
 
 def with_records(
@@ -164,10 +154,8 @@ def with_records(
             attributes=header.attributes | DELETE_HORIZON, base_timestamp_ms=delete_horizon_ms
         )
     if not header.is_log_append_time:
-        changed = changed._replace(
-            max_timestamp_ms=header.base_timestamp_ms
-            + max(record.timestamp_delta_ms for record in kept)
-        )
+        largest_delta_ms = max(record.timestamp_delta_ms for record in kept)
+        changed = changed._replace(max_timestamp_ms=header.base_timestamp_ms + largest_delta_ms)
     codec = Compression(header.compression)
     return build_batch(changed, compress(payload, codec), compression=codec)
 
@@ -175,8 +163,8 @@ def with_records(
 def without_records(header: BatchHeader) -> bytes:
     """Return the batch without records. It still has its offsets, epoch, producer and sequences.
 
-    An end marker only keeps its offset and epoch, as an ordinary batch: aiokafka fails at a control
-    batch without records.
+    A transaction marker becomes an ordinary batch that keeps only its offset and leader epoch,
+    because aiokafka fails on a control batch without records.
     """
     changed = header._replace(
         attributes=header.attributes & ~DELETE_HORIZON,
@@ -208,7 +196,7 @@ def _shifted(content: bytes, record: PlacedRecord, shift_ms: int) -> bytes:
 
 
 class RecordSummary(NamedTuple):
-    """What the checks of a client's record need. It takes 0.6 µs a record."""
+    """The parts of a client's record that the broker checks. Reading them takes 0.6 µs."""
 
     timestamp_ms: int
     has_key: bool
@@ -252,7 +240,8 @@ def summarize_records(content: Buffer, header: BatchHeader) -> list[RecordSummar
 def without_key(records: Sequence[RecordSummary]) -> list[int]:
     """Return the index of each record without a key.
 
-    Like `out_of_range`, it is here because a compiled loop would hold up all other threads.
+    This function and `out_of_range` are in this module because it is not compiled. A compiled loop
+    would block all other threads.
     """
     return [index for index, record in enumerate(records) if not record.has_key]
 

@@ -24,7 +24,7 @@ INT32: Final = Struct(">i")
 INT64: Final = Struct(">q")
 # A compact string could be longer, but older versions and most records can't contain it.
 STRING_BYTES_MAX: Final = 0x7FFF
-# In one structure. Kafka's have fewer than ten; reading more would only cost time.
+# The limit for one structure. Kafka's structures have fewer than ten; more would only cost time.
 TAGGED_FIELDS_MAX: Final = 32
 # Creating a UUID costs 1.1 µs, finding it 0.1 µs; few topics and directories are in use.
 UUIDS_CACHED_MAX: Final = 4096
@@ -55,7 +55,10 @@ def write_uvarint(out: bytearray, value: int) -> None:
 
 def skip_tagged_fields(buffer: Buffer, offset: int) -> int:
     """Return the offset after a structure's tagged fields."""
-    return offset + 1 if buffer[offset] == 0 else read_tagged_fields(buffer, offset)[1]
+    if buffer[offset] == 0:
+        return offset + 1
+    _, end = read_tagged_fields(buffer, offset)
+    return end
 
 
 def read_tagged_count(buffer: Buffer, offset: int) -> tuple[int, int]:
@@ -94,7 +97,7 @@ def write_tagged_fields(out: bytearray, tagged: Mapping[int, Buffer]) -> None:
 def read_string(buffer: Buffer, offset: int) -> tuple[str | None, int]:
     """Read a nullable string with an int16 length."""
     end = offset + 2 + INT16.unpack_from(buffer, offset)[0]
-    if end < offset + 2:
+    if end < offset + 2:  # A negative length means null.
         return None, offset + 2
     if end > len(buffer):
         raise IndexError
@@ -186,9 +189,7 @@ def write_topic(out: bytearray, topic: str | uuid.UUID, *, flexible: bool) -> No
 
 
 def encode_node_endpoints(endpoints: list[tuple[int, str, int, str | None]]) -> bytes:
-    """Encode the tagged NodeEndpoints of Produce and Fetch responses (KIP-951): id, host, port and
-    rack of each node.
-    """
+    """Encode the tagged field NodeEndpoints of Produce and Fetch responses (KIP-951)."""
     out = bytearray()
     write_uvarint(out, len(endpoints) + 1)
     for node_id, host, port, rack in endpoints:

@@ -1,6 +1,4 @@
-"""The principal of a request, and its binary form in requests that a broker forwards to the
-controller.
-"""
+"""The principal of a request, and its binary form for forwarding to the controller."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Produce v3-v13 (key 0): requests are parsed and responses encoded by hand, because this is
-faster.
+"""Produce v3-v13 (key 0), parsed and encoded by hand for speed.
 
-Records are not copied.
+Records are not copied. This is the request path, where each call costs time, so some functions are
+long. `RepeatedRequest` and `RepeatedResponse` are templates for the produce fast path.
 
 With one partition, parsing takes 1.8 µs and encoding 2.0 µs. By the schemas it would be 5.3 µs and
 3.3 µs.
@@ -49,9 +49,11 @@ _LOG_START_FROM: Final = 5
 
 _FLEXIBLE_HEADER: Final = Struct(">ib")  # Correlation id, no tagged fields.
 _ACKS_TIMEOUT: Final = Struct(">hi")
+# A partition in a response: the first five or four fields of `ProducedPartition`.
 _PARTITION_V5: Final = Struct(">ihqqq")
 _PARTITION_V3: Final = Struct(">ihqq")
-# Stands for an offset. Its bytes are in no topic's name, nor by chance in an id.
+# A placeholder for offsets in `RepeatedResponse`. Its bytes can't occur in a topic's name, and are
+# practically impossible in a topic's id.
 _MARK: Final = -0x0102030405060708
 # A request begins with its API key, version and correlation id.
 _HEADER_START: Final = Struct(">ii")
@@ -59,9 +61,10 @@ _NOTHING_MORE: Final = b"\x01\x00\x00"  # No record errors, no message, no tagge
 
 
 class ProduceRequest(NamedTuple):
-    """`topics` has each topic (its id from v13 on) with its partitions: index and records, which
-    are views of the request.
+    """A parsed produce request.
 
+    `topics` has each topic (its id from v13 on) with its partitions. A partition is its index and
+    its records, which are a view of the request.
     `records_at` has the position of each partition's records in the body.
     """
 
@@ -107,8 +110,8 @@ def parse_produce_request(body: memoryview, version: int) -> ProduceRequest:
 
 
 def _parse_flexible(body: memoryview, version: int) -> ProduceRequest:
-    # Nearly all lengths are one byte. To read it here instead of in read_uvarint saves 0.7 µs per
-    # request.
+    # Nearly all lengths have one byte. Reading them inline, without read_uvarint, saves 0.7 µs per
+    # request. Each count and size in this format is one more than its value; 0 means null.
     by_id = version >= TOPIC_IDS_FROM
     transactional_id, offset = (None, 1) if body[0] == 0 else read_compact_string(body, 0)
     acks, timeout_ms = _ACKS_TIMEOUT.unpack_from(body, offset)
@@ -117,6 +120,7 @@ def _parse_flexible(body: memoryview, version: int) -> ProduceRequest:
     records_at: list[int] = []
     partitions_left = PARTITIONS_PER_REQUEST_MAX
     size_of_body = len(body)
+
     for _ in range(topic_count - 1):
         topic, offset = read_topic(body, offset, by_id=by_id, flexible=True)
         partition_count = body[offset]
@@ -133,7 +137,7 @@ def _parse_flexible(body: memoryview, version: int) -> ProduceRequest:
             partition = INT32.unpack_from(body, offset)[0]
             size, offset = read_uvarint(body, offset + 4)
             end = offset + size - 1
-            if end >= size_of_body:
+            if end >= size_of_body:  # At least one byte of tagged fields must follow.
                 raise IndexError
             records_at.append(offset)
             if size:
@@ -144,6 +148,8 @@ def _parse_flexible(body: memoryview, version: int) -> ProduceRequest:
             offset = offset + 1 if body[offset] == 0 else skip_tagged_fields(body, offset)
         topics.append((topic, partitions))
         offset = offset + 1 if body[offset] == 0 else skip_tagged_fields(body, offset)
+
+    # The result is not needed. The call raises an error if the request is cut off.
     skip_tagged_fields(body, offset)
     return ProduceRequest(transactional_id, acks, timeout_ms, topics, records_at)
 
@@ -181,11 +187,11 @@ FoundRecords: TypeAlias = tuple[int, int, int]
 
 
 class RepeatedRequest:
-    """The constant bytes of a produce request: all but its correlation id, its partitions' indexes
-    and their records.
+    """A template that recognizes produce requests which are like an earlier one.
 
-    A client's next request often has the same. To find the records in this way takes a fifth of the
-    instructions that it takes to parse the header and the request.
+    A client's next request often differs only in the correlation id, the partition indexes and the
+    records. The template holds all other bytes. Finding the records by comparing these bytes takes
+    a fifth of the instructions that parsing the header and the request takes.
     """
 
     __slots__ = (
@@ -206,25 +212,22 @@ class RepeatedRequest:
         self._kind = INT32.unpack_from(frame)[0]  # The API key and the version.
         between = []
         position = _HEADER_START.size
-        for (_, records), records_at in zip(
-            (item for _, partitions in request.topics for item in partitions),
-            request.records_at,
-            strict=True,
-        ):
+        all_partitions = [item for _, partitions in request.topics for item in partitions]
+        for (_, records), records_at in zip(all_partitions, request.records_at, strict=True):
             assert records is not None
             start = body_offset + records_at
-            between.append(
-                bytes(frame[position : start - self._size_bytes(len(records)) - INT32.size])
-            )
+            index_at = start - self._size_bytes(len(records)) - INT32.size
+            between.append(bytes(frame[position:index_at]))
             position = start + len(records)
+
         self._start, *self._between = between  # The bytes before each partition's index.
         self._end = bytes(frame[position:])
-        # The position of the size of the first records.
+        # The position of the size field of the first partition's records.
         self._first_at = _HEADER_START.size + len(self._start) + INT32.size
         self._unpack_start = Struct(f">ii{len(self._start)}si").unpack_from
 
     def _size_bytes(self, size: int) -> int:
-        """Return how many bytes the size of records takes."""
+        """Return the length of the size field for records of `size` bytes."""
         if not self._is_flexible:
             return INT32.size
         encoded = bytearray()
@@ -234,7 +237,7 @@ class RepeatedRequest:
     def find_records(self, frame: bytes) -> tuple[int, list[FoundRecords]] | None:
         """Return the correlation id and the partitions of a request like this one.
 
-        Return None if another byte differs.
+        Return None if the request differs from the template in any constant byte.
         """
         try:
             kind, correlation_id, constant, index = self._unpack_start(frame)
@@ -244,13 +247,14 @@ class RepeatedRequest:
             between = self._between
             found: list[FoundRecords] = []
             while True:
+                # Read the size of this partition's records. They begin at `start`.
                 if self._is_flexible:
                     size = frame[position] - 1
                     start = position + 1
                     if size >= 0x7F:
-                        # Most sizes take two bytes. To read them here saves 4 % of the
-                        # instructions.
-                        size += frame[start] - 1 << 7
+                        # Most sizes take two bytes. Reading them inline saves 4 % of the
+                        # instructions. The `- 1` cancels the first byte's continuation bit.
+                        size += (frame[start] - 1) << 7
                         start += 1
                         if frame[start - 1] >= 0x80:
                             size, start = read_uvarint(frame, position)
@@ -262,12 +266,13 @@ class RepeatedRequest:
                     return None
                 position = start + size
                 found.append((index, start, position))
+
+                # After the last partition, only the constant end may follow.
                 if len(found) > len(between):
-                    return (
-                        (correlation_id, found)
-                        if frame[position:] == self._end and position <= len(frame)
-                        else None
-                    )
+                    if frame[position:] == self._end and position <= len(frame):
+                        return correlation_id, found
+                    return None
+
                 constant = between[len(found) - 1]
                 if not frame.startswith(constant, position):
                     return None
@@ -278,21 +283,21 @@ class RepeatedRequest:
 
 
 class RepeatedResponse:
-    """The response to a produce request without errors.
+    """A template for the responses to repeated produce requests that have no errors.
 
-    Only the correlation id, the indexes and the offsets differ from one to the next.
-
-    To pack it in one call takes 0.5 µs, and to encode a response takes 2.0 µs.
+    Only the correlation id, the indexes and the offsets differ from one response to the next.
+    Packing them in one call takes 0.5 µs. Encoding a whole response takes 2.0 µs.
     """
 
     __slots__ = ("_constant", "_end", "_pack", "_size_bytes")
 
     def __init__(self, version: int, topics: Sequence[tuple[Topic, int]]) -> None:
-        """`topics` has the number of each topic's partitions.
+        """Build the template. `topics` has each topic with the number of its partitions.
 
-        `version` must be one that has the log's start.
+        `version` must be one whose responses have the log start offset.
         """
         assert version >= _LOG_START_FROM
+        # Encode a response with placeholders, and split it at them to get the constant bytes.
         marked = ProducedPartition(0, 0, _MARK, _MARK, _MARK)
         content = encode_produce_response(
             version, 0, [(topic, [marked] * count) for topic, count in topics]
@@ -300,14 +305,15 @@ class RepeatedResponse:
         self._size_bytes = len(content)
         # The bytes before each partition's index, and after the last offsets.
         *self._constant, self._end = content[INT32.size :].split(_PARTITION_V5.pack(*marked[:5]))
-        self._pack = Struct(
-            ">ii" + "".join(f"{len(part)}si2xqqq" for part in self._constant) + f"{len(self._end)}s"
-        ).pack
+        # For each partition: constant bytes, index, error code 0, base offset, log append time and
+        # log start offset.
+        partitions_format = "".join(f"{len(part)}si2xqqq" for part in self._constant)
+        self._pack = Struct(f">ii{partitions_format}{len(self._end)}s").pack
 
     def encode(self, correlation_id: int, partitions: Sequence[tuple[int, int, int]]) -> bytes:
         """Return a frame with its length.
 
-        `partitions` has the index, the first offset and the log's start of each one.
+        `partitions` has the index, the base offset and the log start offset of each partition.
         """
         values: list[int | bytes] = [self._size_bytes, correlation_id]
         for constant, (index, base_offset, log_start_offset) in zip(

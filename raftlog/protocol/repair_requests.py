@@ -5,7 +5,7 @@ fail at an unknown API. It names REPAIR_FEATURE in its registration instead. Onl
 advertise RaftlogHandOver.
 """
 
-# Without `from __future__ import annotations`: the types of the fields are read.
+# Do not add `from __future__ import annotations`: the field types are read at run time.
 
 from collections.abc import Iterable
 from dataclasses import field
@@ -29,23 +29,23 @@ class ReadReplicaRequest:
     end_offset: int = field(metadata={"kafka_type": "int64"})
     # The sender's high watermark. The receiver's may be old if it can't fetch past the damage.
     high_watermark: int = field(metadata={"kafka_type": "int64"})
-    # The replica checks its copy now, up to its log end, and sends no records.
+    # If True, the replica checks its log up to the end, and sends no records.
     is_check_only: bool = field(metadata={"kafka_type": "bool"})
 
 
 @fields_only
 class ReadReplicaResponse:
-    """Without an error, the offsets up to `next_offset` are intact.
+    """The result for the offsets up to `next_offset`.
 
-    With one, the replica lacks them.
+    Without an error code, these offsets are intact. With one, the replica lacks them.
     """
 
     __flexible__: ClassVar[bool] = True
     error_code: int = field(metadata={"kafka_type": "error_code"})
     next_offset: int = field(metadata={"kafka_type": "int64"})
-    # The leader epoch of the offset before it.
+    # The leader epoch of the offset before `next_offset`.
     last_epoch: int = field(metadata={"kafka_type": "int32"})
-    # It changes when compaction removes tombstones.
+    # This count changes when compaction removes tombstones.
     purge_count: int = field(metadata={"kafka_type": "int64"})
     is_whole: bool = field(metadata={"kafka_type": "bool"})  # The replica knows of no damage.
     records: bytes = field(metadata={"kafka_type": "bytes"})
@@ -71,12 +71,14 @@ class HandOverResponse:
 
 
 class ScrubAction(IntEnum):
-    START = 0  # Check now, without a limit of the rate.
-    ACCEPT_LOSS = 1  # Let readers pass the damaged offsets of which no copy is found.
+    START = 0  # Check now, without a rate limit.
+    ACCEPT_LOSS = 1  # Let readers skip the damaged offsets that can't be repaired.
 
 
 @fields_only
 class ShownRange:
+    """A range of damaged offsets that the operator has seen."""
+
     __flexible__: ClassVar[bool] = True
     start_offset: int = field(metadata={"kafka_type": "int64"})
     end_offset: int = field(metadata={"kafka_type": "int64"})  # Exclusive.

@@ -1,9 +1,7 @@
 """The Fetch v17 request of a follower.
 
-It has many partitions, and few of them change from one request to the next.
-
-So the follower keeps the encoded partitions: to join 333 of them takes 20 µs, to encode them
-250 µs.
+The request has many partitions, and few of them change from one request to the next. So the
+follower caches each encoded partition. Joining 333 of them takes 20 µs; encoding them takes 250 µs.
 Source: https://kafka.apache.org/protocol#The_Messages_Fetch, KIP-516, KIP-595, KIP-903.
 """
 
@@ -20,12 +18,13 @@ from raftlog.protocol.primitives import INT32, write_size
 FETCH_VERSION: Final = 17
 NO_SESSION: Final = (0, -1)  # Session id and epoch of a request without a session (KIP-227).
 
-# max wait, min bytes, max bytes, isolation level, session id, session epoch
+# Max wait, min bytes, max bytes, isolation level, session id, session epoch.
 _HEAD: Final = Struct(">iiibii")
-# partition, current leader epoch, fetch offset, last fetched epoch, log start offset, max bytes, no
-# tags
+# Partition, current leader epoch, fetch offset, last fetched epoch, log start offset, max bytes,
+# and a 0 for no tagged fields.
 _PARTITION: Final = Struct(">iiqiqib")
-# one tag: number 1, 13 bytes: replica id, broker epoch, no tags
+# The request's tagged fields: their count (1), the tag of ReplicaState (1), and its size (13).
+# Its content follows: replica id, broker epoch, and a 0 for no tagged fields.
 _REPLICA_STATE: Final = Struct(">BBBiqB")
 _EMPTY_RACK: Final = b"\x01"
 
@@ -76,17 +75,17 @@ def encode_replica_fetch(
         write_size(out, len(partitions), flexible=True)
         out += b"".join(partitions)
         out.append(0)
+
+    # The head ends with the number of topics, which is only known after the loop.
     head = bytearray(_HEAD.pack(wait_ms_max, size_bytes_min, size_bytes_max, 0, *session))
     write_size(head, count, flexible=True)
+
     write_size(out, len(forgotten), flexible=True)
-    for topic_id, partitions_left in forgotten.items():
+    for topic_id, removed in forgotten.items():
         out += topic_id.bytes
-        write_size(out, len(partitions_left), flexible=True)
-        out += b"".join(INT32.pack(partition) for partition in partitions_left)
+        write_size(out, len(removed), flexible=True)
+        out += b"".join(INT32.pack(partition) for partition in removed)
         out.append(0)
-    return (
-        bytes(head)
-        + out
-        + _EMPTY_RACK
-        + _REPLICA_STATE.pack(1, 1, 13, replica_id, replica_epoch, 0)
-    )
+
+    tagged_fields = _REPLICA_STATE.pack(1, 1, 13, replica_id, replica_epoch, 0)
+    return bytes(head) + out + _EMPTY_RACK + tagged_fields

@@ -1,4 +1,4 @@
-"""Runs kio's modules of schemas for their fields alone.
+"""Loads kio's schema modules quickly, with their fields but without generated methods.
 
 Importing one version of an API takes up to 10 ms, which the event loop can't spare. Nearly all of
 it goes into the methods that `dataclass` generates, and no instance ever needs them. So the modules
@@ -48,6 +48,7 @@ def fields_only(declared: type[_Schema]) -> type[_Schema]:
 
 
 def _import(name: str, *arguments: Any) -> object:
+    """Replace `__import__` inside a schema module, so that it gets the fast `dataclass`."""
     if name == "dataclasses":
         return SimpleNamespace(dataclass=_dataclass, field=dataclasses.field)
     return schema_module(name) if _KIO_SCHEMA.fullmatch(name) else __import__(name, *arguments)

@@ -41,9 +41,9 @@ from raftlog.protocol.structures import (
 Path: TypeAlias = tuple[str, ...]
 
 ITEMS_PER_REQUEST_MAX: Final = 200_000
-"""In all arrays of a request together. An item takes microseconds on the event loop."""
+"""The limit for all arrays of a request together. An item takes microseconds on the event loop."""
 ITEMS_PER_RESPONSE_MAX: Final = 2**63  # No limit: this process has asked for them.
-# One for all messages: they are read one at a time, without waiting.
+# All messages share this counter: they are read one at a time, and each reader resets it first.
 ITEM_LIMIT: Final = ItemLimit()
 
 _MILLISECOND: Final = datetime.timedelta(milliseconds=1)
@@ -82,8 +82,10 @@ class Fields(SimpleNamespace):
 
 
 class Encoded(dict[str, Any]):
-    """A structure for several messages of one version: its bytes, and as a mapping the fields by
-    which others find it.
+    """A structure that is encoded once, and reused in several messages of the same version.
+
+    `content` is written as it is. The mapping has only the fields that other code needs in order
+    to identify the structure.
     """
 
     __slots__ = ("content",)
@@ -130,7 +132,7 @@ class Message:
 
 @functools.cache
 def api_message(api_key: int, is_request: bool) -> Message:
-    """Raises KeyError for a key that kio does not know."""
+    """Return the request or the response of an API. Raises KeyError for an unknown key."""
     return Message(API_NAMES[api_key], EntityType.request if is_request else EntityType.response)
 
 
@@ -160,6 +162,7 @@ class MessageSchema(Structure):
         super().__init__([spec.field for spec in self.specs.values()], flexible=entity.__flexible__)
 
     def descend(self, path: Path) -> MessageSchema | None:
+        """Return the nested structure at a path of field names, or None if there is none."""
         schema: MessageSchema | None = self
         for name in path:
             spec = schema.specs.get(name) if schema is not None else None
@@ -171,13 +174,13 @@ class MessageSchema(Structure):
         return fields, self.read_fields(fields.__dict__, buffer, offset)
 
     def read_in_steps(self, buffer: Buffer, offset: int) -> Generator[None, None, Fields]:
-        """Do as `read`, and yield after each few items of an array."""
+        """As `read`, but yield after every few items of an array."""
         fields = self._fields_type()
         yield from self.read_fields_in_steps(fields.__dict__, buffer, offset)
         return fields
 
     def fields_of(self, entity: Any) -> Fields:
-        """Convert a structure of kio's."""
+        """Convert an instance of one of kio's classes to `Fields`."""
         return self._fields_type(
             **{name: spec.plain(getattr(entity, name)) for name, spec in self.specs.items()}
         )
@@ -186,7 +189,7 @@ class MessageSchema(Structure):
         return self._fields_type(**{name: spec.default for name, spec in self.specs.items()})
 
     def write(self, out: bytearray, values: Mapping[str, Any] | Fields) -> None:
-        """Raises AttributeError for a name that no version has."""
+        """Append the structure to `out`. Raises AttributeError for a name that no version has."""
         if type(values) is Encoded:
             out += values.content
             return
@@ -198,6 +201,7 @@ class MessageSchema(Structure):
         self.write_fields(out, given.get)
 
     def _check_known(self, names: Iterable[str]) -> None:
+        """Raise AttributeError for a name that no version has, so that a typo is not ignored."""
         for name in names:
             self._owner.default_of(self._path, name)
 
@@ -219,17 +223,17 @@ class FieldSpec:
         if dataclasses.is_dataclass(kind):
             self.struct = MessageSchema(typing.cast(type[Any], kind), owner, (*path, field.name))
         self.default = self._default(field.default)
-        to_write = (
-            None
-            if field.default is dataclasses.MISSING and self.is_nullable and not self.is_array
-            else self.default
+
+        # If the caller gives no value, a nullable field without a default is written as null.
+        # Arrays and tagged fields are the exceptions.
+        is_null_by_default = (
+            field.default is dataclasses.MISSING
+            and self.is_nullable
+            and not self.is_array
+            and self.tag is None
         )
-        self.field = Field(
-            self.name,
-            self._codec(flexible=flexible),
-            to_write if self.tag is None else self.default,
-            self.tag,
-        )
+        written_default = None if is_null_by_default else self.default
+        self.field = Field(self.name, self._codec(flexible=flexible), written_default, self.tag)
 
     def _codec(self, *, flexible: bool) -> Codec:
         if self.struct is not None:
@@ -240,9 +244,9 @@ class FieldSpec:
             codec = _primitive(self.kafka_type, flexible=flexible)
             if self.name == "error_message":
                 codec = converted(codec, dump=_shortened)
-            if self.kafka_type in ("string", "bytes", "records") and (
-                self.is_array or not self.is_nullable
-            ):
+            has_null_on_wire = self.kafka_type in ("string", "bytes", "records")
+            # For an array, `is_nullable` describes the array. Its items are never null.
+            if has_null_on_wire and (self.is_array or not self.is_nullable):
                 codec = required(codec)
         if self.is_array:
             return array(codec, flexible=flexible, nullable=self.is_nullable, limit=ITEM_LIMIT)
@@ -258,13 +262,14 @@ class FieldSpec:
             return (value - _EPOCH) // _MILLISECOND
         if value is None and self.kafka_type in ("uuid", "datetime_i64"):
             return NO_UUID if self.kafka_type == "uuid" else -1
-        return (
-            self.struct.fields_of(value) if self.struct is not None and value is not None else value
-        )
+        if self.struct is not None and value is not None:
+            return self.struct.fields_of(value)
+        return value
 
     def _default(self, given: Any) -> Any:
-        """Return the value for messages without this field: the schema's default, else Kafka's
-        implicit one.
+        """Return the value for messages without this field.
+
+        That is the schema's default if there is one, or else Kafka's implicit default.
         """
         if given is not dataclasses.MISSING:
             return None if given is None and self.is_array else self.plain(given)
@@ -272,11 +277,9 @@ class FieldSpec:
             return ()
         if self.struct is not None:
             return self.struct.default_fields()
-        return (
-            ErrorCode.none
-            if self.kafka_type == "error_code"
-            else _IMPLICIT_DEFAULTS.get(self.kafka_type, 0)
-        )
+        if self.kafka_type == "error_code":
+            return ErrorCode.none
+        return _IMPLICIT_DEFAULTS.get(self.kafka_type, 0)
 
 
 def _primitive(kafka_type: str, *, flexible: bool) -> Codec:
@@ -291,5 +294,5 @@ def _primitive(kafka_type: str, *, flexible: bool) -> Codec:
 
 
 def _shortened(message: str | None) -> str | None:
-    """An error message may quote a string from the request, which may be very long."""
+    """Cut an error message, which may quote a very long string from the request."""
     return message if message is None else message[:MESSAGE_CHARS_MAX]

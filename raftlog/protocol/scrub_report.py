@@ -1,8 +1,7 @@
-"""How a broker tells the tools what it has checked, found and repaired: as JSON in a read-only
-broker config.
+"""A broker's report to the tools about its scrubs, its damaged records and its repairs.
 
-It is answered only to a request that names it. Kafka and earlier releases leave unknown names out
-of their response.
+The report is JSON in a read-only broker config, which DescribeConfigs returns only to a request
+that names it. Kafka and earlier releases leave unknown names out of their response.
 """
 
 from __future__ import annotations
@@ -15,13 +14,16 @@ CONFIG_NAME: Final = "raftlog.scrub"
 BYTES_MAX: Final = 32_767  # The longest string in Kafka's protocol.
 
 Outcome = Literal["repaired", "rebuilt", "lost"]
-"""Records were restored; a derived file was built again; the operator has accepted a loss, or
-removed segments.
+"""How a case of damage ended.
+
+repaired   The records were restored.
+rebuilt    A derived file was built again.
+lost       The operator has accepted a loss, or has removed segments.
 """
 
 
 class Repair(msgspec.Struct, frozen=True, kw_only=True):
-    """Damage that was found, and is over."""
+    """A case of damage that is resolved."""
 
     time_ms: int
     path: str
@@ -67,7 +69,7 @@ class ScrubProgress(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
-    """`damage_count` also counts what did not fit."""
+    """The report of one broker. `damage_count` includes the ranges that did not fit."""
 
     interval_ms: int = 0  # 0 if there are no regular scrubs.
     progress: ScrubProgress = ScrubProgress()
@@ -98,7 +100,7 @@ class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def parse(cls, text: str) -> ScrubReport:
-        """Raises ValueError."""
+        """Parse the JSON that `format` returns. Raises ValueError."""
         try:
             return msgspec.json.decode(text, type=cls)
         except msgspec.DecodeError as error:
@@ -112,7 +114,8 @@ def _with_fewer_repairs(disk: DiskScrub) -> DiskScrub:
 def _shortened(damage: tuple[OpenDamage, ...], count: int) -> tuple[OpenDamage, ...]:
     """Return the first `count` ranges. The last one also spans the others of its partition.
 
-    Only listed offsets can be given up, and only all of a partition at once.
+    The operator can accept the loss of listed offsets only, and only for all damage of a partition
+    at once. So the list must cover each of its partitions completely.
     """
     if not count:
         return ()

@@ -34,6 +34,7 @@ from raftlog.protocol.primitives import (
 
 Reader: TypeAlias = Callable[[Buffer, int], tuple[Any, int]]
 Writer: TypeAlias = Callable[[bytearray, Any], None]
+# A step has the name of one field, or the names of several fields, and the reader for them.
 _Steps: TypeAlias = Sequence[tuple[str | tuple[str, ...], Reader]]
 
 FORMATS: Final[Mapping[str, str]] = {
@@ -52,7 +53,8 @@ FORMATS: Final[Mapping[str, str]] = {
 
 NULL: Final = "null where the schema allows none"
 ITEMS_PER_STEP: Final = 10  # For a long array of structures. This many take up to 1 ms.
-ITEMS_OF_SMALL_ARRAYS: Final = 8  # Their layouts are prepared: most arrays are replicas and ISRs.
+# Shorter arrays of numbers have precompiled layouts. Most arrays are lists of replicas or ISRs.
+ITEMS_OF_SMALL_ARRAYS: Final = 8
 # KIP-893: a nullable structure begins with -1 if it is null, else with 1.
 _NULL_STRUCTURE: Final = 0xFF
 
@@ -60,7 +62,8 @@ _NULL_STRUCTURE: Final = 0xFF
 class Codec(NamedTuple):
     """How one type is read and written.
 
-    `format` is set where a value is what `struct` reads by it.
+    `format` is the type's format in the `struct` module. It is empty if `struct` alone can't read
+    the value.
     """
 
     read: Reader
@@ -83,7 +86,7 @@ class Field(NamedTuple):
 
 
 class ItemLimit:
-    """How many items all arrays of the message that is being read may have together."""
+    """Limits the total number of array items in the message that is being read."""
 
     __slots__ = ("_left", "_max")
 
@@ -91,15 +94,16 @@ class ItemLimit:
         self._left = self._max = items_max
 
     def take(self, count: int) -> None:
-        """Raises ValueError beyond the limit."""
+        """Count the items of one array. Raises ValueError if they exceed the limit."""
         self._left -= count
         if self._left < 0:
             raise ValueError(f"it has more than {self._max} items")
 
 
 class Structure:
-    """One version of a structure: its plain fields in order, then, if it is flexible, the tagged
-    ones.
+    """One version of a structure.
+
+    Its plain fields come first, in order. In a flexible version, the tagged fields follow.
     """
 
     def __init__(self, fields: Sequence[Field], *, flexible: bool) -> None:
@@ -123,7 +127,7 @@ class Structure:
     def read_fields_in_steps(
         self, values: dict[str, Any], buffer: Buffer, offset: int
     ) -> Generator[None, None, int]:
-        """Do as `read_fields`, and yield after each few items of an array."""
+        """As `read_fields`, but yield after every few items of an array."""
         for names, read in self._steps:
             if type(names) is str and names in self._arrays:
                 values[names], offset = yield from self._arrays[names](buffer, offset)
@@ -131,6 +135,7 @@ class Structure:
                 offset = self.read_fields(
                     values, buffer, offset, steps=((names, read),), is_end=False
                 )
+        # Only the tagged fields remain.
         return self.read_fields(values, buffer, offset, steps=())
 
     def read_fields(
@@ -144,7 +149,8 @@ class Structure:
     ) -> int:
         """Add the fields at `offset` to `values` by name, and return the offset after them.
 
-        `steps` are some of the fields.
+        If `steps` is given, read only those plain fields. If `is_end` is False, stop before the
+        tagged fields.
         """
         for names, read in self._steps if steps is None else steps:
             if type(names) is str:
@@ -154,6 +160,7 @@ class Structure:
                 values.update(zip(names, found, strict=True))
         if not (self._flexible and is_end):
             return offset
+
         values.update(self._tagged_defaults)
         if buffer[offset] == 0:
             return offset + 1
@@ -169,7 +176,7 @@ class Structure:
                     raise ValueError(
                         f"tagged field {name} does not have the {size} bytes that it should have"
                     )
-            offset = end
+            offset = end  # This also skips a field with an unknown tag.
         if offset > len(buffer):
             raise IndexError
         return offset
@@ -196,26 +203,26 @@ class Structure:
             if value is not None and value != default:
                 encoded = bytearray()
                 write(encoded, value)
-                # The value may be a list where the default is a tuple.
+                # Compare the bytes, too: the value may be a list where the default is a tuple.
                 if encoded != encoded_default:
                     tagged[tag] = encoded
         write_tagged_fields(out, tagged)
 
 
 def _steps(fields: Sequence[Field]) -> list[tuple[str | tuple[str, ...], Reader]]:
-    """Readers and what they read. Neighbouring fields of a fixed size are read in one call."""
+    """Return the steps that read the fields. Adjacent fields of a fixed size share one step."""
     steps: list[tuple[str | tuple[str, ...], Reader]] = []
     for is_fixed, group in itertools.groupby(fields, key=lambda field: field.codec.format != ""):
         neighbours = list(group)
         if is_fixed and len(neighbours) > 1:
             layout = Struct(">" + "".join(field.codec.format for field in neighbours))
-            steps.append((tuple(field.name for field in neighbours), _run(layout)))
+            steps.append((tuple(field.name for field in neighbours), _layout_reader(layout)))
         else:
             steps += [(field.name, field.codec.read) for field in neighbours]
     return steps
 
 
-def _run(layout: Struct) -> Reader:
+def _layout_reader(layout: Struct) -> Reader:
     unpack_from = layout.unpack_from
     size = layout.size
     return lambda buffer, offset: (unpack_from(buffer, offset), offset + size)
@@ -240,13 +247,11 @@ def without_none(kind: Any) -> tuple[Any, bool]:
 
 
 def primitive(kafka_type: str, *, flexible: bool) -> Codec:
-    """The codec of a type by Kafka's name for it. Strings and bytes may be null."""
+    """Return the codec of a type, given Kafka's name for it. Strings and bytes may be null."""
     if kafka_type == "string":
-        return (
-            Codec(read_compact_string, write_compact_string)
-            if flexible
-            else Codec(read_string, write_string)
-        )
+        if flexible:
+            return Codec(read_compact_string, write_compact_string)
+        return Codec(read_string, write_string)
     if kafka_type in ("bytes", "records"):
         return _bytes(flexible=flexible)
     if kafka_type == "uuid":
@@ -271,9 +276,7 @@ def converted(
     load: Callable[[Any], Any] | None = None,
     dump: Callable[[Any], Any] | None = None,
 ) -> Codec:
-    """The codec of values in another form than `codec` has: `load` converts what was read, `dump`
-    what is to be written.
-    """
+    """Wrap a codec: `load` converts a value after reading, and `dump` before writing."""
     read = codec.read
     write = codec.write
 
@@ -290,7 +293,7 @@ def converted(
 
 
 def required(codec: Codec) -> Codec:
-    """The codec without null."""
+    """Wrap a codec so that it raises ValueError for null."""
     read_nullable = codec.read
     write_nullable = codec.write
 
@@ -309,12 +312,12 @@ def required(codec: Codec) -> Codec:
 
 
 def nullable_structure(codec: Codec) -> Codec:
+    """Wrap the codec of a structure so that the structure may be null (KIP-893)."""
+
     def read(buffer: Buffer, offset: int) -> tuple[Any, int]:
-        return (
-            (None, offset + 1)
-            if buffer[offset] == _NULL_STRUCTURE
-            else codec.read(buffer, offset + 1)
-        )
+        if buffer[offset] == _NULL_STRUCTURE:
+            return None, offset + 1
+        return codec.read(buffer, offset + 1)
 
     def write(out: bytearray, value: Any) -> None:
         if value is None:
@@ -344,18 +347,27 @@ def _bytes(*, flexible: bool) -> Codec:
 
 
 def array(item: Codec, *, flexible: bool, nullable: bool, limit: ItemLimit | None = None) -> Codec:
-    """The codec of a tuple."""
-    size_of_item = struct.calcsize(">" + item.format) or 1  # Other items take at least one byte.
-    read_item = item.read
-    write_item = item.write
-    layouts = (
-        [Struct(f">{count}{item.format}") for count in range(ITEMS_OF_SMALL_ARRAYS)]
-        if item.format
-        else []
+    """Return the codec of an array, which is read as a tuple."""
+    return Codec(
+        _array_reader(item, flexible=flexible, nullable=nullable, limit=limit),
+        _array_writer(item.write, flexible=flexible, nullable=nullable),
+        read_in_steps=None if item.format else _stepwise_reader(item.read, flexible=flexible),
     )
 
+
+def _array_reader(
+    item: Codec, *, flexible: bool, nullable: bool, limit: ItemLimit | None
+) -> Reader:
+    # An item without a fixed size takes at least one byte.
+    size_of_item = struct.calcsize(">" + item.format) or 1
+    read_item = item.read
+    layouts = []
+    if item.format:
+        layouts = [Struct(f">{count}{item.format}") for count in range(ITEMS_OF_SMALL_ARRAYS)]
+
     def read(buffer: Buffer, offset: int) -> tuple[tuple[Any, ...] | None, int]:
-        # Nearly always. A call of read_size would take half the time of a small array.
+        # The count nearly always has one byte. It is read inline, because a call of read_size
+        # would take half the time of reading a small array.
         if flexible and buffer[offset] < 0x80:
             count = buffer[offset] - 1
             offset = offset + 1
@@ -365,10 +377,13 @@ def array(item: Codec, *, flexible: bool, nullable: bool, limit: ItemLimit | Non
             if not nullable:
                 raise ValueError(NULL)
             return None, offset
+
+        # The count comes from the peer. Check it before any memory or time is spent on the items.
         if count * size_of_item > len(buffer) - offset:
             raise IndexError
         if limit is not None:
             limit.take(count)
+
         if item.format:
             layout = (
                 layouts[count]
@@ -382,6 +397,10 @@ def array(item: Codec, *, flexible: bool, nullable: bool, limit: ItemLimit | Non
             items.append(value)
         return tuple(items), offset
 
+    return read
+
+
+def _array_writer(write_item: Writer, *, flexible: bool, nullable: bool) -> Writer:
     def write(out: bytearray, items: Any) -> None:
         if items is None and not nullable:
             raise ValueError(NULL)
@@ -393,6 +412,14 @@ def array(item: Codec, *, flexible: bool, nullable: bool, limit: ItemLimit | Non
         for value in items or ():
             write_item(out, value)
 
+    return write
+
+
+def _stepwise_reader(
+    read_item: Reader, *, flexible: bool
+) -> Callable[[Buffer, int], Generator[None, None, tuple[Any, int]]]:
+    """Return a reader of an array that yields after every ITEMS_PER_STEP items."""
+
     def read_in_steps(buffer: Buffer, offset: int) -> Generator[None, None, tuple[Any, int]]:
         count, offset = read_size(buffer, offset, flexible=flexible)
         items = []
@@ -403,4 +430,4 @@ def array(item: Codec, *, flexible: bool, nullable: bool, limit: ItemLimit | Non
                 yield
         return None if count < 0 else tuple(items), offset
 
-    return Codec(read, write, read_in_steps=None if item.format else read_in_steps)
+    return read_in_steps
