@@ -1,12 +1,27 @@
 """Connections to any Kafka cluster, for `Admin` and the other tools.
 
-session.py        where the cluster is and how to log in: start here      login.py, properties.py, profiles.py    its settings
-brokers.py        sends each request to the broker that can answer it     wire.py       one blocking connection
-async_brokers.py  the same for programs with an event loop                lookups.py    the requests that both use
-errors.py         the errors of all tools                                 progress.py   how long work reports to its caller
-interrupts.py     delays Ctrl-C until a step is complete                  files.py      replaces files safely
-pairs.py, time_arguments.py    parse NAME=VALUE, times and durations
-default_cluster.py    which cluster is meant if none is named
+Start with session.py, then read brokers.py.
+
+Where the cluster is, and how to log in
+    session.py          bootstrap servers, timeout and client properties; librdkafka clients
+    default_cluster.py  chooses the cluster if the user names none
+    profiles.py         the user's named clusters
+    properties.py       reads and checks a file of client properties
+    login.py            turns those properties into TLS and SASL settings
+
+Requests
+    brokers.py          sends each request to the right broker, and retries it
+    wire.py             one blocking connection
+    async_brokers.py    the client for programs with an event loop
+    lookups.py          the requests and responses that both clients use
+
+Shared by all tools
+    errors.py           their exceptions
+    progress.py         progress reports of long operations
+    interrupts.py       delays Ctrl-C until a step is complete
+    files.py            replaces files atomically
+    pairs.py            parses NAME=VALUE arguments
+    time_arguments.py   parses times and durations
 
 The blocking client takes its numbers from `raftlog.codes`, and imports `raftlog.protocol` only for
 the first request: that import is slow.

@@ -36,11 +36,14 @@ VERSIONS_MAX: Final[Mapping[int, int]] = {
 
 
 class AsyncBrokers:
-    """Opens a connection when it is first needed, and keeps it until `close`.
+    """Asynchronous connections to the brokers of a cluster.
 
-    It repeats no request, but looks for the leader again after an error. Methods raise
-    PeerUnreachable if the cluster does not answer, and ApiError if it refuses. A broker answers the
-    requests of one connection in order, so each `lane` has its own connections.
+    A connection is opened on first use, and kept until `close`. No request is retried, but leaders
+    are looked up again after an error. Methods raise PeerUnreachable if the cluster does not
+    answer, and ApiError if it refuses.
+
+    A broker answers the requests of one connection in order, so a slow request delays the others.
+    To avoid that, give it a `lane`: any value that names a separate set of connections.
     """
 
     def __init__(
@@ -48,14 +51,12 @@ class AsyncBrokers:
     ) -> None:
         self.cluster_id = ""  # Known after the first `metadata`, like the addresses.
         self.addresses: dict[NodeId, tuple[str, int]] = {}
-        self._servers, self._client_id, self._timeout_ms, self._login = (
-            servers,
-            client_id,
-            timeout_ms,
-            login,
-        )
+        self._servers = servers
+        self._client_id = client_id
+        self._timeout_ms = timeout_ms
+        self._login = login
         self._leaders: dict[TopicPartition, NodeId] = {}
-        # None is the bootstrap server that answered.
+        # By node id and lane. The node id None stands for the bootstrap server that answered.
         self._connections: dict[tuple[NodeId | None, Hashable], PeerConnection] = {}
         self._opening: defaultdict[tuple[NodeId | None, Hashable], asyncio.Lock] = defaultdict(
             asyncio.Lock
@@ -64,14 +65,15 @@ class AsyncBrokers:
     def close(self) -> None:
         """Close all connections. A later call opens new ones."""
         while self._connections:
-            self._connections.popitem()[1].close()
+            _, connection = self._connections.popitem()
+            connection.close()
 
     async def connection(
         self, node_id: NodeId | None = None, *, lane: Hashable = None, client_id: str | None = None
     ) -> PeerConnection:
         """Return the connection to a broker of `addresses`, or to any broker if `node_id` is None.
 
-        `client_id` overrides the usual one.
+        `client_id` overrides the default client id if a new connection is opened.
         """
         key = node_id, lane
         async with self._opening[key]:
@@ -115,18 +117,20 @@ class AsyncBrokers:
             raise
 
     def _forget_leaders(self) -> None:
-        """Leave the bootstrap server, too: it may be the broker that has failed, or its metadata
-        may be out of date.
+        """Forget all leaders, and close the connection to the bootstrap server.
+
+        That server may be the broker that has failed, or its metadata may be out of date.
         """
         self._leaders.clear()
-        first = self._connections.pop((None, None), None)
-        if first is not None:
-            first.close()
+        bootstrap = self._connections.pop((None, None), None)
+        if bootstrap is not None:
+            bootstrap.close()
 
     async def metadata(self, topics: Iterable[str] | None = None) -> Fields:
         """Return the metadata of these topics, or of all if None."""
         answer = await self.ask(ApiKey.METADATA, lookups.metadata_request(topics))
-        self.cluster_id, self.addresses = answer.cluster_id or "", lookups.addresses_in(answer)
+        self.cluster_id = answer.cluster_id or ""
+        self.addresses = lookups.addresses_in(answer)
         self._leaders |= lookups.leaders_in(answer)
         return answer
 
@@ -145,12 +149,9 @@ class AsyncBrokers:
         return self._leaders[partition]
 
     async def coordinator(self, key: str, key_type: int = lookups.GROUP) -> NodeId:
-        """Return the coordinator of a group or a transactional id, or NO_NODE if the cluster names
-        none.
-        """
-        found = lookups.coordinator_in(
-            await self.ask(ApiKey.FIND_COORDINATOR, lookups.coordinator_request(key, key_type))
-        )
+        """Return the coordinator of a group or a transactional id, or NO_NODE if there is none."""
+        answer = await self.ask(ApiKey.FIND_COORDINATOR, lookups.coordinator_request(key, key_type))
+        found = lookups.coordinator_in(answer)
         return NO_NODE if found.error_code else int(found.node_id)
 
     def check(self, code: int, message: str | None = None, *, about: object) -> None:
@@ -196,11 +197,9 @@ class AsyncBrokers:
             "isolation_level": int(is_committed),
             "topics": [{"name": partition.topic, "partitions": [wanted]}],
         }
-        found = (
-            (await self.ask(ApiKey.LIST_OFFSETS, request, node_id=await self.leader(partition)))
-            .topics[0]
-            .partitions[0]
-        )
+        leader = await self.leader(partition)
+        answer = await self.ask(ApiKey.LIST_OFFSETS, request, node_id=leader)
+        found = answer.topics[0].partitions[0]
         self.check(found.error_code, about=partition)
         return int(found.offset)
 
@@ -214,17 +213,13 @@ class AsyncBrokers:
     ) -> memoryview:
         """Return batches from an offset on.
 
-        If there are none, it waits a moment, in a lane of its own.
+        If there are none, the leader waits a moment. So fetches have their own lane.
         """
         request = lookups.fetch_request(
             partition, offset, size_bytes=size_bytes, is_committed=is_committed
         )
-        answer = await self.ask(
-            ApiKey.FETCH,
-            request,
-            node_id=await self.leader(partition, lane=ApiKey.FETCH),
-            lane=ApiKey.FETCH,
-        )
+        leader = await self.leader(partition, lane=ApiKey.FETCH)
+        answer = await self.ask(ApiKey.FETCH, request, node_id=leader, lane=ApiKey.FETCH)
         self.check(answer.error_code, about=partition)
         found = answer.responses[0].partitions[0]
         self.check(found.error_code, about=partition)
@@ -233,10 +228,8 @@ class AsyncBrokers:
     async def produce(self, partition: TopicPartition, batch: bytes) -> Offset:
         """Append a batch, and return its offset when all in-sync replicas have it."""
         request = lookups.produce_request(partition, batch, timeout_ms=self._timeout_ms)
-        done = (
-            (await self.ask(ApiKey.PRODUCE, request, node_id=await self.leader(partition)))
-            .responses[0]
-            .partition_responses[0]
-        )
-        self.check(done.error_code, done.error_message, about=partition)
-        return int(done.base_offset)
+        leader = await self.leader(partition)
+        answer = await self.ask(ApiKey.PRODUCE, request, node_id=leader)
+        produced = answer.responses[0].partition_responses[0]
+        self.check(produced.error_code, produced.error_message, about=partition)
+        return int(produced.base_offset)

@@ -1,9 +1,10 @@
 """Connections to the brokers of a cluster.
 
-Each request goes to the broker that can answer it, and is repeated if that one has just changed.
+Each request goes to the broker that can answer it. It is retried while the leader, the coordinator
+or the controller is changing.
 
-Used instead of confluent-kafka's AdminClient, which lacks many requests. Works with any Kafka
-cluster, because versions are negotiated.
+The tools use this client because confluent-kafka's AdminClient lacks many requests. It negotiates
+API versions, so it works with any Kafka cluster.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
 
 SEVERAL_COORDINATORS_VERSION: Final = 4
-# The part of our time-out that the server may use: its answer must arrive before ours ends.
+# The share of the client's timeout that the server may use. Its response must still arrive in time.
 SERVER_SHARE: Final = 0.8
 
 RETRIABLE_CODES: Final = frozenset(
@@ -58,20 +59,21 @@ NO_PARTITION: Final = Refused(Code.UNKNOWN_TOPIC_OR_PARTITION, "no such partitio
 NO_LEADER: Final = Refused(Code.LEADER_NOT_AVAILABLE, "no leader at the moment")
 
 T = TypeVar("T")
-# The id of a node, or why there is none.
+# The id of each partition's leader, or the error that says why there is none.
 Leaders: TypeAlias = Mapping[TopicPartition, int | ClientError]
 
 
 class Brokers:
-    """Opens a connection when it is first needed and keeps it until `close`.
+    """Blocking connections to the brokers of a cluster.
 
-    Threads share the connections; other processes open their own.
+    A connection is opened on first use, and kept until `close`. Threads share the connections.
+    Other processes open their own.
     """
 
     def __init__(self, session: Session) -> None:
         self.timeout_s = self.retry_s = session.timeout_s
         self.session = session
-        # By node id; None is the server that answers for all: see `_connect_to_any`.
+        # By node id. None is for requests that any broker can answer: see `_connect_to_any`.
         self._clients: dict[int | None, WireClient] = {}
         self._addresses: dict[int, tuple[str, int]] = {}
         self._cluster_id: str | None = None  # The cluster to which the addresses belong.
@@ -81,7 +83,7 @@ class Brokers:
         self._process_id = os.getpid()
 
     def __reduce__(self) -> tuple[type[Brokers], tuple[Session]]:
-        """A copy has no connections, and no TLS context yet."""
+        """Pickle only the session's fields, without connections or the cached TLS context."""
         return type(self), (replace(self.session),)
 
     def __enter__(self) -> Brokers:
@@ -96,7 +98,7 @@ class Brokers:
 
     @property
     def timeout_ms(self) -> int:
-        """The time-out for requests that have a field for it."""
+        """The value for the timeout field of a request."""
         return max(1, int(self.timeout_s * 1000 * SERVER_SHARE))
 
     def ask(
@@ -111,12 +113,11 @@ class Brokers:
     ) -> Fields:
         """Send a request to one broker, or to any broker if `node_id` is None.
 
-        Raises Unreachable, ClientError.
-
-        If a request is not `repeatable`, a lost response is no reason for `retry` to send it again,
-        because it may have been carried out.
+        Raises Unreachable, ClientError. If the request is not `repeatable`, a lost response raises
+        a plain ClientError. `retry` then does not resend it, because it may have been carried out.
         """
         client = self.client(node_id)
+        # This is outside the `try`. If it fails, the request was not sent and is safe to retry.
         client.supported_versions()
         try:
             return client.request(api_key, fields, version_min=version_min, version_max=version_max)
@@ -141,23 +142,24 @@ class Brokers:
         return self.retry(lambda: {node_id: ask(node_id) for node_id in self.node_ids()})
 
     def client(self, node_id: int | None = None) -> WireClient:
-        """The connection to one broker, or to any broker if `node_id` is None.
+        """Return the connection to one broker, or to any broker if `node_id` is None.
 
         Raises Unreachable, ClientError.
         """
-        # After a fork, the parent would get some of our responses.
+        # A forked child must not use its parent's sockets: the parent would get some responses.
         if self._process_id != os.getpid():
-            self._lock, self._process_id = threading.RLock(), os.getpid()
+            self._lock = threading.RLock()
+            self._process_id = os.getpid()
             self.close()
+
         with self._lock:
             client = self._clients.get(node_id)
             if client is None or not client.is_usable():
                 if node_id is None and client is not None and client.has_timed_out:
                     self._note_silent(client.server)
                 self._forget(node_id)
-                client = self._clients[node_id] = (
-                    self._connect_to_any() if node_id is None else self._connect_to(node_id)
-                )
+                client = self._connect_to_any() if node_id is None else self._connect_to(node_id)
+                self._clients[node_id] = client
             return client
 
     def _open(self, address: tuple[str, int], *, timeout_s: float) -> WireClient:
@@ -180,36 +182,37 @@ class Brokers:
     def _connect_to_any(self) -> WireClient:
         """Connect to a bootstrap server.
 
-        If none answers, a known broker replaces them, as in Kafka's clients.
-
-        A frozen server still accepts connections. So each server gets a short trial first, if there
-        are others.
+        If none answers, use a broker from the last metadata, as Kafka's clients do. A frozen server
+        still accepts connections. So if there are several servers, each gets a short probe first.
         """
         given = self._bootstrap_servers()
-        known = (
-            [address for address in self._addresses.values() if address not in given]
-            if self._cluster_id
-            else []
-        )
-        trial_s = min(self.timeout_s / (len(given) + len(known)), CONNECT_TIMEOUT_S_MAX)
+        # Without a cluster id, `_probe` could not tell whether an address has changed its owner.
+        known = []
+        if self._cluster_id:
+            known = [address for address in self._addresses.values() if address not in given]
+        probe_s = min(self.timeout_s / (len(given) + len(known)), CONNECT_TIMEOUT_S_MAX)
+
         if known:
             deadline_s = time.monotonic() + self.timeout_s
-            for server in sorted(
-                given + known,
-                key=lambda server: self._silent.index(server) if server in self._silent else -1,
-            ):
-                if time.monotonic() < deadline_s and (
-                    client := self._trial(server, trial_s, is_given=server in given)
-                ):
+            for server in sorted(given + known, key=self._silence_rank):
+                if time.monotonic() >= deadline_s:
+                    continue
+                if client := self._probe(server, probe_s, is_given=server in given):
                     return client
-        while (
-            server := self.session.reach(last=[each for each in self._silent if each in given])
-        ) not in self._silent and len(given) > 1:
-            if client := self._trial(server, trial_s, is_given=True):
-                return client
-        return self._open(server, timeout_s=self.timeout_s)
 
-    def _trial(
+        # A failed probe marks its server as silent, so this loop probes each server at most once.
+        while True:
+            server = self.session.reach(last=[each for each in self._silent if each in given])
+            if server in self._silent or len(given) <= 1:
+                return self._open(server, timeout_s=self.timeout_s)
+            if client := self._probe(server, probe_s, is_given=True):
+                return client
+
+    def _silence_rank(self, server: tuple[str, int]) -> int:
+        """Return a sort key: healthy servers come first, and the most recent failure last."""
+        return self._silent.index(server) if server in self._silent else -1
+
+    def _probe(
         self, server: tuple[str, int], timeout_s: float, *, is_given: bool
     ) -> WireClient | None:
         """Return a connection if the server answers in time.
@@ -220,13 +223,7 @@ class Brokers:
             with ExitStack() as unless_used:
                 client = unless_used.enter_context(self._open(server, timeout_s=timeout_s))
                 client.supported_versions()
-                if (
-                    is_given
-                    or getattr(
-                        client.request(ApiKey.METADATA, metadata_request(())), "cluster_id", None
-                    )
-                    == self._cluster_id
-                ):
+                if is_given or self._is_same_cluster(client):
                     unless_used.pop_all()
                     client.timeout_s = self.timeout_s
                     return client
@@ -235,6 +232,10 @@ class Brokers:
                 raise
         self._note_silent(server)
         return None
+
+    def _is_same_cluster(self, client: WireClient) -> bool:
+        metadata = client.request(ApiKey.METADATA, metadata_request(()))
+        return getattr(metadata, "cluster_id", None) == self._cluster_id
 
     def _note_silent(self, server: tuple[str, int]) -> None:
         self._silent = [*(other for other in self._silent if other != server), server]
@@ -245,32 +246,29 @@ class Brokers:
     def live_session(self) -> Session:
         """Return the session for clients with their own connections.
 
-        If a known broker replaces the bootstrap servers, it has that broker.
-
-        The bootstrap servers are left out then: another cluster may have taken their addresses.
+        If this client has fallen back from the bootstrap servers to another broker, the session
+        names only that broker. Another cluster may have taken the bootstrap servers' addresses.
         """
+        if not self._cluster_id:
+            return self.session
         with suppress(Unreachable):
-            if (
-                self._cluster_id
-                and (server := self.client().server) not in self._bootstrap_servers()
-            ):
+            server = self.client().server
+            if server not in self._bootstrap_servers():
                 return replace(self.session, bootstrap_servers=str(Server(*server)))
         return self.session
 
     def metadata(self, topics: Iterable[str] | None = None, *, may_create: bool = False) -> Fields:
-        """The metadata of these topics, or of all if None.
+        """Return the metadata of these topics, or of all if None.
 
         `may_create` creates missing topics if auto.create.topics.enable allows it.
         """
         answer = self.ask(ApiKey.METADATA, metadata_request(topics, may_create=may_create))
-        self._addresses, self._cluster_id = (
-            addresses_in(answer),
-            getattr(answer, "cluster_id", None),
-        )
+        self._addresses = addresses_in(answer)
+        self._cluster_id = getattr(answer, "cluster_id", None)
         return answer
 
     def node_ids(self) -> list[int]:
-        """The ids of the live brokers."""
+        """Return the ids of the live brokers."""
         return sorted(broker.node_id for broker in self.metadata(()).brokers)
 
     def ask_controller(
@@ -284,16 +282,15 @@ class Brokers:
     ) -> Fields:
         """Send a request to the broker that metadata names as the controller.
 
-        In KRaft, that is any broker, which forwards the request.
+        In KRaft, that can be any broker, which forwards the request. See `ask` for `repeatable`.
 
-        See `ask` for `repeatable`.
-        With `at_bootstrap`, the broker that answers our other requests forwards it, so those
-        requests see the change.
+        With `at_bootstrap`, the request goes through the broker that answers this client's other
+        requests, so that those requests see the change.
         """
 
         def ask() -> Fields:
             controller = self.metadata(()).controller_id
-            # Brokers with ZooKeeper do not.
+            # Brokers with ZooKeeper do not forward requests. They have no DescribeQuorum.
             can_forward = (
                 at_bootstrap and ApiKey.DESCRIBE_QUORUM in self.client().supported_versions()
             )
@@ -308,32 +305,24 @@ class Brokers:
         return self.retry(ask)
 
     def coordinator(self, key: str, key_type: int = GROUP) -> tuple[int, str, int]:
-        """The id, host and port of the coordinator of a group or a transactional id.
+        """Return the id, host and port of the coordinator of a group or a transactional id.
 
         Raises Refused, Unreachable.
         """
-        found = coordinator_in(
-            self.ask(ApiKey.FIND_COORDINATOR, coordinator_request(key, key_type))
-        )
-        check(
-            found.error_code,
-            found.error_message,
-            about=f"{'group' if key_type == GROUP else 'transactional id'} {key}",
-        )
+        answer = self.ask(ApiKey.FIND_COORDINATOR, coordinator_request(key, key_type))
+        found = coordinator_in(answer)
+        kind = "group" if key_type == GROUP else "transactional id"
+        check(found.error_code, found.error_message, about=f"{kind} {key}")
         self._addresses[found.node_id] = (found.host, found.port)
         return found.node_id, found.host, found.port
 
     def coordinators(self, groups: Sequence[str]) -> dict[str, int]:
-        """The id of each group's coordinator, with one request if the cluster allows that.
+        """Return the id of each group's coordinator, with one request if the cluster allows that.
 
         Raises Refused, Unreachable.
         """
-        if (
-            len(groups) < 2
-            or self.client().supported_versions()[ApiKey.FIND_COORDINATOR][1]
-            < SEVERAL_COORDINATORS_VERSION
-        ):
-            return {group: self.coordinator(group)[0] for group in groups}
+        if len(groups) < 2 or not self._can_find_several_coordinators():
+            return {group: self._coordinator_id(group) for group in groups}
         answer = self.ask(
             ApiKey.FIND_COORDINATOR,
             {"key_type": GROUP, "coordinator_keys": groups},
@@ -343,6 +332,14 @@ class Brokers:
             check(found.error_code, found.error_message, about=f"group {found.key}")
             self._addresses[found.node_id] = (found.host, found.port)
         return {found.key: found.node_id for found in answer.coordinators}
+
+    def _can_find_several_coordinators(self) -> bool:
+        _, version_max = self.client().supported_versions()[ApiKey.FIND_COORDINATOR]
+        return version_max >= SEVERAL_COORDINATORS_VERSION
+
+    def _coordinator_id(self, key: str, key_type: int = GROUP) -> int:
+        node_id, _host, _port = self.coordinator(key, key_type)
+        return node_id
 
     def ask_coordinator(
         self,
@@ -355,15 +352,15 @@ class Brokers:
     ) -> Fields:
         """Send a request to the coordinator of a key.
 
-        `check` the answer inside `retry`: the coordinator may be moving.
+        Call this and `check` its answer inside `retry`, because the coordinator may be moving.
         """
-        return self.ask(
-            api_key, fields, node_id=self.coordinator(key, key_type)[0], version_max=version_max
-        )
+        node_id = self._coordinator_id(key, key_type)
+        return self.ask(api_key, fields, node_id=node_id, version_max=version_max)
 
     def retry(self, ask: Callable[[], T]) -> T:
-        """Call `ask`, and call it again for `retry_s` while a leader, coordinator or connection is
-        changing.
+        """Call `ask`, and retry it for up to `retry_s` while it raises retriable errors.
+
+        An error is retriable if it means that a leader, a coordinator or a connection is changing.
         """
         deadline_s = time.monotonic() + self.retry_s
         while True:
@@ -382,30 +379,22 @@ class Brokers:
         leaders: Leaders | None = None,
         retry_s: float | None = None,
     ) -> dict[TopicPartition, T | ClientError]:
-        """Ask the leader of each partition.
+        """Ask the leader of each partition, and return each partition's result or error.
 
-        `ask` sends one request to one node, about the partitions that it leads.
+        `ask` sends one request to one node, about the partitions that it leads. Pass `leaders` if
+        they were just looked up, to save a Metadata request.
 
-        `leaders` are those that were just looked up, so that several questions about many
-        partitions need one look.
-
-        Partitions whose leader is changing are asked for again for `retry_s`, or for that of this
-        object if it is None.
+        A partition whose leader is changing is retried for up to `self.retry_s`. The argument
+        `retry_s` can shorten that time.
         """
-        deadline_s = time.monotonic() + (
-            self.retry_s if retry_s is None else min(retry_s, self.retry_s)
-        )
+        limit_s = self.retry_s if retry_s is None else min(retry_s, self.retry_s)
+        deadline_s = time.monotonic() + limit_s
         outcomes: dict[TopicPartition, T | ClientError] = {}
         pending = list(partitions)
         while pending:
-            outcomes.update(
-                self._ask_leaders_once(
-                    pending,
-                    ask,
-                    leaders or self.leaders({partition.topic for partition in pending}),
-                )
-            )
-            leaders = None  # They may have changed.
+            leaders = leaders or self.leaders({partition.topic for partition in pending})
+            outcomes.update(self._ask_leaders_once(pending, ask, leaders))
+            leaders = None  # They may change before the next attempt.
             pending = [partition for partition in pending if is_retriable(outcomes[partition])]
             if pending and time.monotonic() + RETRY_PAUSE_S >= deadline_s:
                 break
@@ -420,17 +409,18 @@ class Brokers:
         leaders: Leaders,
     ) -> dict[TopicPartition, T | ClientError]:
         outcomes: dict[TopicPartition, T | ClientError] = {}
-        led: dict[int, list[TopicPartition]] = {}
+        by_leader: dict[int, list[TopicPartition]] = {}
         for partition in partitions:
             leader = leaders.get(partition, NO_PARTITION)
             if isinstance(leader, ClientError):
                 outcomes[partition] = leader
             else:
-                led.setdefault(leader, []).append(partition)
-        outcomes |= self._forbidden(
-            [partition for partition, outcome in outcomes.items() if outcome is NO_PARTITION]
-        )
-        for node_id, items in led.items():
+                by_leader.setdefault(leader, []).append(partition)
+
+        missing = [partition for partition, outcome in outcomes.items() if outcome is NO_PARTITION]
+        outcomes |= self._forbidden(missing)
+
+        for node_id, items in by_leader.items():
             try:
                 outcomes.update(ask(node_id, items))
             except Unreachable as error:
@@ -438,14 +428,10 @@ class Brokers:
         return outcomes
 
     def _forbidden(self, missing: Sequence[TopicPartition]) -> dict[TopicPartition, ClientError]:
-        """Return the errors of the partitions that only look missing, because the caller may not
-        see their topics.
-        """
-        topics = (
-            self.retry(lambda: self.metadata(sorted({key.topic for key in missing}))).topics
-            if missing
-            else ()
-        )
+        """Return an error for each partition that only looks missing because an ACL hides it."""
+        if not missing:
+            return {}
+        topics = self.retry(lambda: self.metadata(sorted({key.topic for key in missing}))).topics
         errors = {
             topic.name: error_of(topic.error_code)
             for topic in topics
@@ -454,7 +440,10 @@ class Brokers:
         return {key: error for key in missing if (error := errors.get(key.topic)) is not None}
 
     def leaders(self, topics: Iterable[str] | None = None) -> Leaders:
-        """The leader of each partition of these topics, or of all if None. Raises ClientError."""
+        """Return the leader of each partition of these topics, or of all if None.
+
+        Raises ClientError.
+        """
         answer = self.retry(lambda: self.metadata(None if topics is None else sorted(topics)))
         return {
             partition: NO_LEADER if leader == NO_NODE else leader

@@ -1,4 +1,4 @@
-"""Which cluster a command, `raftlog.read` or `raftlog.write` means if it does not name one."""
+"""Chooses the cluster for a command, `raftlog.read` or `raftlog.write` if the user names none."""
 
 from __future__ import annotations
 
@@ -15,17 +15,16 @@ BOOTSTRAP_VARIABLE: Final = "KAFKA_BOOTSTRAP_SERVERS"
 def choose_cluster(
     servers: str | None, config: Path | None, profile: str | None
 ) -> tuple[str, Path | None, str | None]:
-    """Return the bootstrap servers, the file of client properties, and the name of the profile if
-    one chose them.
+    """Return the bootstrap servers, the file of client properties, and the profile that was used.
 
+    An argument overrides an environment variable, and a variable overrides the current profile.
+    The client properties may name the servers, too, unless an argument or a profile does.
     Raises ClientError.
-
-    An argument overrides a variable, and a variable overrides the profile that is in use. The
-    client properties also say where the cluster is, unless an argument does.
     """
-    if profile is not None or not (
+    is_cluster_named = bool(
         servers or config or os.environ.get(CONFIG_VARIABLE) or os.environ.get(BOOTSTRAP_VARIABLE)
-    ):
+    )
+    if profile is not None or not is_cluster_named:
         from .profiles import read_profiles
 
         profiles = read_profiles()
@@ -36,12 +35,11 @@ def choose_cluster(
         config = config or (Path(found.client_config) if found.client_config else None)
     elif config is None and (variable := os.environ.get(CONFIG_VARIABLE)):
         config = Path(variable)
+
     if servers is None and config is not None:
         from .properties import read_client_properties
 
         servers = read_client_properties(config).get("bootstrap.servers")
-    return (
-        os.environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT) if servers is None else servers,
-        config,
-        profile,
-    )
+    if servers is None:
+        servers = os.environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT)
+    return servers, config, profile

@@ -21,7 +21,7 @@ class ClientError(Exception):
     """
 
     def __str__(self) -> str:
-        """Control characters are escaped: a name in the message could send commands to a terminal."""
+        """Escape control characters: a name in the message could send commands to a terminal."""
         from raftlog.text.display import printable
 
         return printable(super().__str__())
@@ -40,7 +40,7 @@ class Unreachable(ClientError):
 
 
 class NoAnswer(Unreachable):
-    """A server let the time limit pass, without refusing or closing the connection."""
+    """A server did not answer in time, but neither refused nor closed the connection."""
 
 
 class NoLocalCluster(Unreachable):
@@ -130,7 +130,7 @@ KINDS: Final[Mapping[int, type[Refused]]] = {
 
 @contextlib.contextmanager
 def errors_about(subject: str) -> Iterator[None]:
-    """Begin the message of a Refused with the name of what failed, unless it does already.
+    """Prefix the message of a Refused with `subject`, unless it already has that prefix.
 
     The original error becomes the `__cause__`.
     """
@@ -143,13 +143,13 @@ def errors_about(subject: str) -> Iterator[None]:
 
 
 def reason_of(error: Exception) -> str:
-    """Why a system call failed, such as `permission denied`."""
+    """Return why a system call failed, such as `permission denied`."""
     return (getattr(error, "strerror", None) or str(error)).lower()
 
 
 def file_error(path: Path | str, error: Exception) -> ClientError:
-    """The error for a file or directory that can't be read or written.
+    """Return the error for a file or directory that can't be read or written.
 
-    NotText names the file itself.
+    The path is not added to a NotText, whose message already has it.
     """
     return ClientError(str(error) if isinstance(error, NotText) else f"{path}: {reason_of(error)}")

@@ -1,4 +1,8 @@
-"""Writes files that others may read at the same time."""
+"""Writes files that other processes may read at the same time.
+
+A reader sees the old content or the new content, never a part. `replace_file` writes a temporary
+file, syncs it, and only then renames it over the target.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ def replace_file(path: Path, text: str, *, keeps_access: bool = False) -> None:
     try:
         target.parent.mkdir(parents=True, exist_ok=True)
         temporary.unlink(missing_ok=True)
-        # It may have passwords.
+        # The text may contain passwords. `open_file` creates a file that only its owner can read.
         with open(temporary, "x", encoding="utf-8", newline="", opener=open_file) as file:
             file.write(text)
             file.flush()
@@ -40,10 +44,10 @@ def replace_file(path: Path, text: str, *, keeps_access: bool = False) -> None:
 
 @contextlib.contextmanager
 def keeping_owner(paths: Iterable[Path], *, owner_of: Path | None = None) -> Iterator[None]:
-    """Give what root writes at or below these paths to the owner of the directory above it, or to
-    the `owner_of` another one.
+    """Hand the files that root writes at or below `paths` to the user who should own them.
 
-    A node of that user could not use it otherwise.
+    That user is the owner of `owner_of`, or else of the parent directory. Without this, a node
+    that runs as that user could not use the files.
     """
     try:
         yield

@@ -17,36 +17,41 @@ T = TypeVar("T")
 
 
 class Interrupts:
-    """While this context is open, a signal raises KeyboardInterrupt only in `check`, in `awaited`,
-    and at the end of the context.
+    """A context that delays KeyboardInterrupt until a safe point.
+
+    Inside it, a signal raises KeyboardInterrupt only in `check`, in `awaited`, and at the end.
     """
 
     def __init__(self, *, is_impatient: bool = False, is_library: bool = False) -> None:
-        """`is_impatient`: a second signal raises KeyboardInterrupt at once, for steps that may
-        never end.
+        """Choose which signals are delayed.
 
-        `is_library`: only delay the KeyboardInterrupt that Python would raise anyway. SIGTERM and
-        the program's own handlers stay as they are.
+        Args:
+            is_impatient: A second signal raises KeyboardInterrupt at once. Use this for steps that
+                may never end.
+            is_library: Delay only the KeyboardInterrupt that Python would raise anyway. SIGTERM
+                and the program's own handlers stay as they are.
         """
         self._is_library = is_library
         self.count = 0  # Signals since the last KeyboardInterrupt.
         self._is_impatient = is_impatient
         self._is_awaiting = False
-        self._before: dict[int, Any] = {}
+        self._previous_handlers: dict[int, Any] = {}
 
     def __enter__(self) -> Self:
-        # Others can't set handlers, and get no signals.
+        # Other threads can't set handlers, and get no signals.
         if threading.current_thread() is threading.main_thread():
             numbers = [
                 number
                 for number in STOP_SIGNALS
                 if not self._is_library or signal.getsignal(number) is signal.default_int_handler
             ]
-            self._before = {number: signal.signal(number, self._received) for number in numbers}
+            self._previous_handlers = {
+                number: signal.signal(number, self._received) for number in numbers
+            }
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
-        for number, handler in self._before.items():
+        for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
         if kind is None:
             self.check()
@@ -56,8 +61,8 @@ class Interrupts:
         if self._is_impatient and self.count > 1:
             self.check()
         if self._is_awaiting:
-            # Python drops it if a finalizer is running, so the count stays until `awaited` has seen
-            # it.
+            # Python drops the exception if a finalizer is running. So `count` is not reset until
+            # `awaited` has caught it.
             raise KeyboardInterrupt
 
     def check(self) -> None:
@@ -67,9 +72,9 @@ class Interrupts:
             raise KeyboardInterrupt
 
     def awaited(self, items: Iterable[T]) -> Iterator[T]:
-        """The same items.
+        """Yield the items, and let a signal interrupt the wait for the next one.
 
-        A signal takes effect while the next one is awaited, because that may take for ever.
+        That wait may never end, as with input from a terminal.
         """
         iterator = iter(items)
         while True:

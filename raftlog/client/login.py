@@ -1,9 +1,7 @@
-"""How a client connects to a cluster that is protected, by Kafka's client properties.
+"""Turns Kafka's client properties into the TLS and SASL settings of a connection.
 
-The command line uses this.
-
-The properties of librdkafka for the same, such as `sasl.username` and `ssl.ca.location`, are
-understood as well.
+librdkafka's names, such as `sasl.username` and `ssl.ca.location`, are understood as well. If both
+names of a setting are given, Kafka's name wins.
 """
 
 from __future__ import annotations
@@ -26,12 +24,14 @@ from raftlog.text.jaas import jaas_problem, parse_jaas
 if TYPE_CHECKING:
     from raftlog.network.security.token_login import TokenClient
 
+# librdkafka's properties, and Kafka's properties that take the same value.
 NAMES_OF_LIBRDKAFKA: Final = {
     "ssl.ca.location": "ssl.truststore.location",
     "ssl.ca.pem": "ssl.truststore.certificates",
     "ssl.key.pem": "ssl.keystore.key",
     "ssl.certificate.pem": "ssl.keystore.certificate.chain",
 }
+# librdkafka's properties that name a file, and Kafka's properties that take its content.
 FILES_OF_LIBRDKAFKA: Final = {
     "ssl.key.location": "ssl.keystore.key",
     "ssl.certificate.location": "ssl.keystore.certificate.chain",
@@ -44,7 +44,7 @@ class ClientLogin:
     """The TLS and SASL settings of a client."""
 
     def __init__(self, properties: Mapping[str, str]) -> None:
-        """Other properties are ignored. Raises ConfigError if a value or a file is wrong."""
+        """Read the security properties only. Raises ConfigError if a value or a file is wrong."""
         protocol = properties.get("security.protocol", SecurityProtocol.PLAINTEXT.name).upper()
         if protocol not in SecurityProtocol.__members__:
             raise ConfigError(
@@ -52,6 +52,7 @@ class ClientLogin:
                 f"{', '.join(SecurityProtocol.__members__)}"
             )
         self.protocol = SecurityProtocol[protocol]
+
         given = {**_of_librdkafka(properties), **properties}
         keys = {
             KEYS[name]: text
@@ -83,7 +84,7 @@ class ClientLogin:
     def librdkafka(self) -> dict[str, Any]:
         """Return the same settings with librdkafka's names.
 
-        Raises ConfigError if it lacks something.
+        Raises ConfigError if librdkafka does not support them.
         """
         settings: dict[str, Any] = {"security.protocol": self.protocol.name}
         if isinstance(self._sasl, SaslClient):
@@ -133,7 +134,7 @@ def _of_librdkafka(properties: Mapping[str, str]) -> dict[str, str]:
 def _sasl_client(
     settings: SecuritySettings, properties: Mapping[str, str]
 ) -> SaslClient | TokenClient:
-    """Raises ConfigError."""
+    """Return the client for the configured SASL mechanism. Raises ConfigError."""
     mechanism = properties.get("sasl.mechanism") or properties.get("sasl.mechanisms") or "GSSAPI"
     if mechanism not in SASL_MECHANISMS:
         raise ConfigError(
@@ -149,6 +150,7 @@ def _sasl_client(
         from raftlog.network.security.token_login import TokenClient
 
         return TokenClient(settings, options)
+
     user = options.get("username") or properties.get("sasl.username")
     password = options.get("password") or properties.get("sasl.password")
     if not (user and password):

@@ -13,13 +13,15 @@ from raftlog.ids import NO_NODE, NodeId, Offset, TopicPartition
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
 
-GROUP: Final = 0  # The types of keys that have a coordinator.
+# The key types of FindCoordinator.
+GROUP: Final = 0
 TRANSACTION: Final = 1
-LATEST: Final = -1  # The times that stand for the end and the start of a partition.
+# The timestamps with which ListOffsets asks for the end and the start of a partition.
+LATEST: Final = -1
 EARLIEST: Final = -2
 BY_NAME_VERSION_MAX: Final = 12  # Later versions of Produce and Fetch name topics by their ids.
 FETCH_WAIT_MS: Final = 500
-ALL_IN_SYNC: Final = -1
+ALL_IN_SYNC: Final = -1  # acks=all
 
 
 def metadata_request(topics: Iterable[str] | None, *, may_create: bool = False) -> dict[str, Any]:
@@ -38,13 +40,12 @@ def addresses_in(metadata: Fields) -> dict[NodeId, tuple[str, int]]:
 def leaders_in(metadata: Fields) -> dict[TopicPartition, NodeId]:
     """Return the leader of each partition, or NO_NODE if that is not a live broker."""
     live = addresses_in(metadata)
-    return {
-        TopicPartition(topic.name, partition.partition_index): partition.leader_id
-        if partition.leader_id in live
-        else NO_NODE
-        for topic in metadata.topics
-        for partition in topic.partitions
-    }
+    leaders: dict[TopicPartition, NodeId] = {}
+    for topic in metadata.topics:
+        for partition in topic.partitions:
+            name = TopicPartition(topic.name, partition.partition_index)
+            leaders[name] = partition.leader_id if partition.leader_id in live else NO_NODE
+    return leaders
 
 
 def coordinator_request(key: str, key_type: int) -> dict[str, Any]:

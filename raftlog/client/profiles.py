@@ -1,4 +1,4 @@
-"""Profiles: names for clusters, in a file of the user.
+"""Profiles: named clusters, stored in the user's configuration directory.
 
 A profile has bootstrap servers and the path of client properties.
 """
@@ -27,13 +27,13 @@ class Profile(NamedTuple):
 
 
 class Profiles(NamedTuple):
-    """All profiles of the user, and the one that commands use if no option names another cluster."""
+    """All profiles of the user. Commands use the `current` one unless they are given a cluster."""
 
     by_name: Mapping[str, Profile]
     current: str | None = None
 
     def find(self, name: str) -> Profile:
-        """Raises InvalidArgument."""
+        """Return the profile with this name. Raises InvalidArgument if there is none."""
         if name not in self.by_name:
             known = ", ".join(sorted(self.by_name)) or "none"
             raise InvalidArgument(f"no such profile: {name!r}; there are: {known}")
@@ -45,7 +45,7 @@ class NoHome(ClientError):
 
 
 def profiles_file() -> Path:
-    """Raises NoHome."""
+    """Return the path of the user's profiles. Raises NoHome."""
     try:
         return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / FILE
     except RuntimeError:
@@ -55,7 +55,7 @@ def profiles_file() -> Path:
 
 
 def read_profiles() -> Profiles:
-    """Raises ClientError."""
+    """Return the user's profiles; there are none if the file is missing. Raises ClientError."""
     try:
         path = profiles_file()
         found = json.loads(path.read_text(encoding="utf-8"))
@@ -75,7 +75,7 @@ def read_profiles() -> Profiles:
 
 
 def write_profiles(profiles: Profiles) -> None:
-    """Raises ClientError."""
+    """Replace the user's profiles atomically. Raises ClientError."""
     fields = {name: profile._asdict() for name, profile in sorted(profiles.by_name.items())}
     replace_file(
         profiles_file(), json.dumps({CURRENT: profiles.current, PROFILES: fields}, indent=2) + "\n"

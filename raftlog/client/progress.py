@@ -1,4 +1,4 @@
-"""How work that takes long reports to its caller. The library prints nothing itself."""
+"""Progress reports of long operations. The library prints nothing itself."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ OnProgress: TypeAlias = Callable[[Progress], object]
 
 
 class Status:
-    """Takes what a client is waiting for. This base class shows nothing."""
+    """A status line that says what a client is waiting for. This base class shows nothing."""
 
     def show(self, text: str) -> None:
         """Replace the status. It is called repeatedly during a wait."""

@@ -16,37 +16,39 @@ from .errors import ClientError, file_error
 SERVERS: Final = "bootstrap.servers"
 SERVERS_OF_LIBRDKAFKA: Final = "metadata.broker.list"
 
-# What decides where or as whom a client connects. If such a name is misspelt, the client would use
-# another cluster or another user.
+# The properties that decide where and as whom a client connects. If one of these names is misspelt,
+# the client would use another cluster or another user.
 DECISIVE: Final = (
-    *(
-        SERVERS,
-        SERVERS_OF_LIBRDKAFKA,
-        "security.protocol",
-        "ssl.endpoint.identification.algorithm",
-        "sasl.oauthbearer.token.endpoint.url",
-    ),
-    *(
-        f"sasl.{name}"
-        for name in ("mechanism", "mechanisms", "jaas.config", "username", "password")
-    ),
-    *(
-        f"ssl.keystore.{name}"
-        for name in ("location", "type", "password", "key", "certificate.chain")
-    ),
-    *(f"ssl.truststore.{name}" for name in ("location", "type", "password", "certificates")),
-    *(
-        "ssl.ca.location",
-        "ssl.ca.pem",
-        "ssl.key.location",
-        "ssl.key.pem",
-        "ssl.key.password",
-        "ssl.certificate.location",
-        "ssl.certificate.pem",
-    ),
+    SERVERS,
+    SERVERS_OF_LIBRDKAFKA,
+    "security.protocol",
+    "ssl.endpoint.identification.algorithm",
+    "sasl.oauthbearer.token.endpoint.url",
+    "sasl.mechanism",
+    "sasl.mechanisms",
+    "sasl.jaas.config",
+    "sasl.username",
+    "sasl.password",
+    "ssl.keystore.location",
+    "ssl.keystore.type",
+    "ssl.keystore.password",
+    "ssl.keystore.key",
+    "ssl.keystore.certificate.chain",
+    "ssl.truststore.location",
+    "ssl.truststore.type",
+    "ssl.truststore.password",
+    "ssl.truststore.certificates",
+    "ssl.ca.location",
+    "ssl.ca.pem",
+    "ssl.key.location",
+    "ssl.key.pem",
+    "ssl.key.password",
+    "ssl.certificate.location",
+    "ssl.certificate.pem",
 )
 # Correct names that look like misspelt ones of DECISIVE.
 SIMILAR: Final = ("ssl.crl.location", "ssl.engine.location", "https.ca.location")
+# The properties whose values are paths.
 FILES: Final = (
     "ssl.truststore.location",
     "ssl.keystore.location",
@@ -96,21 +98,21 @@ def checked_properties(
 
 
 def _find_file(named: str, folder: Path) -> str:
-    """The file that a setting names.
+    """Return the path of the file that a property names.
 
-    If it is not there, the one in the folder of the settings: they may have been copied together.
+    If the file is not there, look in `folder`, where the properties are. The two files may have
+    been copied there together.
     """
+    if os.path.exists(named):
+        return named
     places = (named, folder / named, folder / Path(named).name)
-    return (
-        named
-        if os.path.exists(named)
-        else str(next((place for place in places if os.path.isfile(place)), named))
-    )
+    return str(next((place for place in places if os.path.isfile(place)), named))
 
 
 def check_names(source: object, found: Mapping[str, str]) -> None:
-    """Raise ClientError for a misspelt name, and for what is no name: the file has another format
-    then, such as JSON.
+    """Raise ClientError for a name that is misspelt or malformed.
+
+    A malformed name usually means that the file has another format, such as JSON.
     """
     for name in found:
         if name in DECISIVE or name in SIMILAR:
@@ -119,11 +121,8 @@ def check_names(source: object, found: Mapping[str, str]) -> None:
             raise ClientError(
                 f"{source}: {name[:40]!r} is not the name of a setting; each line is name=value"
             )
-        # Such as Spring's names.
-        meant = (
-            SERVERS
-            if name.lower().replace("-", ".").endswith(f".{SERVERS}")
-            else nearest(name, DECISIVE)
-        )
+        # This matches names such as Spring's `spring.kafka.bootstrap-servers`.
+        is_prefixed_servers = name.lower().replace("-", ".").endswith(f".{SERVERS}")
+        meant = SERVERS if is_prefixed_servers else nearest(name, DECISIVE)
         if meant is not None and meant not in found:
             raise ClientError(f"{source}: unknown setting {name!r} (did you mean {meant!r}?)")

@@ -44,8 +44,9 @@ CONFIG_OPTION: Final = "--config"
 
 @dataclass(frozen=True)
 class Session:
-    """Where the cluster is, how long to wait for it, and the client properties: in the file
-    `config`, or else in `inline_config`.
+    """Where the cluster is, how long to wait for it, and how to log in.
+
+    The client properties are in the file `config`, or else in `inline_config`.
     """
 
     bootstrap_servers: str
@@ -58,9 +59,9 @@ class Session:
     config_argument: str = field(default=CONFIG_OPTION, kw_only=True)
 
     def status(self) -> Status:
-        """Return the place to say what the caller is waiting for.
+        """Return the status line that says what the caller is waiting for.
 
-        The command line shows that on the terminal.
+        The command line overrides this method to show the status on the terminal.
         """
         return Status()
 
@@ -75,7 +76,7 @@ class Session:
 
     @cached_property
     def login(self) -> ClientLogin | None:
-        """How to connect to a cluster that is protected.
+        """The TLS and SASL settings.
 
         None if there are no client properties. Raises ClientError.
         """
@@ -117,29 +118,25 @@ class Session:
     def reach(self, *, last: Sequence[tuple[str, int]] = ()) -> tuple[str, int]:
         """Return the first bootstrap server that accepts a connection.
 
-        Those in `last` are tried after the others.
-
-        Raises Unreachable after `timeout_s`, InvalidArgument.
+        The servers in `last` are tried after the others. Raises Unreachable after `timeout_s`, and
+        InvalidArgument if a bootstrap server is wrong.
         """
-        servers = [
-            (server.host, server.port)
-            for server in self.servers
-            if (server.host, server.port) not in last
-        ] + list(last)
+        given = [(server.host, server.port) for server in self.servers]
+        servers = [server for server in given if server not in last] + list(last)
         started = time.monotonic()
         reasons: dict[tuple[str, int], str] = {}
         status = self.status()
         while True:
             for server in servers:
                 left_s = started + self.timeout_s - time.monotonic()
+                timeout_s = max(0.05, min(left_s, CONNECT_TIMEOUT_S_MAX))
                 try:
-                    sockets.connect(
-                        *server, timeout_s=max(0.05, min(left_s, CONNECT_TIMEOUT_S_MAX))
-                    ).close()
+                    sockets.connect(*server, timeout_s=timeout_s).close()
                     status.clear()
                     return server
                 except OSError as error:
                     reasons[server] = _connection_reason(error)
+
             elapsed_s = time.monotonic() - started
             tried = ", ".join(
                 f"{host}:{port} ({reason})" for (host, port), reason in reasons.items()
@@ -168,15 +165,15 @@ class Session:
         return Consumer(self._client_settings() | settings, logger=_silent_logger())
 
     def _client_settings(self) -> dict[str, Any]:
-        # Without a callback, librdkafka prints each lost connection on standard error. Commands
-        # report errors themselves.
-        protection = {} if self.login is None else self.login.librdkafka()
+        security = {} if self.login is None else self.login.librdkafka()
         return {
             "bootstrap.servers": servers_text(self.servers),
             "client.id": CLIENT_ID,
+            # Without a callback, librdkafka prints each lost connection on standard error.
+            # Commands report errors themselves.
             "error_cb": lambda _error: None,
             "reconnect.backoff.ms": RECONNECT_MS,
-            **protection,
+            **security,
         }
 
 

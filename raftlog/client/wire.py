@@ -40,12 +40,14 @@ API_VERSIONS_VERSION: Final = 3
 RENEWAL_SHARE: Final = 0.7
 RESPONSE_BYTES_MAX: Final = 100 * 1024 * 1024
 ALLOW: Final = "an administrator can allow it with `raftlog acls allow`"
-MEANINGS: Final[Mapping[int, str]] = {  # Where Kafka's name of an error does not help.
+# Messages for the errors whose names in Kafka do not explain them.
+MEANINGS: Final[Mapping[int, str]] = {
     Code.INVALID_TOPIC_EXCEPTION: (
         "the name of a topic must have 1 to 249 letters, digits, '.', '_' and '-', "
         "and must not be '.' or '..'"
     ),
 }
+# Advice that is added to the message of an error.
 FIXES: Final[Mapping[int, str]] = {
     Code.TOPIC_AUTHORIZATION_FAILED: ALLOW,
     Code.GROUP_AUTHORIZATION_FAILED: ALLOW,
@@ -108,7 +110,7 @@ class WireClient:
             if login is not None:
                 self._log_in(login, host)
         except OSError as error:
-            raise self._gone(error) from None
+            raise self._unreachable(error) from None
 
     def renew_login(self) -> None:
         """Log in again if the session ends soon (KIP-368).
@@ -116,7 +118,8 @@ class WireClient:
         No other thread may use the connection meanwhile.
         """
         if self._login is not None and time.monotonic() >= self._renewal_s:
-            self._log_in(self._login, self.server[0])
+            host, _port = self.server
+            self._log_in(self._login, host)
 
     def _log_in(self, login: ClientLogin, host: str) -> None:
         import asyncio
@@ -130,7 +133,8 @@ class WireClient:
         try:
             if login.context is not None and not isinstance(self._socket, ssl.SSLSocket):
                 self._socket = login.context.wrap_socket(self._socket, server_hostname=host)
-            # The caller's thread may have an event loop, as in a notebook.
+            # `asyncio.run` needs its own thread: the caller's thread may already run an event
+            # loop, as in a notebook.
             with ThreadPoolExecutor(1) as thread:
                 try:
                     lifetime_ms = thread.submit(lambda: asyncio.run(login.log_in(ask))).result()
@@ -163,12 +167,11 @@ class WireClient:
         self._socket.close()
 
     def is_usable(self) -> bool:
-        """False after a failed request, and if the server has closed the connection since the last
-        one.
-        """
+        """Return False if a request has failed, or if the server has closed the connection."""
         with self._lock:
             if not self._is_broken:
                 try:
+                    # No request is open, so a healthy connection has nothing to read.
                     self._socket.settimeout(0)
                     self._socket.recv(1)
                 except (BlockingIOError, ssl.SSLWantReadError):
@@ -203,6 +206,7 @@ class WireClient:
             raise ClientError(
                 f"{self.address} does not support {api_name(api_key)} (API key {api_key}){hint}"
             )
+
         lowest, highest = supported[api_key]
         known_lowest, known_highest = API_VERSIONS[api_key]
         needed_lowest = max(known_lowest, version_min)
@@ -224,7 +228,7 @@ class WireClient:
         return self._ask(api_key, version, fields)
 
     def supported_versions(self) -> Mapping[int, tuple[int, int]]:
-        """The lowest and highest version of each API that the server supports, by API key."""
+        """Return the lowest and highest version that the server supports, by API key."""
         if not self._versions:
             answer = self._ask(ApiKey.API_VERSIONS, API_VERSIONS_VERSION, CLIENT_SOFTWARE)
             self._versions = {
@@ -238,7 +242,7 @@ class WireClient:
         try:
             frame = encode_request(api_key, version, next(self._correlation_ids), CLIENT_ID, fields)
         except (struct.error, OverflowError):
-            # Options have limits. Offsets and ids inside a text, or in a file, get here.
+            # Numeric options are checked earlier. Offsets and ids in a string or a file are not.
             raise InvalidArgument(
                 "a number is too large for Kafka's protocol: ids have 32 bits, offsets and times 64"
             ) from None
@@ -254,6 +258,8 @@ class WireClient:
             if self._is_broken:
                 raise Unreachable(f"{self.address}: connection closed")
             deadline = time.monotonic() + self.timeout_s
+            # The flag stays set if anything interrupts the exchange, also Ctrl-C. Otherwise the
+            # next request would read the response to this one.
             self._is_broken = True
             try:
                 self._socket.settimeout(self.timeout_s)
@@ -265,7 +271,7 @@ class WireClient:
             except OSError as error:
                 self.has_timed_out = isinstance(error, TimeoutError)
                 self.close()
-                raise self._gone(error) from None
+                raise self._unreachable(error) from None
             self._is_broken = False
             return answer
 
@@ -280,7 +286,7 @@ class WireClient:
             size -= len(part)
         return b"".join(parts)
 
-    def _gone(self, error: OSError) -> Unreachable:
+    def _unreachable(self, error: OSError) -> Unreachable:
         if isinstance(error, TimeoutError):
             return NoAnswer(f"{self.address}: no answer in {self.timeout_s:.1f} s")
         reason = reason_of(error)
@@ -295,7 +301,7 @@ class WireClient:
 
 
 def error_of(code: int, message: str | None = None) -> Refused | None:
-    """The error for an error code in a response, None if the code is 0."""
+    """Return the exception for an error code in a response, or None if the code is 0."""
     if int(code) == 0:
         return None
     from raftlog.errors import error_for
@@ -308,7 +314,7 @@ def error_of(code: int, message: str | None = None) -> Refused | None:
 def check(code: int, message: str | None = None, *, about: object = None) -> None:
     """Raise Refused if a response has an error code.
 
-    The error names what the request was `about`, unless the caller does that.
+    If `about` is given, the message begins with it.
     """
     problem = error_of(code, message)
     if problem is not None:
