@@ -1,64 +1,83 @@
-"""A Kafka cluster in Python: Kafka's wire protocol, Kafka's data-directory format and KRaft's
-metadata log.
+"""A Kafka cluster in Python, with Kafka's wire protocol, file formats and KRaft metadata log.
 
-Two logs carry everything. The metadata log is replicated by a Raft quorum of controllers. It says
-which brokers, topics, partitions, leaders and in-sync replicas there are. The partition logs hold
-the records. Each partition has one leader, and its followers fetch from it.
+There are two kinds of logs. The metadata log is replicated by a Raft quorum of controllers. It
+records the brokers, topics, partitions, leaders and in-sync replicas. The partition logs hold the
+records. Each partition has one leader, and its followers fetch from it.
 
-The map of this tree. Imports go downward only. Modules marked PURE decide without clock, socket,
-file or task.
+This is the map of the tree. A package imports only from the packages below it in the map, and its
+own `__init__.py` lists its files. Packages marked PURE use no clock, socket, file or task. Start
+with server/node.py to follow a node, or with api.py to follow a client.
 
-  The tools: clients of any Kafka cluster, each usable from Python. A node imports none of them.
-    testing/      a whole cluster inside a test: pytest fixtures, virtual time, simulated network
-                  and disk
-    console/      the pages in the browser
-    chaos/        scenarios, faults and reports, with real processes
-    api.py        `Admin`, which joins the families of admin/ with the records and the doctor
-    types.py      the public names of what `Admin` takes and returns
-    doctor/       what is wrong with a cluster or a directory
-    tables/       topics as Arrow tables: `read` and `write`, SQL, Parquet and CSV files
-    local/        prepares and runs nodes on this machine
-    datadir/      the files of a node: dump, migrate, recover, restore
-    restore/      a new cluster from an archive
-    records/      reads and sends records; the one codec for Avro, Protobuf and JSON Schema
-    registry/     the schema registry, over the topic `_schemas`
-    admin/        typed questions and changes; plans for moves
-    client/       connections, logins, finding leaders and coordinators
+The tools. Each can be used from Python. The commands that call them are in cli/, outside this tree.
 
-  The node, and the ground for both.
-    server/       a node put together: node.py (start to stop), apis/ (one family of APIs per file),
-                  dispatch/ (how requests reach them)
-    broker/       what a broker does: replication/ (the partitions it hosts), repair/ (their
-                  damage), transactions/ (between brokers), coordinators/ (groups, transactions),
-                  sharing/ (records for share groups), cluster/ (registration, metadata)
-    controller/   the controller: controller.py (the state machine of the quorum), decisions.py
-                  (from a decision to its commit)
-    quorum/       consensus on the metadata log: quorum.py (its interface), voter.py, engine/
-                  (Raft), disk/ (the journal)
-    network/      sockets, TLS and logins: connection.py (server side), peers.py (client side),
-                  listener.py
-    storage/      the disk: manager.py (all logs of a node), log.py (one partition), segment.py,
-                  files.py (opens all files)
-    core/         PURE decisions: metadata/ (records, image), controller/, replication/,
-                  coordinators/, sharing/, log/, security/, telemetry/
-    protocol/     PURE bytes to values: messages.py (any API), produce.py and fetch.py (by hand),
-                  batches.py, declarations.py (record types)
-    config/       settings of a node, a topic, a group
-    text/         the door for text from files and people: encodings, property files, times,
-                  addresses
-    system/       what differs between Linux, macOS and Windows
-    environment.py  clock, random numbers, disk and network, passed as arguments
-    background.py   background tasks                slices.py         long computations in small steps
-    ids.py          names for integers            errors.py         exceptions, each with its Kafka error code
-    codes.py        the numbers of APIs and errors
-    backoff.py      exponential backoff for retries
-    compile.py      compiles the hot modules, which is optional    compiled.py       lets a node use the result
-    extras.py       packages that only some features need
-    version.py      the version and the commit; build_hooks.py writes the commit into a wheel
+    testing/      a whole cluster inside a test: pytest fixtures, virtual time, simulated faults
+    console/      the web console
+    chaos/        chaos runs with real processes: scenarios, faults, and checks of the history
+    api.py        `Admin`, which combines admin/, records/ and doctor/
+    types.py      the public types that `Admin` takes and returns
+    doctor/       finds what is wrong with a cluster or a data directory
+    tables/       topics as Arrow tables: `read`, `write`, SQL, files, Delta Lake and Iceberg
+    restore/      builds a new cluster from an archive
+    local/        prepares and runs nodes on this machine; up/ is `raftlog up`
+    datadir/      reads and repairs a node's files: dump, migration, quorum recovery
+    records/      produces and consumes records; the codec for Avro, Protobuf and JSON Schema
+    registry/     the schema registry, which stores its schemas in the topic `_schemas`
+    admin/        the admin operations: topics, configs, groups, ACLs, reassignments
+    client/       connections and logins to any Kafka cluster; finds leaders and coordinators
 
-Words of this tree: `rng` is a source of random numbers. A `decider` is a pure function that answers
-a request with the records to commit. A `driver` is the module outside `core` that does the work
-which a pure module asks for.
+The node. It imports none of the tools.
+
+    server/       starts and stops a node, and handles its requests
+        apis/            the handlers, with one family of Kafka APIs in each file
+        dispatch/        routes a request to its handler
+        authorization/   checks requests against the ACLs
+        clock/           the time on which most machines agree
+        metrics/         metrics for Prometheus
+        service/         support for systemd and containers
+    broker/       the broker role
+        archive/         uploads to the archive, and reads from it: tiered storage and backups
+        sharing/         delivers records to share groups
+        coordinators/    the group, transaction and share coordinators
+        transactions/    the requests between brokers for transactions
+        repair/          finds damaged logs, and repairs them
+        replication/     the hosted partitions: appends, fetches, leaders and followers
+        cluster/         registration, heartbeats, and the broker's view of the metadata
+    controller/   the controller role: applies the metadata log, and commits decisions
+    quorum/       Raft consensus on the metadata log
+    network/      TCP connections, TLS and SASL
+    storage/      partition logs on disk, compaction, and the object stores of the archive
+    core/         PURE: the decisions that broker/, controller/ and storage/ carry out
+
+The base, which the tools and the node share.
+
+    protocol/        PURE: encodes and decodes API messages and record batches
+    config/          the settings of a node, a topic and a group
+    slices.py        splits long computations so that they do not block the event loop
+    environment.py   the interfaces to clock, random numbers, disk, object store and network
+    background.py    background tasks, and the handling of their errors
+    extras.py        optional packages, and the command that installs them
+    backoff.py       exponential backoff for retries
+    codes.py         the numbers of Kafka's APIs and errors
+    ids.py           type aliases, reserved ids and the names of internal topics
+    errors.py        the exceptions of a node, with their Kafka error codes
+    text/            parses and formats text: encodings, property files, times, addresses
+    system/          what differs between Linux, macOS and Windows
+    compiled.py      lets a node load compiled versions of its busiest modules
+    version.py       the version and the commit
+
+Outside these layers:
+
+    compile.py       builds the compiled modules, which are optional
+    build_hooks.py   writes the commit into a wheel
+    docs/            the manual
+
+The archive is a bucket or a directory that holds records outside the brokers' disks. It has a
+folder in each layer: core/archive/ (formats and decisions), storage/archive/ (reading objects) and
+broker/archive/ (uploads and fetches).
+
+Three words are used throughout. `rng` is a source of random numbers. A decider is a pure function
+that answers a request with the records to commit. A driver is a module outside core/ that does the
+I/O which a pure module asks for.
 """
 
 from __future__ import annotations
@@ -115,7 +134,7 @@ __all__ = [
 if not TYPE_CHECKING:  # Type checkers report unknown names themselves.
 
     def __getattr__(name: str) -> Any:
-        """Import a name when it is used: nodes and commands import this package, too."""
+        """Import a public name on first use, so that nodes and commands start without it."""
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)

@@ -1,6 +1,6 @@
-"""`raftlog.Admin`: all families of methods in one class.
+"""`raftlog.Admin`, which combines all families of admin methods in one class.
 
-It stands above the doctor and the records, which use some of the families.
+The class is not in admin/ because it also needs doctor/ and records/, and those import admin/.
 """
 
 from __future__ import annotations
@@ -56,33 +56,41 @@ class Admin(
 ):
     """A client for the administration of any Kafka cluster.
 
-    It has methods for what the commands do with a running cluster.
-
-    Methods return typed results and raise subclasses of `raftlog.ClientError`. They never print and
-    never ask.
+    Its methods do what the commands do with a running cluster. They return typed results and raise
+    subclasses of `raftlog.ClientError`. They never print and never prompt for input.
     """
 
     def diagnose(self, *, ignore: Names = ()) -> Diagnosis:
         """Find what is wrong with the cluster, or soon will be, as `raftlog doctor` does.
 
-        Nothing is changed.
+        Nothing is changed. Iterate over the result to get the findings. Its `skipped` lists the
+        checks that could not run, so a result without findings does not prove that all is well.
 
-        Iterate over the result to get the findings. Its `skipped` has the checks that could not be
-        made, so no findings alone do not prove that all is well. `ignore` has the names of checks
-        to leave out. Raises Unreachable if no broker answers.
+        Args:
+            ignore: The names of the checks to leave out.
+
+        Raises:
+            Unreachable: No broker answers.
         """
         from raftlog.doctor.diagnosis import diagnose_cluster
 
         return diagnose_cluster(self._brokers.live_session(), ignore=ignore)
 
     def watch_group(self, group: str, *, interval_s: float = 2.0) -> Iterator[GroupProgress]:
-        """Describe a group again and again, with its pace and the reasons for its lag.
+        """Describe a group repeatedly, with its pace and the reasons for its lag.
 
-        The iterator never ends, and pauses for `interval_s`.
+        The iterator never ends. The pace needs at least two samples. A stuck or slow member is
+        recognized after 15 seconds.
 
-        The pace needs at least two samples. A stuck or slow member is recognized after 15 seconds.
-        Raises NotFound while iterating.
+        Args:
+            group: The id of the group.
+            interval_s: The pause between two samples, from 0 to 86,400 seconds.
+
+        Raises:
+            InvalidArgument: `group` is not a valid string, or `interval_s` is out of range.
+            NotFound: The group does not exist. The iterator raises this error, not the call.
         """
+        # This method is not a generator itself, so it checks its arguments when it is called.
         return self._samples(
             one_name(group, "group"),
             seconds_of(interval_s, "interval_s", minimum=0, maximum=86_400),

@@ -1,10 +1,10 @@
-"""Background tasks, and what follows an error in them.
+"""Background tasks, and the handling of their errors.
 
 - Work that ends by itself, such as one exchange, is started with `BackgroundTasks.spawn`. An error
   is logged, and the others continue.
 - Work that a node needs for as long as it runs is wrapped in `lasting`. After an unexpected error
-  it begins again. It ends only with an error that means that the node can't go on: then its owner
-  stops the node with the reason.
+  it restarts. Only a fatal error is raised, and the owner of the task then stops the node.
+- Work that is only needed from time to time is an `OccasionalWork`. It restarts in the same way.
 - Periodic work is run by `repeat`. An error is logged once, and the work keeps its interval.
 """
 
@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from raftlog.errors import RaftlogError
 
-RESTART_PAUSE_MS: Final = 1000  # Before work that has failed begins again.
+RESTART_PAUSE_MS: Final = 1000  # Before failed work is restarted.
 
 logger = logging.getLogger(__name__)
 # Operators set its level by this name.
@@ -29,7 +29,7 @@ async def lasting(
 ) -> None:
     """Run `work` until it returns.
 
-    After an unexpected error, log it and begin again. Errors of the types in `fatal` are raised.
+    After an unexpected error, log it and restart `work`. Errors of the types in `fatal` are raised.
     """
     while True:
         try:
@@ -45,24 +45,24 @@ async def lasting(
 
 
 async def repeat(work: Callable[[], Awaitable[None]], *, interval_ms: float, what: str) -> None:
-    """Do some work after each interval, until the task is cancelled.
+    """Run `work` after each interval, until the task is cancelled.
 
-    An error is logged once, and the work goes on.
+    An error does not end the loop. It is logged unless it has the same text as the previous error.
     """
-    logged = ""
+    last_problem = ""
     while True:
         await asyncio.sleep(interval_ms / 1000)
         try:
             await work()
         except Exception as error:
-            if problem(error) != logged:
+            if problem(error) != last_problem:
                 _repeat_logger.error(
                     "%s failed, and is tried again: %s",
                     what,
                     problem(error),
                     exc_info=traceback_of(error),
                 )
-            logged = problem(error)
+            last_problem = problem(error)
 
 
 def problem(error: Exception) -> str:
@@ -79,7 +79,10 @@ def traceback_of(error: Exception) -> Exception | None:
 
 
 class OccasionalWork:
-    """Lasting work that is not always there. Its task exists from `wake` until `work` returns."""
+    """Work that runs on demand, and restarts after errors as with `lasting`.
+
+    There is at most one task. It exists from `wake` until `work` returns.
+    """
 
     def __init__(self, work: Callable[[], Awaitable[None]], name: str) -> None:
         self._work = work
@@ -88,22 +91,24 @@ class OccasionalWork:
         self._closed = False
 
     def wake(self) -> None:
-        """Begin in the next turn of the event loop, unless the work is under way."""
+        """Start the work in the next turn of the event loop, unless it is running or closed."""
         if self._task is None and not self._closed:
             self._task = asyncio.get_running_loop().create_task(self._run())
 
     async def settled(self) -> None:
-        """Return when nothing is left to do."""
+        """Wait until the work is not running."""
         # A task that is cancelled before its first step does not clear `_task`.
         while self._task is not None and not self._task.done():
             await asyncio.wait([self._task])
 
     def abandon(self) -> None:
+        """Cancel the work without waiting for it. Later calls of `wake` do nothing."""
         self._closed = True
         if self._task is not None:
             self._task.cancel()
 
     async def close(self) -> None:
+        """Cancel the work, and wait until its task has ended."""
         task = self._task
         self.abandon()
         if task is not None:

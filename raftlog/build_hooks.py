@@ -13,7 +13,7 @@ from setuptools.command.sdist import sdist
 
 
 class BuildWithCommit(build_py):  # type: ignore[misc]
-    """Collects the files of a wheel."""
+    """Collects the files of a wheel, and adds the commit."""
 
     def run(self) -> None:
         super().run()
@@ -23,7 +23,7 @@ class BuildWithCommit(build_py):  # type: ignore[misc]
 
 
 class SourceWithCommit(sdist):  # type: ignore[misc]
-    """Collects the files of a source distribution."""
+    """Collects the files of a source distribution, and adds the commit."""
 
     def make_release_tree(self, base_dir: str, files: list[str]) -> None:
         super().make_release_tree(base_dir, files)

@@ -11,7 +11,7 @@ import enum
 
 
 class ApiKey(enum.IntEnum):
-    """Kafka's API keys, and two private ones between nodes."""
+    """Kafka's API keys, and the keys of raftlog's private requests."""
 
     PRODUCE = 0
     FETCH = 1
@@ -117,7 +117,7 @@ class ApiKey(enum.IntEnum):
 class Code(enum.IntEnum):
     """The error codes that the tools react to.
 
-    Nodes use `raftlog.errors.ErrorCode`, which has all.
+    Nodes use `raftlog.errors.ErrorCode`, which has all of Kafka's codes.
     """
 
     UNKNOWN_SERVER_ERROR = -1

@@ -1,6 +1,12 @@
-"""`python -m raftlog.compile`: compiles the modules on the path of a request with mypyc.
+"""`python -m raftlog.compile`: compiles the modules on the request path with mypyc.
 
-See compiled.py for how a node finds them.
+A node never sees a half-finished build, because a build takes these steps:
+
+1. Copy the source into a temporary directory, and compile it there.
+2. Write the checksums of the binaries, and check that a new process can import them.
+3. Remove older builds, and rename the new one to the name that nodes look for.
+
+compiled.py has the list of modules, and loads the build into a node.
 """
 
 from __future__ import annotations
@@ -21,7 +27,7 @@ from raftlog import compiled
 from raftlog.errors import RaftlogError
 from raftlog.extras import missing_text
 
-_BUILD_S_MAX: Final = 3600  # An unfinished build that is older was killed.
+_BUILD_S_MAX: Final = 3600  # An unfinished build that is older than this counts as killed.
 _MYPY_INI: Final = """
 [mypy]
 ignore_missing_imports = True
@@ -34,24 +40,23 @@ import sys
 from mypyc.build import mypycify
 from setuptools import setup
 modules = mypycify(sys.argv[1:], opt_level="1", debug_level="0", group_name="raftlog_compiled")
-setup(name="raftlog", packages=[], ext_modules=modules, script_args=["-q", "build_ext", "--build-lib", "built"])
+arguments = ["-q", "build_ext", "--build-lib", "built"]
+setup(name="raftlog", packages=[], ext_modules=modules, script_args=arguments)
 """
-_TRIAL: Final = (
+_IMPORT_CHECK: Final = (
     "from raftlog import compiled; assert compiled.use(); import raftlog.server.run, "
     "raftlog.server.broker_role"
 )
 
 
 def missing_tools() -> str | None:
-    """Return what this machine lacks for compiling, or None.
+    """Return an error message if the C compiler or Python's header files are missing, else None.
 
     On Windows, setuptools looks for the compiler itself.
     """
     compiler = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "").split()[:1]
-    if (
-        all(map(shutil.which, compiler))
-        and Path(sysconfig.get_path("include"), "Python.h").exists()
-    ):
+    has_compiler = all(map(shutil.which, compiler))
+    if has_compiler and Path(sysconfig.get_path("include"), "Python.h").exists():
         return None
     return (
         "compiling needs a C compiler and Python's header files; on Debian and Ubuntu, "
@@ -64,13 +69,16 @@ def build(home: Path) -> Path:
 
     Build them if they are missing or damaged, and remove older ones. Raises RaftlogError.
     """
-    if compiled.is_whole(present := home / compiled.build_name()):
-        return present
+    existing = home / compiled.build_name()
+    if compiled.is_whole(existing):
+        return existing
+
     if problem := missing_tools():
         raise RaftlogError(problem)
     for module, package in (("mypyc", "mypy"), ("setuptools", "setuptools")):
         if find_spec(module) is None:
             raise RaftlogError(missing_text("compiling", package, extra="compile"))
+
     try:
         home.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix="building-", dir=home) as directory:
@@ -98,15 +106,18 @@ def _unfinished(home: Path) -> list[Path]:
 def _build_copy(work: Path) -> Path:
     """Compile a copy of the source in `work`, and check that the result can be imported.
 
-    Return its directory.
+    Return the directory of the binaries.
     """
     copy = shutil.copytree(
         compiled.PACKAGE, work / "raftlog", ignore=shutil.ignore_patterns("__pycache__")
     )
     built = work / compiled.build_name(copy)
-    start = (copy / "__init__.py").read_bytes()
-    # It names all tools, and mypy would need half a minute to read them.
-    (copy / "__init__.py").write_bytes(b"")
+
+    # `__init__.py` imports all tools for type checkers, and mypy would need half a minute to read
+    # them. So the file is empty during the compilation.
+    init_file = copy / "__init__.py"
+    init_content = init_file.read_bytes()
+    init_file.write_bytes(b"")
     (work / "mypy.ini").write_text(_MYPY_INI, encoding="utf-8")
     _run(
         work,
@@ -114,18 +125,21 @@ def _build_copy(work: Path) -> Path:
         _SETUP,
         *(f"{name.replace('.', '/')}.py" for name in compiled.MODULES),
     )
-    (copy / "__init__.py").write_bytes(start)
+    # The import check finds the build by a hash of the source, so it needs the original file.
+    init_file.write_bytes(init_content)
+
     (work / "built").rename(built)
     (built / compiled.CHECKSUMS).write_bytes(compiled.checksums(built))
     _run(
         work,
         "the compiled modules can't be imported",
-        f"import os; os.environ[{compiled.VARIABLE!r}] = os.getcwd(); {_TRIAL}",
+        f"import os; os.environ[{compiled.VARIABLE!r}] = os.getcwd(); {_IMPORT_CHECK}",
     )
     return built
 
 
 def _run(work: Path, problem: str, program: str, *arguments: str) -> None:
+    """Run a Python program in `work`. If it fails, raise a RaftlogError about `problem`."""
     done = subprocess.run(
         [sys.executable, "-c", program, *arguments],
         cwd=work,
@@ -136,10 +150,8 @@ def _run(work: Path, problem: str, program: str, *arguments: str) -> None:
     )
     if done.returncode:
         lines = (done.stdout + done.stderr).splitlines() or [f"exit status {done.returncode}"]
-        raise RaftlogError(
-            f"{problem}, so nodes run the source: "
-            f"{next((line for line in lines if 'error:' in line), lines[-1])}"
-        )
+        reason = next((line for line in lines if "error:" in line), lines[-1])
+        raise RaftlogError(f"{problem}, so nodes run the source: {reason}")
 
 
 def main() -> int:

@@ -1,10 +1,10 @@
-"""Lets a node use compiled versions of the modules on the path of a request.
+"""Lets a node use compiled versions of the modules on the request path.
 
-They are optional; compile.py builds them.
+The compiled modules are optional. compile.py builds them.
 
-The binaries are outside the path of imports, in a directory that is named after the source that
-they were built from. So only the process of a node uses them, and never after the source or Python
-has changed. Tools and the test kit always run the source.
+A node never runs binaries that were built from other source. The binaries are not on Python's
+import path, and the name of their directory is a hash of the source and the Python version. Only
+a node's process looks there, by calling `use`. Tools and the test kit always run the source.
 """
 
 from __future__ import annotations
@@ -25,17 +25,18 @@ else:
     def mypyc_attr(**_):
         """Return a decorator that does nothing.
 
-        mypyc reads its arguments; a node does not need mypyc's package.
+        Only mypyc reads the arguments. With this stub, a node runs without `mypy_extensions`.
         """
         return lambda decorated: decorated
 
 
 PACKAGE: Final = Path(__file__).parent
-# Another place for the binaries. Nodes read the variables that begin with RAFTLOG_ as settings.
+# The environment variable that names another directory for the builds. It does not begin with
+# RAFTLOG_, because nodes read such variables as settings.
 VARIABLE: Final = "COMPILED_RAFTLOG"
 CHECKSUMS: Final = "checksums"  # A file in each build.
-# A class of these needs `@mypyc_attr(allow_interpreted_subclasses=True)` if another module has a
-# subclass of it.
+# The modules to compile. A class in one of them needs
+# `@mypyc_attr(allow_interpreted_subclasses=True)` if a module outside this list subclasses it.
 MODULES: Final = (
     "raftlog.broker.replication.leader.fetch_requests",
     "raftlog.broker.replication.leader.fetch_service",
@@ -87,13 +88,13 @@ def home() -> Path:
 def build_name(package: Path = PACKAGE) -> str:
     """Return the name of the build for this Python and this source.
 
-    All modules count, because mypyc relies on their types and constants.
+    The hash also covers modules that are not compiled: mypyc relies on their types and constants.
     """
     digest = hashlib.sha256(f"{sys.version} {EXTENSION_SUFFIXES[0]}".encode())
     paths: list[Path] = []
-    for directory, inner, names in os.walk(package):
+    for directory, subdirectories, names in os.walk(package):
         # A build that is running, or was killed, has a copy of the source there.
-        inner[:] = [name for name in inner if name != "__pycache__"]
+        subdirectories[:] = [name for name in subdirectories if name != "__pycache__"]
         paths += [Path(directory, name) for name in names if name.endswith(".py")]
     for path in sorted(paths):
         digest.update(
@@ -107,15 +108,13 @@ def builds(directory: Path) -> list[Path]:
 
     Raises OSError if it exists, but can't be read.
     """
-    return (
-        sorted(path for path in directory.iterdir() if path.match("raftlog-" + "[0-9a-f]" * 20))
-        if os.path.isdir(directory)
-        else []
-    )
+    if not os.path.isdir(directory):
+        return []
+    return sorted(path for path in directory.iterdir() if path.match("raftlog-" + "[0-9a-f]" * 20))
 
 
 def checksums(build: Path) -> bytes:
-    """Return what the file CHECKSUMS of a build has if its binaries are as they were built.
+    """Compute the checksums of a build's binaries, in the format of the file CHECKSUMS.
 
     Raises OSError.
     """
@@ -131,16 +130,16 @@ def is_whole(build: Path) -> bool:
     Loading a damaged one would crash the process.
     """
     try:
-        # One more has the code of all.
-        return (build / CHECKSUMS).read_bytes() == checksums(build) and _Finder(
-            build
-        ).paths.keys() > set(MODULES)
+        if (build / CHECKSUMS).read_bytes() != checksums(build):
+            return False
+        # A build has a binary for each module, and one more with the code of all modules.
+        return _Finder(build).paths.keys() > set(MODULES)
     except OSError:
         return False
 
 
 def is_expected() -> bool:
-    """True if somebody has compiled, or has named a directory for the builds."""
+    """True if a build exists, even an outdated one, or if VARIABLE names a directory."""
     try:
         return bool(os.environ.get(VARIABLE) or builds(home()))
     except OSError:
@@ -150,7 +149,8 @@ def is_expected() -> bool:
 def use() -> bool:
     """Import the compiled modules from now on.
 
-    Return False if there is no whole build of this source, or if it is too late.
+    Return False if there is no intact build of this source, or if one of the modules is already
+    imported.
     """
     if not is_expected() or any(name in sys.modules for name in MODULES):
         return False

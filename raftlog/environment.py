@@ -1,8 +1,10 @@
 """A node's environment: clock, random numbers, disk and network. A node gets them as arguments.
 
-The real ones are `SystemClock`, `storage.files.OsFiles` and `network.listener.OsNetwork`. A
-simulation has its own, and runs the same code under a virtual clock. It also replaces the event
-loop, which gives the time for pauses and timeouts.
+The real implementations are `SystemClock`, `storage.disk.files.OsFiles` and
+`network.listener.OsNetwork`. A simulation has its own, and runs the same code under a virtual
+clock. It also replaces the event loop, which provides the time for pauses and timeouts.
+
+Methods of files whose names end in `_later` do their work off the event loop.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
-TRUSTED_AFTER_MS: Final = 3_600_000
+TRUSTED_AFTER_MS: Final = 3_600_000  # The period of `JumpDelay`.
 HEAD_BYTES: Final = 64  # Enough for the header of a record batch.
 
 
@@ -25,11 +27,13 @@ class Timer(Protocol):
 
 
 class JumpDelay(NamedTuple):
-    """Follows a wall clock back at once, and ahead only when it has stayed there for a whole
-    period.
+    """Delays the forward jumps of a wall clock.
 
-    A lead is how far the wall clock is ahead of a monotonic one. `lowest_ms` is the lowest lead
-    since `since_ms`, and `former_ms` that of the period before.
+    A backward jump takes effect at once. A forward jump takes effect only after it has lasted for
+    a whole period.
+
+    The lead is how far the wall clock is ahead of a monotonic clock. `lowest_ms` is the lowest lead
+    in the period that began at `since_ms`. `former_ms` is the lowest lead in the previous period.
     """
 
     since_ms: int
@@ -52,15 +56,17 @@ class JumpDelay(NamedTuple):
 class Clock(Protocol):
     """The time of a node.
 
-    The first two methods are enough for a clock. The others are for what expires: old records,
-    sessions of clients, transactions. They are apart from the time between nodes, so that a clock
-    can let a day pass for data while all heartbeats are still in time.
+    An implementation needs only `wall_ms` and `monotonic_ms`. The other methods have defaults.
 
-    A node gets the clock of its machine, and gives its parts a
+    Retention, client sessions and transactions use `expiry_ms`. Heartbeats between nodes use
+    `monotonic_ms`. The two are separate so that a test can let a day pass for the data while no
+    heartbeat is late.
+
+    A node gets the clock of its machine, and gives its components a
     `server.clock.cluster_clock.ClusterClock`.
     """
 
-    # True if all nodes read this one object. They have nothing to compare then.
+    # True if all nodes read this one object, so they need not compare their clocks.
     is_shared: bool = False
     is_corrected: bool = False  # True if the last `wall_ms` was not the time of the machine.
     _delay: JumpDelay | None = None
@@ -71,26 +77,26 @@ class Clock(Protocol):
     def monotonic_ms(self) -> int:
         """Milliseconds since an arbitrary start, for heartbeats, lags and timeouts between nodes.
 
-        They never go back.
+        The value never decreases.
         """
 
     def machine_ms(self) -> int:
         """The machine's own wall time, even if it is wrong.
 
-        Other programs on the machine see the same.
+        Other programs on the machine see the same time.
         """
         return self.wall_ms()
 
     def expiry_ms(self) -> int:
-        """Milliseconds since an arbitrary start, for what expires. They never go back."""
+        """Milliseconds since an arbitrary start, for expiry. The value never decreases."""
         return self.monotonic_ms()
 
     def trusted_wall_ms(self) -> int:
         """Return the wall time by which stored data is old enough to be deleted.
 
-        It never runs ahead of `wall_ms`. If the wall clock is set ahead, this time follows one to
-        two hours later, so that data outlives a wrong clock which is soon corrected. The time is
-        also set ahead when a laptop wakes up.
+        It is never ahead of `wall_ms`. If the wall clock jumps ahead, this time follows one to two
+        hours later. So a wrong clock that is corrected soon deletes no data. The wall clock also
+        jumps ahead when a laptop wakes up.
         """
         now_ms = self.expiry_ms()
         lead_ms = self.wall_ms() - now_ms
@@ -108,9 +114,9 @@ class Clock(Protocol):
 
 
 class FileRange:
-    """Bytes that are still in their file, to be sent to a socket without a copy.
+    """A range of a file, to be sent to a socket with zero-copy.
 
-    The range loses the bytes that it has sent.
+    The range shrinks as its bytes are sent.
     """
 
     __slots__ = ("head",)
@@ -141,15 +147,16 @@ def head_of(records: Records) -> Buffer:
 
 
 def in_memory(records: Records) -> Buffer:
-    """Return records that can't be a range of a file, because they were received, or because no
-    range was asked for.
+    """Assert that `records` is not a FileRange, and return it as a buffer.
+
+    Use this for records that came from the network, or that were read without zero-copy.
     """
     assert not isinstance(records, FileRange)
     return records
 
 
 def joined(parts: Sequence[Records]) -> bytes:
-    """Return parts that are all in memory as one."""
+    """Concatenate parts that are all in memory."""
     return b"".join(map(in_memory, parts))
 
 
@@ -181,35 +188,31 @@ class File(Protocol):
         """As `read_at`, off the event loop."""
 
     async def read_at_uncached(self, offset: int, size_bytes: int) -> Buffer:
-        """As `read_at_cold`, but read the disk itself and leave the page cache as it is, where the
-        system allows that.
-        """
+        """As `read_at_cold`, but bypass the page cache if the system allows that."""
 
     def supports_zero_copy(self) -> bool:
-        """Return False if the system can't tell for this file whether a read would wait for the
-        disk.
+        """Return True if `zero_copy_range` may be called.
 
-        Then `zero_copy_range` must not be called.
+        That requires that the system can tell whether a read of this file would wait for the disk.
         """
 
     def zero_copy_range(self, offset: int, size_bytes: int, head: Buffer) -> Records | None:
-        """Return bytes to be sent without a copy, or None if they are not all in the page cache.
+        """Return bytes to send with zero-copy, or None if they are not all in the page cache.
 
-        They begin with `head`.
+        `head` is a copy of their first bytes. The result is empty if too many files have unsent
+        ranges. A range can still be sent after `close`.
 
-        The result is empty if too many files have unsent ranges. A range can still be sent after
-        `close`. The bytes must not be changed or cut off until the file was closed once, and
-        `is_in_flight` has returned False after that.
+        Do not change or truncate these bytes until the file was closed once, and `is_in_flight`
+        has returned False after that.
         """
 
     async def load(self, offset: int, size_bytes: int) -> None:
         """Bring bytes into the page cache, off the event loop."""
 
     async def is_in_flight(self, offset: int) -> bool:
-        """Return True if a socket may still refer to bytes at or after `offset`, whichever process
-        has lent them.
+        """Return True if a socket may still refer to bytes at or after `offset`.
 
-        May sync the file.
+        This includes bytes that another process has sent with zero-copy. May sync the file.
         """
 
     def truncate(self, size_bytes: int) -> None:
@@ -224,7 +227,7 @@ class File(Protocol):
     def sync(self) -> None:
         """Flush to the disk and wait.
 
-        For the Raft journal, which must not send anything before, and for recovery.
+        Recovery uses this, and so does Raft, which must send nothing before its journal is synced.
         """
 
     async def sync_later(self) -> None:
@@ -234,7 +237,7 @@ class File(Protocol):
 
 
 class FileSystem(Protocol):
-    """A file system that can be brought to disk as a whole."""
+    """A file system that can be synced as a whole, in one call."""
 
     @property
     def can_sync(self) -> bool:
@@ -270,9 +273,9 @@ class DiskWait:
 class Files(Protocol):
     """The file system. Every failure is a StorageError that names the path.
 
-    On Windows, a file that is open somewhere is held: it can't be renamed, replaced or removed, and
-    neither can its directory. Methods that meet one wait for some seconds, and the blocking ones
-    hold the event loop meanwhile. `is_held` and `try_rename` avoid that.
+    On Windows, a file that is open anywhere is locked ("held"). It can't be renamed, replaced or
+    removed, and neither can its directory. Methods wait some seconds for such a file, and those
+    that are not `async` block the event loop meanwhile. `is_held` and `try_rename` avoid that.
     """
 
     def open(self, path: str, *, create: bool = False) -> File:
@@ -380,7 +383,7 @@ class ObjectStore(Protocol):
         """
 
     async def size(self, key: str) -> int:
-        """Raises ObjectMissing."""
+        """Return the size of an object in bytes. Raises ObjectMissing."""
 
     def list(self, prefix: str) -> AsyncIterator[StoredObject]:
         """Yield all objects below a prefix, in any order. The prefix is empty or ends with `/`."""
@@ -401,7 +404,7 @@ class Network(Protocol):
     async def connect(
         self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
     ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
-        """Raises OSError if the port is closed or the host can't be reached."""
+        """Open a connection. Raises OSError if the port is closed or the host can't be reached."""
 
 
 class ListeningSocket(Protocol):
@@ -423,11 +426,12 @@ class ConnectionSlots(Protocol):
     def take(self, connection: object, abort: Callable[[], None]) -> bool:
         """Count a new connection.
 
-        Return False if it is only a guest, which may be aborted at any time, also now.
+        Return False if all slots for clients are taken. The connection is then a guest: `abort`
+        may be called at any time, even during this call.
         """
 
     def settle(self, connection: object, *, is_node: bool) -> bool:
-        """Let a guest stay for good. Return False if there is no room for it."""
+        """Give a guest a permanent slot. Return False if there is no room for it."""
 
     def release(self, connection: object) -> None:
         """Forget a connection that is closed."""
@@ -447,10 +451,12 @@ class SystemClock(Clock):
 
 @dataclass(frozen=True, slots=True)
 class Environment:
+    """Everything through which a node reaches the outside world."""
+
     clock: Clock
     random: random.Random
     files: Files
     network: Network
-    # Opens the archive with a URL. None: those of `storage/stores`.
+    # Opens the archive at a URL. With None, the stores in `storage/stores` are used.
     store: Callable[[str], ObjectStore] | None = None
     connection_slots: ConnectionSlots | None = None  # None: no limit.

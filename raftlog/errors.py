@@ -1,4 +1,4 @@
-"""Exceptions. Those for clients have a Kafka error code each.
+"""The exceptions of a node. Each one that is reported to clients has a Kafka error code.
 
 `core` and `broker` raise an ApiError for a peer's mistake. The router and the handlers turn it into
 the error code and the message of the response. A problem that no client caused, such as a damaged
@@ -13,8 +13,8 @@ import sys
 from collections.abc import Sequence
 from typing import ClassVar, Final
 
-# kio imports hypothesis if it is installed, which takes a third of a second: several times in each
-# test that starts nodes.
+# Hide hypothesis while kio is imported. kio imports it if it is installed, which takes a third of
+# a second, and a test that starts nodes would pay that several times.
 if "hypothesis" not in sys.modules:
     sys.modules["hypothesis"] = None  # type: ignore[assignment]
     import kio.static.primitive  # noqa: F401
@@ -53,10 +53,9 @@ class StorageError(RaftlogError):
 
 
 class WrongDirectory(StorageError):
-    """A log directory belongs to another cluster or node, another node uses it, or it is given
-    twice.
+    """A log directory is not this node's to use, so the node does not start.
 
-    The node does not start.
+    It belongs to another cluster or node, another node is using it, or it is configured twice.
     """
 
 
@@ -74,15 +73,14 @@ class StoreFull(StoreError):
 class ObjectMissing(StoreError):
     """An object was not found.
 
-    So is every object of a drive that is not mounted, if its empty directory is there.
+    The object may still exist: the empty mount point of an unmounted drive gives the same error.
     """
 
 
 class ObjectUnreadable(StoreError):
-    """The store works, but can't read this object: it has a bad block, or is in a cold storage
-    class.
+    """The store works, but can't read this object.
 
-    This may pass.
+    The object has a bad block, or is in a cold storage class. The error may be temporary.
     """
 
 
@@ -100,15 +98,16 @@ class FilesHeld(RaftlogError):
 class ApiError(RaftlogError):
     """A request, or one item of it, is refused with `code`. `str()` is the message for the client.
 
-    A subclass has the code with the same name. `record_errors` are the invalid records of a batch:
-    the index of each, and what is wrong with it (KIP-467).
+    A subclass that sets no `code` gets it from its name: OffsetOutOfRange has offset_out_of_range.
+    `record_errors` has the index and the problem of each invalid record in a batch (KIP-467).
     """
 
     code: ClassVar[ErrorCode] = ErrorCode.unknown_server_error
 
     def __init_subclass__(cls) -> None:
         if "code" not in vars(cls):
-            cls.code = ErrorCode[re.sub("(?<!^)(?=[A-Z])", "_", cls.__name__).lower()]
+            snake_case_name = re.sub("(?<!^)(?=[A-Z])", "_", cls.__name__).lower()
+            cls.code = ErrorCode[snake_case_name]
 
     def __init__(self, *args: object, record_errors: Sequence[tuple[int, str]] = ()) -> None:
         super().__init__(*args)
@@ -220,7 +219,7 @@ class ShareSessionLimitReached(ApiError): ...
 
 
 class RecordsDamaged(CorruptMessage):
-    """This replica's copy of some records is damaged.
+    """Some records are damaged on this replica.
 
     The client retries, and gets them after the repair.
     """
@@ -229,7 +228,7 @@ class RecordsDamaged(CorruptMessage):
 
 
 class RecordsLost(RecordsDamaged):
-    """No replica has an intact copy of some records."""
+    """Some records are intact on no replica."""
 
     code = ErrorCode.corrupt_message
 

@@ -14,7 +14,7 @@ from raftlog.text.shell import shell_command
 from raftlog.version import COMMIT, find_commit, is_source_tree
 
 PROJECT: Final = "raftlog"
-# What a feature imports only when it first needs it. `require` looks for these at its start.
+# The modules of each extra. A feature imports them late, so `require` checks them when it starts.
 MODULES: Final[Mapping[str, tuple[str, ...]]] = {
     "console": ("starlette", "uvicorn", "jinja2", "confluent_kafka"),
     "registry": (
@@ -30,6 +30,7 @@ MODULES: Final[Mapping[str, tuple[str, ...]]] = {
     "s3": ("obstore",),
     "tables": ("pyarrow", "numpy"),
 }
+# The package of each module whose package has a different name.
 PACKAGES: Final = {
     "google": "protobuf",
     "google.protobuf": "protobuf",
@@ -40,7 +41,7 @@ PACKAGES: Final = {
 
 @contextmanager
 def needed_for(feature: str, *, extra: str = "all") -> Iterator[None]:
-    """Surround the import of such a package.
+    """Wrap the import of an optional package.
 
     If it is missing, raise a ConfigError that says how to install it.
     """
@@ -73,7 +74,7 @@ def missing_text(feature: str, module: str, *, extra: str = "all") -> str:
 
 
 def install_command(extra: str, package: str) -> str:
-    """Return the command that installs an extra for the Python that runs.
+    """Return the command that installs an extra into the running Python.
 
     raftlog is not on PyPI, so the command names the place that raftlog was installed from. If that
     is gone, it names the packages themselves. It names only `package` if some packages of the extra
@@ -85,7 +86,7 @@ def install_command(extra: str, package: str) -> str:
         return _uvx_command(extra, package, has_all_wheels=has_all_wheels())
     if not has_all_wheels():
         return pip_command(package)
-    tree = Path(__file__).parents[1]
+    tree = Path(__file__).parent.parent
     if is_source_tree(tree):
         return pip_command("--editable", f"{tree}[{extra}]")
     origin = _origin()
@@ -145,7 +146,7 @@ def _origin() -> str | None:
 
 
 def pip_command(*arguments: str) -> str:
-    """Return `pip install` for the Python that runs. Environments that uv has made have no pip."""
+    """Return `pip install` for the running Python. Environments that uv has made have no pip."""
     import shutil
 
     if find_spec("pip") is not None:
@@ -156,9 +157,7 @@ def pip_command(*arguments: str) -> str:
 
 
 def _requirements(extra: str) -> list[str]:
-    """Return the requirements of an extra of the installed raftlog, with those of the extras that
-    it includes.
-    """
+    """Return the requirements of an extra, and those of the extras that it includes."""
     from importlib.metadata import PackageNotFoundError, requires
 
     try:
@@ -167,10 +166,14 @@ def _requirements(extra: str) -> list[str]:
         return []
     found: list[str] = []
     for line in lines:
-        own = re.fullmatch(rf"""(.*?)(?:;| and) extra == ["']{extra}["']""", line)
-        included = own and re.fullmatch(rf"{PROJECT}\[(.*)\]", own[1])
-        if included:
-            found += [one for name in included[1].split(",") for one in _requirements(name)]
-        elif own:
-            found.append(own[1])
+        match = re.fullmatch(rf"""(?P<requirement>.*?)(?:;| and) extra == ["']{extra}["']""", line)
+        if match is None:
+            continue
+        requirement = match["requirement"]
+        included = re.fullmatch(rf"{PROJECT}\[(?P<extras>.*)\]", requirement)
+        if included is None:
+            found.append(requirement)
+        else:
+            for name in included["extras"].split(","):
+                found += _requirements(name)
     return list(dict.fromkeys(found))

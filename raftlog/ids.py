@@ -1,6 +1,6 @@
-"""Aliases for integers and strings with a meaning, such as Offset.
+"""Type aliases such as Offset, reserved ids, and the names of internal topics.
 
-They make signatures readable and cost nothing at run time.
+The aliases make signatures readable and cost nothing at run time.
 """
 
 from __future__ import annotations
@@ -35,32 +35,33 @@ METADATA_TOPIC_ID: Final = uuid.UUID(int=1)
 GROUP_METADATA_TOPIC: Final = "__consumer_offsets"
 TRANSACTION_STATE_TOPIC: Final = "__transaction_state"
 SHARE_STATE_TOPIC: Final = "__share_group_state"
-# As in Kafka, the protocol treats it like a topic of clients.
+# As in Kafka, the protocol treats this as an ordinary topic. So it is not in INTERNAL_TOPICS.
 REMOTE_METADATA_TOPIC: Final = "__remote_log_metadata"
 INTERNAL_TOPICS: Final = frozenset(
     {GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC}
 )
-# Only brokers write them, so the tools treat all as internal.
+# Only brokers write to these topics, so the tools treat all of them as internal.
 BROKERS_TOPICS: Final = INTERNAL_TOPICS | {REMOTE_METADATA_TOPIC}
 # The default topic of the schema registry. For brokers, it is an ordinary topic.
 SCHEMAS_TOPIC: Final = "_schemas"
 
 MACHINE_SETTING: Final = "broker.machine"
-# Set for the nodes of `raftlog up`. They place replicas as if each had a machine, but they have one
-# clock. Earlier releases would refuse a variable that begins with RAFTLOG_.
+# This environment variable is set for the nodes of `raftlog up`. They place replicas as if each had
+# its own machine, but they share one clock. The name does not begin with RAFTLOG_, because earlier
+# releases would refuse it.
 LOCAL_CLUSTER_VARIABLE: Final = "STARTED_BY_RAFTLOG_UP"
-# With a broker's id after it, this is a config that DescribeConfigs returns only if it is asked
-# for: the machine in that registration.
+# This prefix and a broker id form the name of a hidden config, whose value is the machine that the
+# broker has registered. DescribeConfigs returns it only to a request that names it.
 MACHINE_CONFIG_PREFIX: Final = "raftlog.machine.of."
-# Configs of all brokers that prove that the cluster owns its archive.
+# The prefix of the cluster-wide broker configs that prove that the cluster owns its archive.
 CLAIM_CONFIG_PREFIX: Final = "archive.claim.token."
 
 # Reserved directory ids (KIP-858).
 DIRECTORY_MIGRATING: Final = NO_UUID
 DIRECTORY_UNASSIGNED: Final = uuid.UUID(int=1)
 DIRECTORY_LOST: Final = uuid.UUID(int=2)
-# `decommission` writes it to cordoned.log.dirs. It means the same as *, but ends with the
-# registration.
+# `decommission` writes this value to cordoned.log.dirs. Like `*`, it cordons all directories, but
+# it lasts only as long as the broker's registration.
 CORDON_OF_LEAVING: Final = "*,*"
 # Kafka reserves the first 100 UUIDs. Topics and directories have others.
 RESERVED_UUIDS_MAX: Final = 100
@@ -77,7 +78,7 @@ class TopicPartition(NamedTuple):
 
 
 def new_kafka_id() -> str:
-    """A random id in Kafka's form: 22 characters of URL-safe base64."""
+    """Return a random id in Kafka's form: 22 characters of URL-safe base64."""
     while True:
         text = format_uuid(uuid.uuid4())
         if not text.startswith("-"):  # It would look like an option on a command line.

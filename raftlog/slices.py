@@ -1,8 +1,12 @@
-"""Long computations that let the event loop go on in between: generators that yield after each
-step.
+"""Splits long computations so that they do not block the event loop.
 
-`in_slices` runs one whose steps take about a millisecond. `Slices` runs many with smaller steps,
-the shortest one first. `at_once` is for threads. `Turns` spreads the steps of many tasks.
+A long computation is written as a generator that yields after each step. It can run in three ways:
+
+- `in_slices` runs one generator and pauses after each step. A step takes about a millisecond.
+- `Slices` runs many generators with smaller steps, the shortest job first.
+- `at_once` runs a generator without pauses, for example in a thread.
+
+`Turns` is for tasks that wake at the same time. It spreads them over several turns of the loop.
 """
 
 from __future__ import annotations
@@ -16,7 +20,7 @@ from typing import Any, Final, TypeVar
 from raftlog.environment import Clock
 
 SLICE_MS: Final = 2
-# Under a virtual clock no time passes while something is computed.
+# Under a virtual clock, no time passes during a computation. This limit ends the slice then.
 STEPS_PER_SLICE_MAX: Final = 1000
 
 Result = TypeVar("Result")
@@ -25,8 +29,8 @@ Result = TypeVar("Result")
 class Slices:
     """Runs generators that yield after each small step, at most a fraction of a millisecond long.
 
-    However many there are, each turn of the event loop has one slice. The one with the smallest
-    `size` goes first.
+    All generators together get one slice of SLICE_MS in each turn of the event loop. The generator
+    with the smallest `size` runs first.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -37,7 +41,7 @@ class Slices:
         self._is_scheduled = False
 
     def run(self, steps: Generator[Any, None, Result], *, size: int = 0) -> asyncio.Future[Result]:
-        """A future of what `steps` returns or raises. Cancelling it ends them."""
+        """Return a future of what `steps` returns or raises. Cancelling it closes the generator."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Result] = loop.create_future()
         heappush(self._waiting, (size, next(self._ages), steps, future))
@@ -52,9 +56,10 @@ class Slices:
             for _ in range(STEPS_PER_SLICE_MAX):
                 if not self._waiting or self._clock.monotonic_ms() >= end_ms:
                     break
-                first = heappop(self._waiting)
-                if self._step(first[2], first[3]):
-                    heappush(self._waiting, first)
+                job = heappop(self._waiting)
+                _size, _age, steps, future = job
+                if self._step(steps, future):
+                    heappush(self._waiting, job)
         finally:
             self._is_scheduled = bool(self._waiting)
             if self._waiting:
@@ -81,9 +86,7 @@ class Slices:
 
 
 class Turns:
-    """Lets tasks that wake together continue in order, at most `count` in one turn of the event
-    loop.
-    """
+    """Lets waiting tasks continue in order, at most `count` in one turn of the event loop."""
 
     def __init__(self, count: int = 1) -> None:
         self._places = asyncio.Semaphore(count)
@@ -94,6 +97,7 @@ class Turns:
 
 
 async def others_run() -> None:
+    """Let the other tasks run for one turn of the event loop."""
     await asyncio.sleep(0)
 
 
