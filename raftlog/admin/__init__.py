@@ -1,21 +1,21 @@
-"""The methods of `raftlog.Admin`, with one class for each family.
+"""The methods of `raftlog.Admin`, with one class for each family of methods.
 
-raftlog/api.py joins them. Start with connected.py, then topics.py.
+raftlog/api.py joins these classes. Start with connected.py, then read topics.py.
 
-Data:     topics.py, offsets.py (also deletes records), elections.py, configs.py
-Clients:  groups.py (with group_results.py and group_lag.py), transactions.py
-Cluster:  cluster.py, quorum.py, moving.py (its work is done in moves/), archive.py (with
-          archive_losses.py)
-Damage:   damage.py (with damage_results.py; its work is done in scrubbing.py and losses.py)
-Access:   users.py, acls.py, quotas.py, tokens.py
+Data      topics.py, offsets.py (also deletes records), elections.py, configs.py
+Clients   groups.py (results in group_results.py, the lag in group_lag.py), transactions.py
+Cluster   cluster.py, quorum.py, moving.py (reassignments; moves/ does the work)
+Archive   archive.py; archive_losses.py previews what a config change would remove from it
+Damage    damage.py (results in damage_results.py; scrubbing.py and losses.py do the work)
+Access    users.py, acls.py, quotas.py, tokens.py
 
-connected.py  the base class of the families, and `connect`, with which a tool uses only the family
-              that it needs
-arguments.py  checks the arguments that families share; choosing.py checks those of moves, and
-              checked_calls.py flags and callbacks
-by_partition.py  the dict of results that have one entry for each partition
-queries/      the requests that the families, the doctor and other tools share
+connected.py      the base class of the families, and `connect`, which gives a tool one family
+arguments.py      validates the arguments that several families share
+choosing.py       validates node ids, reassignment plans and throttles
+checked_calls.py  validates flags and callbacks before every public method
+by_partition.py   the dict for results that have one entry for each partition
+queries/          the Kafka requests that the families, the doctor and other tools share
 
-A method about one thing raises its error. A method about many things tries all of them. Then it
-raises the first error, or passes each error to `on_error` and returns the rest.
+A method about one item raises that item's error. A method about many items tries all of them. Then
+it raises the first error, or passes each error to `on_error` and returns the other results.
 """

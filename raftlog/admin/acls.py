@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import astuple, dataclass
+from functools import partial
 from itertools import product
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
@@ -88,20 +89,31 @@ class AclAdmin(Connected):
         transactional_ids: Names | None = None,
         cluster: bool = False,
     ) -> list[Acl]:
-        """Return the ACLs, sorted. With `user`, return only those that name this user.
+        """Return the ACLs, sorted.
 
-        With resources, return only those that apply to one of them, also by a prefix or by `*`. See
-        `create_acls` for their names. Raises Refused if the cluster has no authorizer.
+        If resources are given, return only the ACLs that apply to one of them, also through a
+        prefix or `*`. Users and resources are named as for `create_acls`.
+
+        Args:
+            user: Return only the ACLs that name this user.
+            topics: The topics to which the ACLs must apply.
+            groups: The same for groups.
+            transactional_ids: The same for transactional ids.
+            cluster: Return the ACLs that apply to the cluster itself.
+
+        Raises:
+            Refused: The cluster has no authorizer.
         """
         found: set[Acl] = set()
         has_resources = cluster or any(
             names is not None for names in (topics, groups, transactional_ids)
         )
-        for resource in (
+        resources = (
             resources_of(topics, groups, transactional_ids, cluster) if has_resources else (None,)
-        ):
+        )
+        for resource in resources:
             wanted = _filter(user, resource, finds_patterns=True)
-            answer = self._brokers.retry(lambda: self._brokers.ask(ApiKey.DESCRIBE_ACLS, wanted))  # noqa: B023  # It is called at once.
+            answer = self._brokers.retry(partial(self._brokers.ask, ApiKey.DESCRIBE_ACLS, wanted))
             check(answer.error_code, answer.error_message)
             found.update(_found(each, acl) for each in answer.resources for acl in each.acls)
         return sorted(found, key=astuple)
@@ -119,15 +131,25 @@ class AclAdmin(Connected):
         host: str | None = None,
         on_error: OnError[Acl] | None = None,
     ) -> list[Acl]:
-        """Allow or deny a user each of these operations on each of these resources, and return the
-        ACLs.
+        """Allow or deny a user each operation on each resource, and return the ACLs.
 
-        `deny` overrides `allow`.
+        It is no error if an ACL already exists.
 
-        `user` is a name, a principal such as `"User:alice"`, or `"*"` for everybody. A resource is
-        a name, a prefix such as `"orders-*"`, or `"*"` for all. With `host`, the ACLs apply only to
-        connections from this IP address. An ACL that exists already is no error. All ACLs are
-        tried. Then the first failure is raised, or each one is passed to `on_error` with the ACL.
+        Args:
+            user: A name, a principal such as `"User:alice"`, or `"*"` for everybody.
+            operations: One or more operations, such as `"read"` or `"describe-configs"`.
+            topics: Names, prefixes such as `"orders-*"`, or `"*"` for all topics.
+            groups: The same for groups.
+            transactional_ids: The same for transactional ids.
+            cluster: Create ACLs for the cluster itself.
+            permission: `"allow"` or `"deny"`. A denial overrides a permission.
+            host: Apply the ACLs only to connections from this IP address.
+            on_error: Called with each ACL that fails, and its error. Without it, the first error is
+                raised after all have been tried.
+
+        Raises:
+            InvalidArgument: No operation or no resource is given, or an operation is unknown.
+            Refused: The cluster rejects an ACL.
         """
         resources = resources_of(topics, groups, transactional_ids, cluster)
         wanted = list(product(resources, map(parse_operation, names_of(operations, "operation"))))
@@ -136,15 +158,14 @@ class AclAdmin(Connected):
                 "name at least one operation, and a resource with topics, groups, "
                 "transactional_ids or cluster"
             )
-        principal, kind, address = (
-            _principal_of(user),
-            _parse_permission(permission),
-            WILDCARD if host is None else one_name(host, "host"),
-        )
+        principal = _principal_of(user)
+        kind = _parse_permission(permission)
+        address = WILDCARD if host is None else one_name(host, "host")
         if principal.endswith(":") and principal.count(":") == 1:
             raise InvalidArgument("the name of the user is empty; '*' means all users")
         if not address:
             raise InvalidArgument("the host is empty; None means all hosts")
+
         creations = [
             {
                 "resource_type": resource.kind,
@@ -182,10 +203,22 @@ class AclAdmin(Connected):
     ) -> list[Acl]:
         """Delete the ACLs that match all given arguments, and return them.
 
-        Name a user, resources, or both. An empty list matches nothing.
-
         Names must match exactly: `topics="orders"` does not delete an ACL for `"*"`, and
-        `operations="read"` does not delete one for `all`.
+        `operations="read"` does not delete one for `all`. An empty list matches nothing.
+
+        Args:
+            user: Delete only the ACLs of this user.
+            operations: Delete only the ACLs for these operations.
+            topics: Delete the ACLs for these topic names or prefixes.
+            groups: The same for groups.
+            transactional_ids: The same for transactional ids.
+            cluster: Delete the ACLs for the cluster itself.
+            permission: Delete only the ACLs that allow, or only those that deny.
+            host: Delete only the ACLs for this host.
+
+        Raises:
+            InvalidArgument: Neither a user nor a resource is given.
+            Refused: The cluster rejects the deletion.
         """
         has_resources = cluster or any(
             names is not None for names in (topics, groups, transactional_ids)
@@ -200,12 +233,9 @@ class AclAdmin(Connected):
             if operations is None
             else [parse_operation(name) for name in names_of(operations, "operation")]
         )
-        common = {
-            "host_filter": None if host is None else one_name(host, "host"),
-            "permission_type": Permission.ANY
-            if permission is None
-            else _parse_permission(permission),
-        }
+        host_filter = None if host is None else one_name(host, "host")
+        permission_type = Permission.ANY if permission is None else _parse_permission(permission)
+        common = {"host_filter": host_filter, "permission_type": permission_type}
         filters = [
             _filter(user, resource) | common | {"operation": operation}
             for resource in resources
@@ -213,6 +243,8 @@ class AclAdmin(Connected):
         ]
         if not filters:
             return []
+
+        # A repeated request would match nothing, and so would not report what was deleted.
         results = self._brokers.ask_controller(
             ApiKey.DELETE_ACLS, {"filters": filters}, repeatable=False, at_bootstrap=True
         ).filter_results
@@ -244,9 +276,9 @@ def resources_of(
         if names is not None
         for name in names_of(names, _text(kind))
     ]
-    return found + (
-        [Resource(ResourceType.CLUSTER, PatternType.LITERAL, CLUSTER_NAME)] if cluster else []
-    )
+    if cluster:
+        found.append(Resource(ResourceType.CLUSTER, PatternType.LITERAL, CLUSTER_NAME))
+    return found
 
 
 def _parse_resource(kind: ResourceType, text: str) -> Resource:

@@ -1,4 +1,18 @@
-"""`Admin`'s methods for the archive of a raftlog cluster."""
+"""`Admin`'s methods for the archive of a raftlog cluster.
+
+The brokers do the work. This module sends them orders and polls their reports. A moment is a
+recorded state of the whole cluster, to which it can be restored.
+
+`free_archive` keeps the topics and records that the cluster deletes after its preview: each order
+carries the preview's id. Its steps are:
+
+1. Get a preview from each broker, and show it to the caller.
+2. Record a new moment. If the store is too full for that, first delete what the newest moment does
+   not need, and try again.
+3. Delete what the preview has listed.
+4. Archive again, so that there is a moment from after the deletions.
+5. Delete the old moments again, because they may lack records after these deletions.
+"""
 
 from __future__ import annotations
 
@@ -30,10 +44,15 @@ class ArchiveAdmin(Connected):
     def archive_now(
         self, *, wait_s: float = WAIT_S_DEFAULT, on_progress: OnProgress | None = None
     ) -> None:
-        """Archive all that was committed before this call, and wait for that.
+        """Archive everything that was committed before this call, and wait until that is done.
 
-        Raises ClientError if the cluster has no archive or may not write to it, if the store is
-        full, or after `wait_s`. The error says what is still waiting, and the uploads continue.
+        Args:
+            wait_s: The longest time to wait. After it, the uploads continue in the background.
+            on_progress: Called with a `Progress` during the wait.
+
+        Raises:
+            ClientError: The cluster has no archive or may not write to it, the store is full, or
+                `wait_s` has passed. The message says what is still waiting.
         """
         wait_s = seconds_of(wait_s, "wait_s", minimum=0, maximum=WAIT_S_MAX)
         self._archive_now(wait_s, on_progress, room_wait_s=0)
@@ -46,23 +65,31 @@ class ArchiveAdmin(Connected):
         on_progress: OnProgress | None = None,
         on_plan: Callable[[list[str]], object] | None = None,
     ) -> list[str]:
-        """Make room in the archive, also if its store is full.
+        """Make room in the archive, and return one line for each item that is given up.
 
-        Return a line for each thing that is given up.
+        This deletes the old moments, the deleted topics and the deleted records. None of them can
+        be restored afterwards. Before and after the deletion, it does what `archive_now` does.
 
-        That is the old moments, the deleted topics, and the deleted records. None of them can be
-        restored afterwards. Before and after that, this does what `archive_now` does. On a full
-        store it begins with what the newest moment does not need, so that there is room for another
-        moment.
-        `on_plan` gets the lines first, and can raise an exception to stop. What the cluster deletes
-        after that is not given up. With `dry_run`, it only returns the lines. Raises ClientError.
+        It also works if the store is full. Then it first deletes what the newest moment does not
+        need, so that there is room for another moment.
+
+        Args:
+            dry_run: Only return the lines, and delete nothing.
+            wait_s: The longest time to wait for each step.
+            on_progress: Called with a `Progress` during the wait.
+            on_plan: Called with the lines before anything is deleted. It can raise an exception to
+                stop. What the cluster deletes after this preview stays in the archive.
+
+        Raises:
+            ClientError: The cluster has no archive or may not write to it, a broker reports an
+                error, or a step takes longer than `wait_s`.
         """
         wait_s = seconds_of(wait_s, "wait_s", minimum=0, maximum=WAIT_S_MAX)
         previews = {
             node: self._answer(node, archive_questions.FREEABLE, wait_s)
             for node in self._writable_archive()
         }
-        # Each broker names the moments.
+        # Every broker lists the same moments, so remove the duplicate lines.
         plan = list(dict.fromkeys(line for preview in previews.values() for line in preview.lines))
         if on_plan is not None:
             on_plan(list(plan))
@@ -71,13 +98,14 @@ class ArchiveAdmin(Connected):
         if not plan:
             self._archive_now(wait_s, on_progress, room_wait_s=0)
             return []
+
         lines: list[str] = []
-        if _is_full(self._writable_archive()) or not self._has_archived(
-            wait_s, on_progress, given_up=lines
-        ):
+        is_full = _is_full(self._writable_archive())
+        if is_full or not self._has_archived(wait_s, on_progress, given_up=lines):
             lines += self._free_unneeded(previews, wait_s)
             if lines:
                 self._has_archived(wait_s, on_progress, given_up=lines)
+
         lines += self._order_all(previews, archive_questions.FREE, wait_s)
         self._archive_now(wait_s, on_progress, room_wait_s=math.inf)
         # The moment that was the newest one may lack records now.
@@ -89,7 +117,8 @@ class ArchiveAdmin(Connected):
     ) -> bool:
         """Record a moment before the deletions, and return False if the store is too full for it.
 
-        The present moment may need purged input whose output it lacks. Raises ClientError.
+        The newest moment may need deleted input records, because it lacks the output that was
+        computed from them. Raises ClientError.
         """
         try:
             self._archive_now(wait_s, on_progress, room_wait_s=ROOM_WAIT_S if given_up else 0)
@@ -105,6 +134,7 @@ class ArchiveAdmin(Connected):
         return True
 
     def _free_unneeded(self, previews: Mapping[int, Answer], wait_s: float) -> list[str]:
+        """Let each broker delete what the newest moment does not need, and return their lines."""
         lines: list[str] = []
         for node, preview in previews.items():
             try:
@@ -116,6 +146,7 @@ class ArchiveAdmin(Connected):
         return lines
 
     def _order_all(self, previews: Mapping[int, Answer], what: str, wait_s: float) -> list[str]:
+        """Send an order to each broker in turn, and return the lines about what they deleted."""
         lines: list[str] = []
         for node, preview in previews.items():
             # Earlier releases give a preview no id.
@@ -124,6 +155,7 @@ class ArchiveAdmin(Connected):
         return lines
 
     def _answer(self, node: int, question: str, wait_s: float) -> Answer:
+        """Return a broker's final answer to a question. Raises ClientError if there is none."""
         answer = ask(self._brokers, node, question, wait_s=wait_s)
         if answer is None:
             raise ClientError(f"broker {node} is of an earlier release, which can't do this")
@@ -136,7 +168,10 @@ class ArchiveAdmin(Connected):
     def _archive_now(
         self, wait_s: float, on_progress: OnProgress | None, *, room_wait_s: float
     ) -> None:
-        """A full store is an error only after `room_wait_s`."""
+        """Order uploads, and poll until the archive has everything from before this call.
+
+        A full store is an error only after `room_wait_s`.
+        """
         reports = self._writable_archive()
         start_s = time.monotonic()
         ordered_s = start_s - REPEAT_S
@@ -146,10 +181,13 @@ class ArchiveAdmin(Connected):
                 for node in reports:
                     order(self._brokers, node, archive_questions.NOW)
             time.sleep(PAUSE_S)
-            # Measured before the requests: an age up to this one is then from after the start.
+
+            # Read the clock before the reports. Then unarchived data that is at most this old
+            # was written after the start, and need not be waited for.
             elapsed_s = time.monotonic() - start_s
             reports = self._writable_archive()
-            _check_problems(reports, (REFUSED, FULL) if elapsed_s >= room_wait_s else (REFUSED,))
+            fatal_kinds = (REFUSED, FULL) if elapsed_s >= room_wait_s else (REFUSED,)
+            _check_problems(reports, fatal_kinds)
             reason = self._without_leader() or _still_waiting(reports, age_ms_max=1000 * elapsed_s)
             reason = reason or self._unconfirmed_store()
             if reason is None:
@@ -173,7 +211,10 @@ class ArchiveAdmin(Connected):
         return found
 
     def _unconfirmed_store(self) -> str | None:
-        """Ask the store. With nothing to upload, the brokers notice its loss only after a while."""
+        """Check the store, and return its problem, or None.
+
+        Brokers with nothing to upload notice a lost store only after a while.
+        """
         answer = ask_owner(self._brokers)
         if answer is None:
             return None
@@ -182,6 +223,7 @@ class ArchiveAdmin(Connected):
         return answer.error or None
 
     def _without_leader(self) -> str | None:
+        """Return a message about the first partition that has no leader, or None."""
         for topic in self._brokers.retry(self._brokers.metadata).topics:
             for partition in topic.partitions:
                 if partition.leader_id < 0:

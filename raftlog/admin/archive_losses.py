@@ -31,8 +31,10 @@ def archive_losses(
     if values.get(TIERED, "true") == "true":
         return []
     names = tiered_among(brokers, [each.name for each in resources if each.kind == TOPIC])
+    # If the topic's config is unset, the broker's default may keep the topic tiered.
     if values[TIERED] == "":
         names = [name for name in names if not _stays_tiered(brokers, name)]
+    # A change that the cluster would reject gives up nothing.
     tried = {Resource(TOPIC, name): changes for name in names}
     errors = alter_configs(brokers, tried, validate_only=True)
     return _only_archived(brokers, [each.name for each in tried if errors[each] is None])
@@ -45,6 +47,7 @@ def _stays_tiered(brokers: Brokers, topic: str) -> bool:
 
 
 def _of_take(brokers: Brokers) -> list[str]:
+    """Return what `archive.claim=take` would give up."""
     node = brokers.retry(brokers.node_ids)[0]
     answer = ask(brokers, node, TAKE_LOSSES, wait_s=TAKE_WAIT_S)
     if answer is None:
@@ -55,6 +58,7 @@ def _of_take(brokers: Brokers) -> list[str]:
 
 
 def _of_new(brokers: Brokers) -> list[str]:
+    """Return what `archive.claim=new` would give up."""
     answer = ask_owner(brokers)
     if answer is not None and not answer.is_pending and not answer.error:
         return []  # The archive is there, so the request has no effect.
@@ -66,6 +70,7 @@ def _of_new(brokers: Brokers) -> list[str]:
 
 
 def _only_archived(brokers: Brokers, topics: Sequence[str]) -> list[str]:
+    """Return a line for each partition that may have records only in the archive."""
     lines = []
     for key, place in placements_of(brokers, topics).items():
         if place is None:

@@ -69,8 +69,9 @@ def partition_of(value: object) -> TopicPartition:
     """Return the partition of a pair of a topic and a number."""
     if not (isinstance(value, tuple) and len(value) == 2):
         raise InvalidArgument(f"{value!r} is not a partition such as ('orders', 0)")
+    topic, number = value
     return TopicPartition(
-        one_name(value[0], "topic"), whole_number(value[1], "the number of a partition", minimum=0)
+        one_name(topic, "topic"), whole_number(number, "the number of a partition", minimum=0)
     )
 
 
@@ -95,6 +96,7 @@ def choices_of(partitions: Partitions) -> list[Choice]:
             "give partitions as a list such as ['orders:0,2', ('audit', 0)], "
             "not as a mapping of topics"
         )
+    # A tuple is one partition if its second item is a number. Otherwise it is a list of choices.
     is_pair = (
         isinstance(partitions, tuple)
         and len(partitions) == 2
@@ -105,6 +107,7 @@ def choices_of(partitions: Partitions) -> list[Choice]:
         if is_pair or isinstance(partitions, str | bytes) or not isinstance(partitions, Iterable)
         else partitions
     )
+
     choices = []
     numbers: dict[str, list[int]] = {}
     for item in items:
@@ -121,8 +124,9 @@ def choices_of(partitions: Partitions) -> list[Choice]:
 
 
 def config_texts(configs: Mapping[str, ConfigValue] | None) -> dict[str, str]:
-    """Return the values of configs as Kafka expects them: `7d` becomes milliseconds, True becomes
-    `true`, and a list gets commas.
+    """Return the values of configs as the strings that Kafka expects.
+
+    `7d` becomes milliseconds, True becomes `true`, and a list is joined with commas.
     """
     if not isinstance(configs, Mapping | None):
         raise InvalidArgument(
@@ -231,11 +235,9 @@ def successes(
         if isinstance(outcome, ClientError):
             if on_error is None:
                 message = about(subject.format(key), outcome)
-                raise (
-                    Refused(outcome.code, message)
-                    if isinstance(outcome, Refused)
-                    else type(outcome)(message)
-                )
+                if isinstance(outcome, Refused):
+                    raise Refused(outcome.code, message)
+                raise type(outcome)(message)
             on_error(key, outcome)
     return {
         key: outcome for key, outcome in outcomes.items() if not isinstance(outcome, ClientError)

@@ -1,6 +1,6 @@
 """The checks that all public methods of `Admin` make before they do anything.
 
-They follow from each method's annotations.
+The annotations of a method decide which of its arguments are checked.
 """
 
 from __future__ import annotations
@@ -18,11 +18,10 @@ INTEGER_BITS_MAX: Final = 10_000  # Python refuses to print much larger numbers,
 
 
 def with_checks(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a method that raises InvalidArgument for a flag that is not a bool, and for a callback
-    that can't be called.
+    """Wrap a method so that it raises InvalidArgument for an invalid flag or callback.
 
-    Otherwise `unclean="false"` would mean yes, and a wrong callback would fail only after the
-    change.
+    A flag must be a bool, because `unclean="false"` would otherwise count as true. A callback must
+    be callable, because it would otherwise fail only after the change is made.
     """
     flags = {name for name, annotation in method.__annotations__.items() if annotation == "bool"}
     callbacks = {

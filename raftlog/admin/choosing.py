@@ -69,11 +69,9 @@ def directories_from(
 def rate_of(throttle: int | str | None) -> int:
     """Return a throttle in bytes per second. 0 means no limit."""
     try:
-        rate = (
-            parse_size(throttle.strip().removesuffix("/s"))
-            if isinstance(throttle, str)
-            else throttle
-        )
+        rate = throttle
+        if isinstance(throttle, str):
+            rate = parse_size(throttle.strip().removesuffix("/s"))
     except ValueError as error:
         raise InvalidArgument(f"throttle {error}") from None
     return 0 if rate is None else min(whole_number(rate, "throttle", minimum=0), RATE_MAX)

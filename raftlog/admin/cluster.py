@@ -1,6 +1,4 @@
-"""`Admin`'s methods for the cluster as a whole: its brokers, their APIs and disks, and its
-features.
-"""
+"""`Admin`'s methods for the whole cluster: its brokers, their APIs and disks, and its features."""
 
 from __future__ import annotations
 
@@ -38,11 +36,11 @@ class Broker:
 
 @dataclass(frozen=True, slots=True)
 class BrokerDescription(Broker):
-    """A broker with the number of partitions that it leads, that it has a replica of, and that it
-    is in sync for.
+    """A broker with its load.
 
-    `failed_directories` are its log directories that are offline. `machine` is its
-    `broker.machine`, if it has one and is running.
+    `leads`, `replicas` and `in_sync` count the partitions that it leads, that it has a replica of,
+    and that it is in sync for. `failed_directories` are its log directories that are offline.
+    `machine` is its `broker.machine`, if it has one and is running.
     """
 
     leads: int
@@ -83,9 +81,7 @@ class ClusterAdmin(Connected):
     """Describes the cluster and its brokers, and changes its features."""
 
     def describe_cluster(self) -> ClusterDescription:
-        """Return the cluster's id, its active controller, the health of its partitions, and the
-        load of each broker.
-        """
+        """Return the cluster's id and active controller, its partition health and broker loads."""
         metadata = self._brokers.retry(self._brokers.metadata)
         partitions = [partition for topic in metadata.topics for partition in topic.partitions]
         leads = Counter(partition.leader_id for partition in partitions)
@@ -116,7 +112,7 @@ class ClusterAdmin(Connected):
         Clusters before Kafka 4.0 leave out the brokers that are down.
         """
         registered = sorted(registered_brokers(self._brokers), key=lambda broker: broker.broker_id)
-        # It notes their addresses, in case the bootstrap servers fail.
+        # This request records the brokers' addresses, for use if the bootstrap servers fail.
         self._brokers.retry(lambda: self._brokers.metadata(()))
         return [
             Broker(broker.broker_id, broker.host, broker.port, broker.rack, bool(broker.is_fenced))
@@ -128,13 +124,22 @@ class ClusterAdmin(Connected):
 
         Its replicas stay assigned to it; `decommission_broker` moves them.
 
-        Raises NotFound if it is not registered, and ClientError if it is running.
+        Args:
+            broker: The id of the broker.
+
+        Raises:
+            NotFound: The broker is not registered.
+            ClientError: The broker is running.
         """
         check_stopped(self._brokers, node_id_of(broker))
         unregister(self._brokers, broker)
 
     def list_apis(self, broker: int | None = None) -> list[SupportedApi]:
-        """Return the APIs that a broker supports, sorted by key. By default, any broker answers."""
+        """Return the APIs that a broker supports, sorted by key.
+
+        Args:
+            broker: The id of the broker to ask. By default, any broker answers.
+        """
         from raftlog.protocol.messages import api_name
 
         node_id = None if broker is None else node_id_of(broker)
@@ -148,19 +153,25 @@ class ClusterAdmin(Connected):
         partitions: Partitions | None = None,
         on_error: OnError[int] | None = None,
     ) -> dict[int, tuple[LogDirectory, ...]]:
-        """Return the log directories of these brokers, or of all that are running.
+        """Return the log directories of each broker.
 
-        `partitions` limits the replicas that are listed, such as `["orders", ("audit", 0)]`. Raises
-        NotFound if one does not exist. If a broker does not answer, its error is raised, or passed
-        to `on_error` with its id.
+        Args:
+            brokers: The ids of the brokers. The default is all running brokers.
+            partitions: List only the replicas of these, such as `["orders", ("audit", 0)]`.
+            on_error: Called with the id of each broker that fails, and its error. Without it, the
+                first error is raised after all have been tried.
+
+        Raises:
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
+            Unreachable: A broker does not answer.
         """
         topics = None if partitions is None else grouped(choose(self._brokers, partitions))
         found: dict[int, tuple[LogDirectory, ...] | ClientError] = {}
-        for node_id in (
-            self._brokers.retry(self._brokers.node_ids)
-            if brokers is None
-            else sorted(set(broker_ids(brokers)))
-        ):
+        if brokers is None:
+            node_ids = self._brokers.retry(self._brokers.node_ids)
+        else:
+            node_ids = sorted(set(broker_ids(brokers)))
+        for node_id in node_ids:
             try:
                 found[node_id] = tuple(directories_of(self._brokers, node_id, topics))
             except ClientError as problem:
@@ -174,12 +185,17 @@ class ClusterAdmin(Connected):
     def upgrade_features(
         self, levels: Mapping[str, int] | None = None, *, validate_only: bool = False
     ) -> dict[str, int]:
-        """Raise features to these levels, all or none, and return the levels.
+        """Raise the levels of features, all or none, and return the new levels.
 
-        By default, raise all to the highest level that is supported.
+        Afterwards, nodes that do not support a level can't join the cluster.
 
-        Afterwards, nodes that do not support a level can't join the cluster. Raises Refused if the
-        controller rejects a level.
+        Args:
+            levels: The new level of each feature, such as `{"group.version": 1}`. By default, all
+                features get the highest level that is supported.
+            validate_only: Only let the cluster check the request, and change nothing.
+
+        Raises:
+            Refused: The controller rejects a level.
         """
         wanted = features.highest_levels(self._brokers) if levels is None else levels
         return self._update_features(wanted, features.UPGRADE, validate_only=validate_only)
@@ -187,17 +203,18 @@ class ClusterAdmin(Connected):
     def downgrade_features(
         self, levels: Mapping[str, int], *, unsafe: bool = False, validate_only: bool = False
     ) -> dict[str, int]:
-        """Lower features to these levels, all or none, and return the levels.
+        """Lower the levels of features, all or none, and return the new levels.
 
-        `unsafe` allows the loss of metadata.
+        Args:
+            levels: The new level of each feature.
+            unsafe: Allow a downgrade that loses metadata.
+            validate_only: Only let the cluster check the request, and change nothing.
 
-        Raises Refused if the controller rejects a level.
+        Raises:
+            Refused: The controller rejects a level.
         """
-        return self._update_features(
-            levels,
-            features.UNSAFE_DOWNGRADE if unsafe else features.SAFE_DOWNGRADE,
-            validate_only=validate_only,
-        )
+        upgrade_type = features.UNSAFE_DOWNGRADE if unsafe else features.SAFE_DOWNGRADE
+        return self._update_features(levels, upgrade_type, validate_only=validate_only)
 
     def _update_features(
         self, levels: Mapping[str, int], upgrade_type: int, *, validate_only: bool
@@ -210,17 +227,18 @@ class ClusterAdmin(Connected):
             name: whole_number(level, f"the level of {name}", minimum=0)
             for name, level in levels.items()
         }
-        for problem in features.update_features(
+        problems = features.update_features(
             self._brokers, wanted, upgrade_type, validate_only=validate_only
-        ).values():
+        )
+        for problem in problems.values():
             if problem is not None:
                 raise problem
         return wanted
 
     def _own_facts(self, broker: Broker) -> dict[str, Any]:
-        """Return the fields that only the broker itself can tell.
+        """Return the fields of a BrokerDescription that only the broker itself can report.
 
-        One that does not answer at once is not asked again.
+        The request is not retried if the broker does not answer.
         """
         found: dict[str, Any] = {"failed_directories": ()}
         if not broker.is_fenced:

@@ -35,8 +35,9 @@ MARKUP: Final = r"(?i)</?[a-z][^<>]*>"
 
 @dataclass(frozen=True, kw_only=True)
 class ConfigSynonym:
-    """A value that could apply to a config, such as the broker's `log.retention.ms` for a topic's
-    `retention.ms`.
+    """A value that could apply to a config.
+
+    For example, the broker's `log.retention.ms` is a synonym of a topic's `retention.ms`.
     """
 
     name: str
@@ -81,8 +82,12 @@ class ConfigAdmin(Connected):
     """Shows and changes configs."""
 
     def list_config_resources(self, kind: str | None = None) -> list[ConfigResource]:
-        """Return all topics and brokers, and the groups and client metrics subscriptions that have
-        configs, or only those of one kind.
+        """Return all topics and brokers, and the other resources that have configs.
+
+        The other resources are groups and client metrics subscriptions.
+
+        Args:
+            kind: Return only the resources of this kind; see `describe_configs`.
         """
         found = requests.list_resources(
             self._brokers, None if kind is None else parse_kind(one_name(kind, "kind"))
@@ -97,24 +102,24 @@ class ConfigAdmin(Connected):
         keys: Names | None = None,
         with_documentation: bool = False,
     ) -> dict[str, Config]:
-        """Return all configs of a resource, or those in `keys`, sorted by name.
+        """Return the configs of a resource, sorted by name.
 
-        Raises NotFound if a topic or a key does not exist.
+        Args:
+            kind: `"topic"`, `"broker"`, `"broker-logger"`, `"group"` or `"client-metrics"`.
+            name: The name of the resource. A broker's name is its id, or `"default"` for the
+                configs that all brokers share.
+            keys: Return only the configs with these names.
+            with_documentation: Include the cluster's own documentation, which may contain HTML.
 
-        `kind` is `"topic"`, `"broker"`, `"broker-logger"`, `"group"` or `"client-metrics"`. A
-        broker's name is its id, or `"default"` for the configs that all brokers share. The
-        documentation is the cluster's own, and may contain HTML.
+        Raises:
+            NotFound: The topic or one of the keys does not exist.
         """
-        resource, wanted = (
-            _resource_of(kind, name),
-            None if keys is None else names_of(keys, "name of a config"),
+        resource = _resource_of(kind, name)
+        wanted = None if keys is None else names_of(keys, "name of a config")
+        configs = requests.describe_configs(
+            self._brokers, resource, wanted, with_docs=with_documentation
         )
-        found = {
-            each.name: _config_of(each)
-            for each in requests.describe_configs(
-                self._brokers, resource, wanted, with_docs=with_documentation
-            )
-        }
+        found = {config.name: _config_of(config) for config in configs}
         for key in wanted or ():
             if key not in found:
                 raise NotFound(Code.RESOURCE_NOT_FOUND, f"{resource} has no config {key!r}")
@@ -132,44 +137,47 @@ class ConfigAdmin(Connected):
         validate_only: bool = False,
         on_error: OnError[str] | None = None,
     ) -> list[str]:
-        """Change some configs of one resource or of several, see `describe_configs`.
+        """Change some configs of one or more resources, and leave their other configs as they are.
 
-        All other configs stay as they are.
+        Each resource gets all changes or none. The result lists the names in `unset` that are not
+        configs of a topic, group or subscription, and so may be misspelt.
 
-        `configs` are set, and their values may have units, such as `"7d"` or `"1GiB"`. Those in
-        `unset` return to their defaults. `append` and `subtract` add items to lists and remove
-        them. A resource gets all changes or none. All resources are tried. Then the first failure
-        is raised, or each one is passed to `on_error` with the resource's name.
+        Args:
+            kind: The kind of the resources; see `describe_configs`.
+            name: The name of one resource, or a list of names.
+            configs: The configs to set. Values may have units, such as `"7d"` or `"1GiB"`.
+            unset: The configs that return to their defaults. It is no error if one is not set.
+            append: Items to add to configs that are lists.
+            subtract: Items to remove from configs that are lists.
+            validate_only: Only let the cluster check the request, and change nothing.
+            on_error: Called with the name of each resource that fails, and its error. Without it,
+                the first error is raised after all have been tried.
 
-        A name in `unset` need not be set. The result lists those that are no config of a topic,
-        group or subscription, and so may be misspelt.
+        Raises:
+            InvalidArgument: No change is given, or a config is given twice.
+            NotFound: A topic does not exist.
+            Refused: The cluster rejects a config or its value.
         """
-        resources = [
-            _resource_of(kind, each)
-            for each in (
-                name if isinstance(name, Iterable) and not isinstance(name, str | bytes) else [name]
-            )
-        ]
+        names = name if isinstance(name, Iterable) and not isinstance(name, str | bytes) else [name]
+        resources = [_resource_of(kind, each) for each in names]
         values = ((SET, configs), (APPEND, append), (SUBTRACT, subtract))
         changes = [
             Change(key, operation, text)
             for operation, given in values
             for key, text in config_texts(given).items()
         ]
-        changes = requests.checked(
-            [*changes, *(Change(key, DELETE, None) for key in names_of(unset, "name of a config"))]
-        )
+        changes += [Change(key, DELETE, None) for key in names_of(unset, "name of a config")]
+        changes = requests.checked(changes)
+
         removed = [change.name for change in changes if change.operation == DELETE]
         unknown = requests.unknown_names(self._brokers, resources[0], removed) if resources else []
         outcomes = requests.alter_configs(
             self._brokers, dict.fromkeys(resources, changes), validate_only=validate_only
         )
-        successes(
-            outcomes,
-            None
-            if on_error is None
-            else lambda resource, error: on_error(resource.fields["name"], error),
-        )
+        if on_error is None:
+            successes(outcomes, None)
+        else:
+            successes(outcomes, lambda resource, error: on_error(resource.fields["name"], error))
         return unknown
 
 

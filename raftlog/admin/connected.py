@@ -20,7 +20,7 @@ TIMEOUT_S_MAX: Final = 1_000_000  # Requests have it in milliseconds, in 32 bits
 class Connected:
     """Connects when a method first needs it, and keeps its connections until `close`.
 
-    Threads may share it, and take turns.
+    Threads may share it. Each connection carries one request at a time.
     """
 
     def __init__(
@@ -30,11 +30,19 @@ class Connected:
         client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
         timeout_s: float = TIMEOUT_S_DEFAULT,
     ) -> None:
-        """`client_config` has Kafka's client properties for TLS and the login: the path of a file,
-        or a mapping.
+        """Check the arguments. The first method that needs a connection opens it.
 
-        Java's and librdkafka's names are understood. `timeout_s` limits each wait for the cluster.
-        Raises InvalidArgument, also if the file can't be read.
+        Any method can raise `InvalidArgument`, `NotAuthorized` or `Unreachable`. Its own
+        description lists only its more specific errors.
+
+        Args:
+            bootstrap_servers: Addresses such as `"host:9092,other:9092"`, or a list of them.
+            client_config: Kafka's client properties for TLS and the login, as the path of a file or
+                as a mapping. Both Java's and librdkafka's names are understood.
+            timeout_s: The limit for each wait for the cluster.
+
+        Raises:
+            InvalidArgument: An argument is not valid, or the file can't be read.
         """
         if not isinstance(client_config, str | os.PathLike | Mapping | None):
             raise InvalidArgument(
@@ -50,6 +58,7 @@ class Connected:
             else None,
             config_argument=INLINE,
         )
+        # Read the properties now, so that a bad file fails here and not in the first method.
         try:
             _ = session.properties
         except ClientError as error:

@@ -10,13 +10,20 @@ from .damage_results import Loss, Scrub
 
 
 class DamageAdmin(Connected):
-    """Checks the files of raftlog's brokers, and gives up records of which no copy is left."""
+    """Checks the files of raftlog's brokers, and gives up records that no replica has intact."""
 
     def scrub(self, topic: str | None = None, *, progress: OnProgress | None = None) -> Scrub:
-        """Let all brokers check their files now, or those of one topic, and wait for their repairs.
+        """Let all brokers check their files now, and wait for their repairs.
 
-        A broker that can't be scrubbed has an `error` in the result, so look at `is_intact`.
-        After KeyboardInterrupt, the brokers continue. Raises NotFound.
+        A broker that can't be scrubbed raises nothing, but has an `error` in the result. So check
+        the result's `is_intact`. After KeyboardInterrupt, the brokers continue.
+
+        Args:
+            topic: Check only the files of this topic.
+            progress: Called with a `Progress` during the wait.
+
+        Raises:
+            NotFound: The topic does not exist.
         """
         from .scrubbing import scrub
 
@@ -26,11 +33,20 @@ class DamageAdmin(Connected):
     def accept_loss(
         self, partitions: Partitions, *, force: bool = False, dry_run: bool = False
     ) -> Loss:
-        """Let readers pass the damaged offsets of which no intact copy is left, and return them.
+        """Let readers skip damaged offsets that no replica has intact, and return these offsets.
 
-        In a compacted topic, an older value or a deleted key may come back. Raises ClientError if a
-        copy may still exist, for example on a broker that is down, unless `force` is True.
-        `dry_run` only returns the offsets and these doubts.
+        In a compacted topic, an older value or a deleted key may come back.
+
+        Args:
+            partitions: Topics, patterns or partitions, as for `list_partitions`.
+            force: Give up the offsets even if an intact replica may still exist.
+            dry_run: Change nothing. Only return the offsets, and the reasons why an intact replica
+                may still exist.
+
+        Raises:
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
+            ClientError: An intact replica may still exist, for example on a broker that is down,
+                and `force` is False. Also if a replica is still damaged afterwards.
         """
         from .losses import accept, find_loss
 

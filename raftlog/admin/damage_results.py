@@ -79,7 +79,7 @@ class Scrub:
 class Loss:
     """The damaged offsets that `accept_loss` gives up.
 
-    `doubts` are the reasons why a copy may still exist.
+    `doubts` are the reasons why an intact replica may still exist.
     """
 
     damage: tuple[Damage, ...]

@@ -1,6 +1,4 @@
-"""`Admin`'s methods for the leaders of partitions: elect them, and see what an unclean election
-would lose.
-"""
+"""`Admin`'s methods that elect partition leaders, and show what an unclean election would lose."""
 
 from __future__ import annotations
 
@@ -76,13 +74,19 @@ class ElectionAdmin(Connected):
         unclean: bool = False,
         on_error: OnError[TopicPartition] | None = None,
     ) -> Elections:
-        """Elect the preferred leader, which is the first replica, of these partitions or of all.
+        """Elect the preferred leader, which is the first replica, of each partition.
 
-        See `list_partitions`. Raises NotFound.
+        Args:
+            partitions: Topics, patterns or partitions, as for `list_partitions`. The default is
+                all.
+            unclean: Run an unclean election instead: a partition without a leader gets one that is
+                not in sync. This may lose records; see `list_leaderless_partitions`.
+            on_error: Called with each partition that fails, and its error. Without it, the first
+                error is raised after all have been tried.
 
-        With `unclean`, partitions without a leader get one that is not in sync. This may lose
-        records: see `list_leaderless_partitions`. All partitions are tried. Then the first failure
-        is raised, or each one is passed to `on_error` with the partition.
+        Raises:
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
+            Refused: The election fails for a partition.
         """
         chosen = None if partitions is None else choose(self._brokers, partitions)
         outcomes = elect_leaders(self._brokers, chosen, UNCLEAN if unclean else PREFERRED)
@@ -99,17 +103,18 @@ class ElectionAdmin(Connected):
     def list_leaderless_partitions(
         self, partitions: Partitions | None = None
     ) -> list[LeaderlessPartition]:
-        """Return those of these partitions, or of all, that have no leader, and what an unclean
-        election may lose.
+        """Return the partitions without a leader, and what an unclean election may lose.
 
-        Raises NotFound.
+        Args:
+            partitions: Topics, patterns or partitions, as for `list_partitions`. The default is
+                all.
+
+        Raises:
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
         """
         wanted = None if partitions is None else set(choose(self._brokers, partitions))
-        metadata = self._brokers.retry(
-            lambda: self._brokers.metadata(
-                None if wanted is None else {key.topic for key in wanted}
-            )
-        )
+        topics = None if wanted is None else {key.topic for key in wanted}
+        metadata = self._brokers.retry(lambda: self._brokers.metadata(topics))
         replicas = {
             key: item.replica_nodes
             for key, item in partitions_in(metadata.topics)
@@ -117,11 +122,8 @@ class ElectionAdmin(Connected):
         }
         ends: dict[TopicPartition, dict[int, LogEnd]] = defaultdict(dict)
         for broker in metadata.brokers:
-            for key, end in _log_ends(
-                self._brokers,
-                broker.node_id,
-                [key for key, nodes in replicas.items() if broker.node_id in nodes],
-            ).items():
+            hosted = [key for key, nodes in replicas.items() if broker.node_id in nodes]
+            for key, end in _log_ends(self._brokers, broker.node_id, hosted).items():
                 ends[key][broker.node_id] = end
         winners = _winners(self._brokers, list(replicas)) if replicas else {}
         return [
@@ -131,9 +133,9 @@ class ElectionAdmin(Connected):
 
 
 def _winners(brokers: Brokers, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int]:
-    """Return the brokers that the controller would elect.
+    """Return the broker that an unclean election would elect for each partition.
 
-    The result is empty if it can't be asked.
+    The result is empty if the controller can't be asked.
     """
     topics = [
         {"topic": topic, "partitions": numbers} for topic, numbers in grouped(partitions).items()
@@ -141,7 +143,8 @@ def _winners(brokers: Brokers, partitions: Sequence[TopicPartition]) -> dict[Top
     with contextlib.suppress(ClientError):
         for node_id in sorted(running_brokers(brokers)):
             if scrub_report(brokers, node_id) is None:
-                continue  # Such a broker would close the connection at the private request.
+                # Apache Kafka and earlier releases close the connection at raftlog's own request.
+                continue
             answer = brokers.client(node_id).request_unadvertised(
                 ApiKey.RAFTLOG_PREVIEW_ELECTIONS, VERSION, {"topic_partitions": topics}
             )

@@ -44,13 +44,10 @@ def with_partitions(
     groups: Iterable[GroupDescription],
     committed: Mapping[str, Mapping[TopicPartition, int]],
 ) -> dict[str, GroupDescription]:
-    """Return groups other than share groups with their position in all partitions of the topics
-    that they read.
-
-    Raises ClientError.
+    """Return the groups with their position in each partition of the topics that they read.
 
     A group reads a topic if it has committed an offset there, or if a member has one of its
-    partitions.
+    partitions. For share groups, use `with_share_partitions`. Raises ClientError.
     """
     owners = [(group, _members_by_partition(group)) for group in groups]
     read = {
@@ -87,7 +84,8 @@ def with_share_partitions(
         for group in groups
     }
     keys = sorted({key for each in readers.values() for key in each})
-    firsts, ends = (known_offsets(brokers, keys, when) for when in (EARLIEST, LATEST))
+    firsts = known_offsets(brokers, keys, EARLIEST)
+    ends = known_offsets(brokers, keys, LATEST)
 
     def position(name: str, key: TopicPartition) -> GroupPartition:
         # Brokers before Kafka 4.2 do not report the lag.
@@ -152,4 +150,7 @@ class Bounds:
         end = self.ends.get(key)
         if start is None or end is None or start > end:
             return None, None
-        return end - start if committed is not None or start == end else None, end - start
+        lag_max = end - start
+        # Without a committed offset, the lag depends on where the group will start.
+        is_known = committed is not None or start == end
+        return (lag_max if is_known else None), lag_max

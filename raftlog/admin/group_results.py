@@ -90,16 +90,12 @@ class GroupDescription:
 
     @property
     def lag(self) -> int:
-        """The number of records that the group has not read yet, in the partitions whose lag is
-        known.
-        """
+        """The number of unread records, in the partitions whose lag is known."""
         return sum(partition.lag or 0 for partition in self.partitions)
 
     @property
     def lag_max(self) -> int:
-        """The lag if the group starts at the first record in each partition without a committed
-        offset.
-        """
+        """The lag if the group reads each partition without a committed offset from its start."""
         return sum(partition.lag_max or 0 for partition in self.partitions)
 
 

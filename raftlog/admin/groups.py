@@ -58,10 +58,12 @@ class GroupAdmin(Connected):
     def list_groups(
         self, *, states: Names | None = None, types: Names | None = None, with_lag: bool = True
     ) -> list[GroupSummary]:
-        """Return all groups, sorted by name, or only those in some `states`, such as `stable`, and
-        of some `types`, such as `share`.
+        """Return the groups, sorted by name.
 
-        `with_lag=False` leaves out the lag, which saves most of the requests.
+        Args:
+            states: Return only the groups in these states, such as `"stable"`.
+            types: Return only the groups of these types, such as `"share"`.
+            with_lag: If False, leave out the lag. That saves most of the requests.
         """
         wanted_states = (
             None if states is None else kafka_names(names_of(states, "state"), STATES, "the state")
@@ -69,6 +71,7 @@ class GroupAdmin(Connected):
         wanted_types = (
             None if types is None else kafka_names(names_of(types, "type"), TYPES, "the type")
         )
+        # In the request, an empty filter would mean all groups.
         if [] in (wanted_states, wanted_types):
             return []
         groups = queries.list_groups(
@@ -79,7 +82,11 @@ class GroupAdmin(Connected):
     def describe_group(self, group: str) -> GroupDescription:
         """Return a group with its members, and its offset and lag in each partition.
 
-        Raises NotFound.
+        Args:
+            group: The id of the group.
+
+        Raises:
+            NotFound: The group does not exist.
         """
         return self.describe_groups(one_name(group, "group"))[group]
 
@@ -88,8 +95,13 @@ class GroupAdmin(Connected):
     ) -> dict[str, GroupDescription]:
         """Describe many groups with few requests.
 
-        If a group does not exist or can't be described, its error is raised, or passed to
-        `on_error` with its name.
+        Args:
+            groups: The ids of the groups.
+            on_error: Called with the id of each group that can't be described, and its error.
+                Without it, the first error is raised after all have been tried.
+
+        Raises:
+            NotFound: A group does not exist.
         """
         names = names_of(groups, "group")
         found: dict[str, GroupDescription | ClientError] = {}
@@ -98,7 +110,15 @@ class GroupAdmin(Connected):
         return successes(found, on_error, subject="group {}")
 
     def delete_group(self, group: str) -> None:
-        """Delete a group and its offsets. Raises NotFound, and Refused if the group has members."""
+        """Delete a group and its offsets.
+
+        Args:
+            group: The id of the group.
+
+        Raises:
+            NotFound: The group does not exist.
+            Refused: The group has members.
+        """
         with errors_about(f"group {group}"):
             queries.delete_group(self._brokers, one_name(group, "group"))
 
@@ -116,9 +136,18 @@ class GroupAdmin(Connected):
 
         A member that is still running joins again by itself.
 
-        Give `all_members=True`, or choose members by their ids or their `group.instance.id`. Raises
-        NotFound for a missing group or member. If a member can't be removed, its error is raised,
-        or passed to `on_error` with the member.
+        Args:
+            group: The id of the group.
+            member_ids: Remove the members with these ids.
+            instance_ids: Remove the members with these values of `group.instance.id`.
+            all_members: Remove all members.
+            dry_run: Only return the members, and remove none.
+            on_error: Called with each member that can't be removed, and its error. Without it, the
+                first error is raised after all have been tried.
+
+        Raises:
+            InvalidArgument: Both `all_members` and ids are given, or neither.
+            NotFound: The group or a member does not exist.
         """
         ids = names_of(member_ids, "member id")
         instances = names_of(instance_ids, "instance id")
@@ -140,13 +169,8 @@ class GroupAdmin(Connected):
             raise NotFound(Code.UNKNOWN_MEMBER_ID, f"group {group} has no member {missing[0]!r}")
         if dry_run or not chosen:
             return chosen
-        return list(
-            successes(
-                queries.remove_members(self._brokers, found, chosen),
-                on_error,
-                subject="member {.member_id}",
-            )
-        )
+        outcomes = queries.remove_members(self._brokers, found, chosen)
+        return list(successes(outcomes, on_error, subject="member {.member_id}"))
 
     def reset_offsets(
         self,
@@ -161,19 +185,25 @@ class GroupAdmin(Connected):
     ) -> OffsetChanges:
         """Move the offsets of a group that has no members.
 
-        Give exactly one of `to`, `to_time` and `shift_by`.
+        Give exactly one of `to`, `to_time` and `shift_by`. The new offset always lies between the
+        partition's start and end. If a partition fails, others may have been changed.
 
-        `to` is `"earliest"`, `"latest"` or an offset. `to_time` chooses the first record at or
-        after a time, such as `"-1h"`. `shift_by` is added to the committed offset, or to the end if
-        there is none. The new offset always lies between the partition's start and end.
+        Args:
+            group: The id of the group.
+            to: `"earliest"`, `"latest"` or an offset.
+            to_time: Move to the first record at or after this time, such as `"-1h"`.
+            shift_by: Add this to the committed offset, or to the end if there is none.
+            partitions: A topic, a pattern, a partition or a list of them, such as `"orders:0,2-4"`
+                or `("orders", 0)`. With it, the group may be new. The default is all partitions
+                with a committed offset.
+            dry_run: Only return the changes, and commit nothing.
+            on_error: Called with each partition that fails, and its error. Without it, the first
+                error is raised.
 
-        `partitions` is a topic, a pattern, a partition or a list of them, such as `"orders:0,2-4"`
-        or `("orders", 0)`. With it, the group may be new. Without it, all partitions with a
-        committed offset are reset.
-
-        Raises NotFound, and Refused if the group has members.
-        If a partition fails, its error is raised, or passed to `on_error` with the partition. Other
-        partitions may have been changed.
+        Raises:
+            NotFound: A partition does not exist. Without `partitions`, also if the group does not
+                exist or has no committed offsets.
+            Refused: The group has members. A dry run returns this as a `warning` instead.
         """
         choice = _offset_choice(to, to_time, shift_by)
         choices = None if partitions is None else _some_choices(partitions)
@@ -189,6 +219,7 @@ class GroupAdmin(Connected):
                 Code.UNKNOWN_TOPIC_OR_PARTITION,
                 f"group {group} has no committed offsets: give the partitions",
             )
+
         keys = sorted(committed) if choices is None else find_partitions(self._brokers, choices)
         new = successes(choose_offsets(self._brokers, keys, choice, committed=committed), on_error)
         done = new if dry_run else self._commit_offsets(group, found, new, on_error)
@@ -210,10 +241,16 @@ class GroupAdmin(Connected):
     ) -> OffsetChanges:
         """Commit exactly these offsets for a group that has no members, or is new.
 
-        Raises Refused if the group has members.
+        If a partition fails, others may have been changed.
 
-        If a partition fails, its error is raised, or passed to `on_error` with the partition. Other
-        partitions may have been changed.
+        Args:
+            group: The id of the group.
+            offsets: The new offset of each partition, such as `{("orders", 0): 1200}`.
+            on_error: Called with each partition that fails, and its error. Without it, the first
+                error is raised after all have been tried.
+
+        Raises:
+            Refused: The group has members, or the coordinator rejects a partition.
         """
         if not isinstance(offsets, Mapping):
             raise InvalidArgument(
@@ -240,15 +277,22 @@ class GroupAdmin(Connected):
         dry_run: bool = False,
         on_error: OnError[TopicPartition] | None = None,
     ) -> OffsetChanges:
-        """Delete the offsets of a group in some `partitions`, which are given as for
-        `reset_offsets`.
+        """Delete the offsets of a group in some partitions.
 
-        The topics need not exist any more.
+        If a partition fails, others may have been changed.
 
-        No member may be subscribed to them. A share group must have no members, and its offsets can
-        only be deleted for whole topics. Raises NotFound if the group has no offsets there.
-        If a partition fails, its error is raised, or passed to `on_error` with the partition. Other
-        partitions may have been changed.
+        Args:
+            group: The id of the group.
+            partitions: As for `reset_offsets`, but the topics may have been deleted.
+            dry_run: Only return the changes, and delete nothing.
+            on_error: Called with each partition that fails, and its error. Without it, the first
+                error is raised after all have been tried.
+
+        Raises:
+            InvalidArgument: Single partitions are given for a share group. Its offsets can only be
+                deleted for whole topics.
+            NotFound: The group has no offsets in these partitions.
+            Refused: A member is subscribed to one of the topics, or a share group has members.
         """
         choices = _some_choices(partitions)
         found, old = self._group_with_offsets(group)
@@ -260,20 +304,14 @@ class GroupAdmin(Connected):
                 if found is None and not old
                 else Code.UNKNOWN_TOPIC_OR_PARTITION
             )
-            raise NoOffsets(
-                code,
-                (
-                    f"group {group} has no {'' if kind == SHARE else 'committed '}offsets "
-                    "for these topics"
-                ),
-            )
+            offsets = "offsets" if kind == SHARE else "committed offsets"
+            raise NoOffsets(code, f"group {group} has no {offsets} for these topics")
         if kind == SHARE and any(choice.partitions is not None for choice in choices):
             raise InvalidArgument("a share group's offsets can only be deleted for whole topics")
         errors: Mapping[TopicPartition, ClientError | None] = {}
         if not dry_run:
-            errors = (delete_share_offsets if kind == SHARE else queries.delete_offsets)(
-                self._brokers, group, keys
-            )
+            delete = delete_share_offsets if kind == SHARE else queries.delete_offsets
+            errors = delete(self._brokers, group, keys)
         done = successes({key: errors.get(key) for key in keys}, on_error)
         return OffsetChanges(kind, tuple(OffsetChange(key, old[key], None) for key in done))
 
@@ -287,12 +325,12 @@ class GroupAdmin(Connected):
                 self._brokers, [name for name in names if name not in shared]
             )
         except Refused as error:
-            # One of the groups has caused it. The others can be described one by one.
-            return (
-                {names[0]: error}
-                if len(names) == 1
-                else {name: self._describe_groups([name])[name] for name in names}
-            )
+            if len(names) == 1:
+                return {names[0]: error}
+            # One group may have caused the error, so describe each group separately.
+            return {name: self._describe_groups([name])[name] for name in names}
+
+        # An old broker may know only the offsets of a group. Such a group counts as empty.
         others = [
             groups.get(name) or GroupDescription(name, "empty")
             for name, offsets in committed.items()
@@ -304,7 +342,7 @@ class GroupAdmin(Connected):
     def _group_with_offsets(
         self, name: str
     ) -> tuple[GroupDescription | None, Mapping[TopicPartition, int | None]]:
-        """Return the group if it exists, and where it continues.
+        """Return the group, or None if it does not exist, and its offsets.
 
         An offset is None where a share group has not begun to read.
         """
@@ -336,7 +374,7 @@ def _no_such_group(name: str) -> Refused:
 
 
 def _has_members(group: GroupDescription | None) -> Refused | None:
-    """Return the error for a group with members, which would overwrite new offsets with their own."""
+    """Return an error if the group has members, because they would overwrite new offsets."""
     if group is None or group.state in WITHOUT_MEMBERS:
         return None
     return Refused(
@@ -380,10 +418,7 @@ def _as_offset(value: object, what: str) -> int:
 
 
 def _some_choices(partitions: Partitions) -> list[Choice]:
-    """Return the choices.
-
-    An empty list is refused, so that it is never taken for all partitions.
-    """
+    """Parse the partitions. An empty list is refused, so that it never means all partitions."""
     choices = choices_of(partitions)
     if not choices:
         raise InvalidArgument("partitions is empty")
@@ -395,11 +430,11 @@ def _chosen(keys: Collection[TopicPartition], choices: Iterable[Choice]) -> list
     by_topic = grouped(list(keys))
     found: set[TopicPartition] = set()
     for pattern, numbers in choices:
-        for topic in (
-            [pattern]
-            if pattern in by_topic
-            else [topic for topic in by_topic if fnmatchcase(topic, pattern)]
-        ):
+        if pattern in by_topic:
+            topics = [pattern]
+        else:
+            topics = [topic for topic in by_topic if fnmatchcase(topic, pattern)]
+        for topic in topics:
             found.update(
                 TopicPartition(topic, number)
                 for number in (by_topic[topic] if numbers is None else numbers)

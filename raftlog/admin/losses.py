@@ -1,4 +1,13 @@
-"""Gives up damaged offsets. Only offsets that the caller has seen are given up."""
+"""Gives up damaged offsets, for `Admin.accept_loss`.
+
+Only offsets that the caller has seen are given up. The steps are:
+
+1. `find_loss` collects the damage, and the reasons why an intact replica may still exist.
+2. `accept` stops if there is such a reason, unless it is forced.
+3. If `_schemas` is damaged, it writes a record that keeps the lost schema ids from being reused.
+4. For each replica, it checks that no more damage has appeared, sends the order, and checks that no
+   damage is left.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +44,7 @@ def find_loss(brokers: Brokers, partitions: Sequence[TopicPartition]) -> Loss:
     live = running_brokers(brokers)
 
     damage: list[Damage] = []
-    silences: dict[int, str] = {}
+    broker_errors: dict[int, str] = {}
     doubts: list[str] = []
     for node_id in sorted({node_id for node_ids in replicas.values() for node_id in node_ids}):
         try:
@@ -45,55 +54,61 @@ def find_loss(brokers: Brokers, partitions: Sequence[TopicPartition]) -> Loss:
         except NotAuthorized:
             raise
         except ClientError as error:
-            silences[node_id] = str(error)
+            broker_errors[node_id] = str(error)
             continue
         damage += [found for found in _open_damage(node_id, report) if _name_of(found) in chosen]
         if report.damage_count > len(report.damage):
             doubts.append(f"broker {node_id} has more damage than it can list")
 
-    doubts += _doubts(damage, replicas, silences)
+    doubts += _doubts(damage, replicas, broker_errors)
     if not damage:
-        doubts += [f"broker {node_id} can't be asked: {why}" for node_id, why in silences.items()]
+        doubts += [
+            f"broker {node_id} can't be asked: {why}" for node_id, why in broker_errors.items()
+        ]
     return Loss(tuple(damage), tuple(dict.fromkeys(doubts)))
 
 
 def _doubts(
     damage: Sequence[Damage],
     replicas: Mapping[TopicPartition, Sequence[int]],
-    silences: Mapping[int, str],
+    broker_errors: Mapping[int, str],
 ) -> Iterator[str]:
+    """Yield the reasons why the damage may still be repaired."""
     for found in damage:
         name = _name_of(found)
-        silent = [node_id for node_id in replicas[name] if node_id in silences]
+        silent = [node_id for node_id in replicas[name] if node_id in broker_errors]
         for node_id in silent:
-            yield f"broker {node_id} may have a copy of {name}, but {silences[node_id]}"
+            yield f"broker {node_id} may have a copy of {name}, but {broker_errors[node_id]}"
         if found.state == REPAIRING and not silent:
             obstacle = f": {found.obstacle}" if found.obstacle else ""
             yield f"broker {found.broker} is still trying to repair {name}{obstacle}"
 
 
 def refuse_doubts(loss: Loss, *, force_option: str = "force=True") -> None:
-    """Raise ClientError if a copy may still exist."""
+    """Raise ClientError if an intact replica may still exist."""
     if loss.doubts:
         advice = f"If no copy will come back, use {force_option}"
         raise ClientError(f"nothing was given up: {'; '.join(loss.doubts)}. {advice}")
 
 
 def accept(brokers: Brokers, loss: Loss, *, force: bool) -> None:
-    """Let each damaged replica open these offsets. Raises ClientError."""
+    """Let each damaged replica give up these offsets. Raises ClientError."""
     if not force:
         refuse_doubts(loss)
     has_schemas = any(_name_of(found) == SCHEMAS for found in loss.damage)
-    # This comes first, because a registry gives out ids as soon as it can pass the damage.
+    # Do this first, because a registry assigns new ids as soon as it can read past the damage.
     problem = _skip_schema_ids(brokers) if has_schemas else None
     if problem is not None and not force:
         raise ClientError(
             f"nothing was given up: {IDS_AT_RISK}: {problem}. To give the records up anyway, "
             "force it"
         )
-    _open_replicas(brokers, loss)
-    # The write may have failed because followers were stuck at the damage.
-    if problem is not None and (problem := _skip_schema_ids(brokers)) is not None:
+    _accept_on_brokers(brokers, loss)
+
+    # Try the write again. It may have failed because followers were stuck at the damage.
+    if problem is not None:
+        problem = _skip_schema_ids(brokers)
+    if problem is not None:
         raise ClientError(f"the records were given up, but {IDS_AT_RISK}: {problem}")
 
 
@@ -110,11 +125,11 @@ def _skip_schema_ids(brokers: Brokers) -> ClientError | None:
     return None
 
 
-def _open_replicas(brokers: Brokers, loss: Loss) -> None:
+def _accept_on_brokers(brokers: Brokers, loss: Loss) -> None:
     replicas = dict.fromkeys((found.broker, _name_of(found)) for found in loss.damage)
     for node_id, name in replicas:
         shown = [_offsets_of(found) for found in loss.damage if _name_of(found) == name]
-        # A broker of an earlier release ignores the offsets in the request.
+        # Check this here, too: a broker of an earlier release ignores the offsets in the request.
         _refuse_unshown(_damage_of(brokers, node_id, name), shown)
         try:
             send_scrub(
@@ -137,6 +152,7 @@ def _open_replicas(brokers: Brokers, loss: Loss) -> None:
 
 
 def _refuse_unshown(damage: Sequence[Damage], shown: Sequence[range]) -> None:
+    """Raise ClientError for damage outside the offsets that the caller has seen."""
     for found in damage:
         if not is_covered(_offsets_of(found), shown):
             raise ClientError(

@@ -41,24 +41,34 @@ class MoveAdmin(Connected):
         on_plan: Callable[[MovePlan], object] | None = None,
         progress: OnProgress | None = None,
     ) -> MovePlan:
-        """Distribute replicas, leaders and data evenly over the brokers and racks, with few moves.
+        """Spread replicas, leaders and data evenly over the brokers and racks, and return the plan.
 
-        Returns the plan.
+        The plan has few moves, and only a few partitions move at a time. Afterwards, the throttle
+        is removed and the preferred leaders are elected.
 
-        Moves a few partitions at a time, at `throttle` bytes per second on each broker (None for no
-        limit) plus what clients write. Then it removes the throttle and elects the preferred
-        leaders. Any exception, including KeyboardInterrupt, also removes the throttle; the few
-        moves in progress continue. If the process is killed, the throttle stays until the next
-        call, which also does the remaining moves.
+        Any exception, including KeyboardInterrupt, also removes the throttle; the few moves in
+        progress continue. If the process is killed, the throttle stays until the next call, which
+        also does the remaining moves.
 
-        With `wait=False`, all moves start at once, and the throttle stays until the next call or
-        `cancel_reassignments`. `on_plan` gets the plan before anything changes, and can raise an
-        exception to stop. Raises ClientError if a broker is down.
+        Args:
+            throttle: The limit on each broker, in bytes per second: a number, a size such as
+                `"20MiB"`, or None for no limit. What clients write to the moving partitions is
+                added to it.
+            wait: If False, start all moves at once and return. The throttle then stays until the
+                next call or `cancel_reassignments`.
+            dry_run: Only return the plan, and change nothing.
+            on_plan: Called with the plan before anything changes. It can raise an exception to
+                stop.
+            progress: Called with a `Progress` during the wait.
+
+        Raises:
+            ClientError: A broker is down.
         """
         brokers = self._brokers
         rate_bytes = rate_of(throttle)
         found = survey(brokers)
         found.check_all_run()
+        # A cordon from `decommission_broker` is lifted below. An operator's cordon stays.
         returning = cordons.leaving(brokers, found.cordoned)
         target = plan_moves(
             found.assignment,
@@ -67,20 +77,18 @@ class MoveAdmin(Connected):
             cordoned=found.cordoned - returning,
             machines=found.machines,
         )
-        warnings = [
-            f"broker {node} "
-            + (
-                "was decommissioned, and gets partitions again"
-                if node in returning
-                else "is cordoned: it gets no replicas"
-            )
-            for node in sorted(found.cordoned)
-        ]
+        warnings = []
+        for node in sorted(found.cordoned):
+            if node in returning:
+                warnings.append(f"broker {node} was decommissioned, and gets partitions again")
+            else:
+                warnings.append(f"broker {node} is cordoned: it gets no replicas")
         plan = describe_plan(brokers, found, target, rate_bytes=rate_bytes, warnings=warnings)
         if on_plan is not None:
             on_plan(plan)
         if dry_run:
             return plan
+
         cordons.lift(brokers, returning)
         if wait:
             balance.carry_out(brokers, found, target, rate_bytes=rate_bytes, progress=progress)
@@ -98,18 +106,25 @@ class MoveAdmin(Connected):
         on_plan: Callable[[MovePlan], object] | None = None,
         progress: OnProgress | None = None,
     ) -> MovePlan:
-        """Move all partitions of a broker to the others, wait until it has stopped, and unregister
-        it.
+        """Empty a broker, wait until it has stopped, unregister it, and return the plan.
 
-        Returns the plan.
+        A running broker of raftlog gets no new partitions until the next `rebalance`. The broker
+        may be down if all its partitions have another leader. Interruptions work as in `rebalance`.
 
-        The wait has no time limit: `progress` says when to stop the broker. A running broker of
-        raftlog gets no new partitions until the next `rebalance`. With `only_empty`, only the
-        partitions are moved. The broker may be down if all its partitions have another leader.
+        Args:
+            broker: The id of the broker.
+            only_empty: Only move its partitions to the other brokers.
+            throttle: As for `rebalance`.
+            dry_run: Only return the plan, and change nothing.
+            on_plan: Called with the plan before anything changes. It can raise an exception to
+                stop.
+            progress: Called with a `Progress` during the wait. It also says when to stop the
+                broker. That wait has no time limit.
 
-        The other arguments and interruptions work as in `rebalance`. Raises NotFound for an unknown
-        broker. Raises ClientError if another broker is down, if too few brokers remain, or if the
-        node is a voter and `only_empty` is False.
+        Raises:
+            NotFound: The broker is unknown.
+            ClientError: Another broker is down, too few brokers remain, or the node is a voter and
+                `only_empty` is False.
         """
         brokers = self._brokers
         node_id = node_id_of(broker)
@@ -127,6 +142,8 @@ class MoveAdmin(Connected):
             on_plan(plan)
         if dry_run:
             return plan
+
+        # Cordon the broker first, so that it gets no new partitions while it is being emptied.
         if not only_empty and node_id in found.racks:
             cordons.cordon(brokers, node_id)
         leaving.empty(brokers, found, node_id, rate_bytes=rate_bytes, progress=progress)
@@ -143,14 +160,20 @@ class MoveAdmin(Connected):
         to_brokers: Iterable[int] | None = None,
         replication_factor: int | None = None,
     ) -> ByPartition[tuple[int, ...]]:
-        """Return a plan for `reassign` that distributes these partitions evenly over `to_brokers`,
-        with few moves.
+        """Return a plan for `reassign` that spreads partitions evenly over brokers.
 
-        Nothing is changed.
+        The plan has few moves. This method changes nothing.
 
-        By default, all running brokers are used, and each partition keeps its number of replicas.
-        Raises NotFound for a missing partition, InvalidArgument if there are too few brokers or
-        machines, and ClientError if one is not running.
+        Args:
+            partitions: Topics, patterns or partitions, as for `list_partitions`.
+            to_brokers: The ids of the brokers to use. The default is all running brokers.
+            replication_factor: The new number of replicas. By default, each partition keeps its
+                own.
+
+        Raises:
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
+            InvalidArgument: There are too few brokers or machines.
+            ClientError: One of the brokers is not running.
         """
         nodes = None if to_brokers is None else broker_ids(to_brokers)
         if replication_factor is not None:
@@ -188,24 +211,33 @@ class MoveAdmin(Connected):
         progress: OnProgress | None = None,
         on_error: OnError[TopicPartition] | None = None,
     ) -> list[Move]:
-        """Move partitions to the brokers in `plan`, such as `{("orders", 0): [2, 3]}`.
+        """Move partitions to other brokers, all at once, and return the moves that were started.
 
-        Returns the moves that were started.
-
-        All moves start at once. `log_dirs` can choose the directory on each broker, as in
-        `{2: {"/disk/a": [("orders", 0)]}}`. `throttle` limits each broker to this many bytes per
-        second. It is removed after the wait, unless other partitions are still moving. With
+        The throttle is removed after the wait, unless other partitions are still moving. With
         `wait=False`, or after an exception, the moves continue with their throttle, and
         `verify_reassignments` removes it.
 
-        All partitions are tried. Then the first failure is raised, such as NotFound, or each one is
-        passed to `on_error`.
+        Args:
+            plan: The new brokers of each partition, such as `{("orders", 0): [2, 3]}`.
+            log_dirs: The directories to use on each broker, such as
+                `{2: {"/disk/a": [("orders", 0)]}}`.
+            throttle: The limit on each broker, in bytes per second: a number, a size such as
+                `"20MiB"`, or None for no limit.
+            wait: Wait until the moves have ended.
+            dry_run: Only check the plan and return its moves.
+            progress: Called with a `Progress` during the wait.
+            on_error: Called with each partition that fails, and its error. Without it, the first
+                error is raised after all have been tried.
+
+        Raises:
+            NotFound: A partition does not exist.
+            Refused: The controller rejects the brokers of a partition.
+            ClientError: After the wait, a partition is not on its planned brokers.
         """
-        target, directories, rate_bytes = (
-            assignment_from(plan),
-            directories_from(log_dirs),
-            rate_of(throttle),
-        )
+        target = assignment_from(plan)
+        directories = directories_from(log_dirs)
+        rate_bytes = rate_of(throttle)
+
         found = survey_partitions(self._brokers)
         changes = found.changes(target)
         problems: Mapping[TopicPartition, ClientError | None]
@@ -225,29 +257,31 @@ class MoveAdmin(Connected):
             for key in sorted(changes)
         }
         moves: dict[TopicPartition, Move] = successes(outcomes, on_error)
+
         if wait and not dry_run:
             accepted = {
                 key: replicas for key, replicas in target.items() if problems.get(key) is None
             }
             ended = self.verify_reassignments(accepted, wait=True, progress=progress).partitions
-            astray = {
+            misplaced = {
                 TopicPartition(each.topic, each.partition): ClientError(each.problem)
                 for each in ended
                 if each.problem
             }
-            successes(astray, on_error)
-            return [move for key, move in moves.items() if key not in astray]
+            successes(misplaced, on_error)
+            return [move for key, move in moves.items() if key not in misplaced]
         return list(moves.values())
 
     def verify_reassignments(
         self, plan: Plan | None = None, *, wait: bool = False, progress: OnProgress | None = None
     ) -> PlanStatus:
-        """Compare the cluster with a plan, by default with the moves in progress.
+        """Compare the cluster with a plan, and remove the throttle if no partition is moving.
 
-        If no partition is moving, remove the throttle.
-
-        With `wait`, first wait until no partition of the plan is moving. An interruption does not
-        stop the moves.
+        Args:
+            plan: As for `reassign`. The default is the moves in progress.
+            wait: First wait until no partition of the plan is moving. An interruption does not stop
+                the moves.
+            progress: Called with a `Progress` during the wait.
         """
         target = (
             {key: move.target for key, move in list_ongoing(self._brokers).items()}
@@ -259,9 +293,14 @@ class MoveAdmin(Connected):
         return reassigning.verify(self._brokers, target)
 
     def list_reassignments(self, partitions: Partitions | None = None) -> list[Move]:
-        """Return the moves in progress, of these topics or partitions or of all.
+        """Return the moves in progress.
 
-        Raises NotFound if one does not exist.
+        Args:
+            partitions: Topics, patterns or partitions, as for `list_partitions`. The default is
+                all.
+
+        Raises:
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
         """
         chosen = None if partitions is None else set(choose(self._brokers, partitions))
         return [
@@ -276,12 +315,19 @@ class MoveAdmin(Connected):
         *,
         on_error: OnError[TopicPartition] | None = None,
     ) -> list[Move]:
-        """Cancel the moves in progress, of these topics or partitions or of all, and return them.
+        """Cancel moves in progress, and return them.
 
-        Each partition returns to its `replicas`.
+        Each partition returns to the `replicas` of its `Move`. If this cancels the last move, the
+        throttle is removed.
 
-        If this cancels the last move, the throttle is removed. The first failure is raised, or each
-        one is passed to `on_error`.
+        Args:
+            partitions: Topics, patterns or partitions, as for `list_partitions`. The default is
+                all.
+            on_error: Called with each partition that fails, and its error. Without it, the first
+                error is raised after all have been tried.
+
+        Raises:
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
         """
         ongoing = list_ongoing(self._brokers)
         wanted = (
@@ -290,9 +336,8 @@ class MoveAdmin(Connected):
             else reassigning.to_cancel(self._brokers, choices_of(partitions), ongoing)
         )
         problems = cancel_ongoing(self._brokers, wanted)
-        if (wanted or partitions is None) and all(
-            key in wanted and problems.get(key) is None for key in ongoing
-        ):
+        is_all_cancelled = all(key in wanted and problems.get(key) is None for key in ongoing)
+        if (wanted or partitions is None) and is_all_cancelled:
             Throttles(self._brokers).remove({key.topic for key in wanted})
         return [
             ongoing_move(key, ongoing[key])
@@ -308,13 +353,20 @@ class MoveAdmin(Connected):
         partitions: Partitions | None = None,
         on_error: OnError[TopicPartition] | None = None,
     ) -> list[TopicPartition]:
-        """Start to move replicas of a broker to another of its log directories, by default all.
+        """Start to move a broker's replicas to another log directory, and return their partitions.
 
-        Returns the partitions that are moving.
+        `describe_log_dirs` shows each new replica as a future replica until it is complete.
 
-        `describe_log_dirs` shows each copy as a future replica until it is complete. Raises
-        NotFound if the broker has no such directory. The first failure of a partition is raised, or
-        each one is passed to `on_error`.
+        Args:
+            broker: The id of the broker.
+            directory: The log directory of this broker that gets the replicas.
+            partitions: Topics, patterns or partitions, as for `list_partitions`. The default is
+                all.
+            on_error: Called with each partition that fails, and its error. Without it, the first
+                error is raised after all have been tried.
+
+        Raises:
+            NotFound: The broker has no such directory, or a partition does not exist.
         """
         directories = directories_of(self._brokers, node_id_of(broker), None)
         known = [each.directory for each in directories]

@@ -1,6 +1,4 @@
-"""`Admin`'s methods for the offsets of partitions: look them up, and delete the records before
-them.
-"""
+"""`Admin`'s methods that look up the offsets of partitions, and delete records before an offset."""
 
 from __future__ import annotations
 
@@ -45,8 +43,7 @@ Limit = int | Literal["latest"]  # The offset before which records are deleted.
 
 @dataclass(frozen=True)
 class OffsetRange:
-    """The first offset of a partition, and the offset after its last record that consumers can
-    read.
+    """The first offset of a partition, and the offset after its last readable record.
 
     The difference is only an upper limit for the number of records: compacted records and
     transaction markers have offsets, too.
@@ -102,13 +99,15 @@ class OffsetAdmin(Connected):
     def list_partitions(
         self, partitions: Partitions | None = None, *, internal: bool = False
     ) -> list[TopicPartition]:
-        """Return the partitions that an argument of other methods stands for, sorted.
+        """Return the partitions that a `partitions` argument stands for, sorted.
 
-        None stands for all partitions.
+        Args:
+            partitions: One of these, or a list of them: a topic, `"orders:0,2-4"`, a pattern such
+                as `"log*"`, or `("orders", 0)`. None stands for all partitions.
+            internal: Let None and patterns include internal topics.
 
-        The argument is one of these, or a list of them: a topic, `"orders:0,2-4"`, a pattern such
-        as `"log*"`, or `("orders", 0)`. None and patterns include internal topics only if
-        `internal` is True. Raises NotFound.
+        Raises:
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
         """
         return choose(self._brokers, partitions, internal=internal)
 
@@ -119,10 +118,17 @@ class OffsetAdmin(Connected):
         internal: bool = False,
         on_error: OnError[TopicPartition] | None = None,
     ) -> ByPartition[OffsetRange]:
-        """Return the start and end of partitions, see `list_partitions`. Raises NotFound.
+        """Return the start offset and the end offset of each partition.
 
-        If a leader does not answer, its error is raised, or passed to `on_error` with the
-        partition.
+        Args:
+            partitions: Topics, patterns or partitions, as for `list_partitions`. The default is
+                all.
+            internal: Let the default and patterns include internal topics.
+            on_error: Called with each partition whose leader does not answer, and its error.
+                Without it, the first error is raised after all have been tried.
+
+        Raises:
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
         """
         found = offsets_at(
             self._brokers, choose(self._brokers, partitions, internal=internal), (EARLIEST, LATEST)
@@ -142,11 +148,18 @@ class OffsetAdmin(Connected):
     ) -> ByPartition[FoundOffset]:
         """Return the first offset at or after a time in each partition.
 
-        The other arguments and the errors are those of `describe_offsets`.
+        Args:
+            partitions: Topics, patterns or partitions, as for `list_partitions`. The default is
+                all.
+            at: A datetime with a time zone, a timedelta for that long ago, milliseconds since 1970,
+                a string such as `"-10m"` or `"yesterday"`, or one of `"earliest"`, `"latest"`,
+                `"max-timestamp"`, `"earliest-local"`, `"latest-tiered"` and
+                `"earliest-pending-upload"`.
+            internal: Let the default and patterns include internal topics.
+            on_error: As for `describe_offsets`.
 
-        `at` is a datetime with a time zone, a timedelta for that long ago, milliseconds since 1970,
-        a string such as `"-10m"` or `"yesterday"`, or one of `"earliest"`, `"latest"`,
-        `"max-timestamp"`, `"earliest-local"`, `"latest-tiered"` and `"earliest-pending-upload"`.
+        Raises:
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
         """
         time_ms = (
             SPECIAL_TIMES[at]
@@ -170,31 +183,39 @@ class OffsetAdmin(Connected):
         progress: OnProgress | None = None,
         on_error: OnError[TopicPartition] | None = None,
     ) -> ByPartition[int]:
-        """Delete the oldest records of partitions, see `list_partitions`.
+        """Delete the oldest records of partitions, and return the new start offset of each.
 
-        Returns the new start offset of each partition.
+        Give exactly one of `before_offset`, `before_time`, and a mapping as `partitions`.
 
-        Give exactly one of: `before_offset`, where `"latest"` deletes all records; `before_time`,
-        which deletes up to the first record with this timestamp or a later one; or a mapping of
-        partitions to offsets as `partitions`. All partitions are tried. Then the first failure is
-        raised, or each one is passed to `on_error` with the partition.
+        Args:
+            partitions: Topics, patterns or partitions, as for `list_partitions`. A mapping gives
+                each partition its own `before_offset`.
+            before_offset: Delete the records before this offset. `"latest"` deletes all records.
+            before_time: Delete up to the first record with this timestamp or a later one.
+            progress: Called with a `Progress` after each batch of partitions.
+            on_error: Called with each partition that fails, and its error. Without it, the first
+                error is raised after all have been tried.
+
+        Raises:
+            InvalidArgument: Not exactly one limit is given, or `before_time` is a number of
+                milliseconds that lies in the future.
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
+            Refused: A leader rejects the deletion.
         """
-        if (
-            sum(
-                (
-                    isinstance(partitions, Mapping),
-                    before_offset is not None,
-                    before_time is not None,
-                )
-            )
-            != 1
-        ):
+        given = (
+            isinstance(partitions, Mapping),
+            before_offset is not None,
+            before_time is not None,
+        )
+        if sum(given) != 1:
             raise InvalidArgument(
                 "give exactly one of before_offset, "
                 "before_time and a mapping of partitions to offsets"
             )
         if partitions is None:
             raise InvalidArgument("name the partitions whose records are to be deleted")
+
+        # Each partition first has its limit here, and after the deletion its new start offset.
         outcomes: dict[TopicPartition, int | ClientError]
         if isinstance(partitions, Mapping):
             outcomes = {partition_of(key): _offset_of(limit) for key, limit in partitions.items()}
@@ -204,6 +225,7 @@ class OffsetAdmin(Connected):
         else:
             offset = _offset_of(before_offset)
             outcomes = dict.fromkeys(choose(self._brokers, partitions), offset)
+
         wanted = [
             (key, limit) for key, limit in outcomes.items() if not isinstance(limit, ClientError)
         ]
@@ -211,13 +233,8 @@ class OffsetAdmin(Connected):
             some = dict(wanted[first : first + PARTITIONS_PER_REQUEST_MAX])
             outcomes |= delete_records(self._brokers, some)
             if progress is not None:
-                progress(
-                    Progress(
-                        f"{first + len(some):,} of {len(wanted):,} partitions",
-                        first + len(some),
-                        len(wanted),
-                    )
-                )
+                done = first + len(some)
+                progress(Progress(f"{done:,} of {len(wanted):,} partitions", done, len(wanted)))
         return ByPartition(successes(dict(sorted(outcomes.items())), on_error))
 
 
@@ -250,10 +267,11 @@ def count_deletion(brokers: Brokers, limits: Mapping[TopicPartition, int]) -> De
 def offsets_before(
     brokers: Brokers, partitions: Sequence[TopicPartition], time_ms: int
 ) -> dict[TopicPartition, int | ClientError]:
-    """Return the offset of the first record at or after `time_ms` in each partition, or the
-    partition's end if all records are older.
+    """Return the offset of the first record at or after `time_ms` in each partition.
+
+    If all records of a partition are older, return its end offset.
     """
-    # First, so that records that arrive during the search are kept.
+    # Get the ends first, so that records that arrive during the search are kept.
     ends = list_offsets(brokers, dict.fromkeys(partitions, LATEST))
     found = list_offsets(
         brokers, {key: time_ms for key, end in ends.items() if isinstance(end, OffsetAt)}

@@ -50,12 +50,13 @@ class QuorumAdmin(Connected):
     """Describes the metadata quorum and changes its voters."""
 
     def describe_quorum(self) -> QuorumDescription:
-        """Return the leader of the metadata quorum, and how far each node has replicated the
-        metadata log.
+        """Return the quorum's leader, and how far each node has replicated the metadata log.
 
-        Raises Unreachable if there is no active controller.
+        Raises:
+            Unreachable: There is no active controller.
         """
         brokers = self._brokers
+        # Connect first, so that an unreachable cluster is not reported as a missing controller.
         brokers.retry(brokers.client)
         try:
             quorum = brokers.retry(lambda: requests.describe_quorum(brokers.client()))
@@ -86,10 +87,14 @@ class QuorumAdmin(Connected):
 
         Nothing changes if it is a voter already.
 
-        `address` is the controller's `HOST:PORT` for the other controllers. Only Apache Kafka needs
-        it. Raises Refused if the controller is not running, or has not copied the metadata log
-        within the time-out. Raises InvalidArgument if its broker has the same `broker.machine` as
-        that of a voter.
+        Args:
+            node: The id of the controller.
+            address: Its `HOST:PORT` for the other controllers. Only Apache Kafka needs this.
+
+        Raises:
+            Refused: The controller is not running, or has not replicated the metadata log within
+                the time-out.
+            InvalidArgument: Its broker has the same `broker.machine` as that of a voter.
         """
         if not isinstance(address, str | None):
             raise InvalidArgument(f"address {address!r} is not HOST:PORT")
@@ -99,25 +104,27 @@ class QuorumAdmin(Connected):
     def remove_voter(self, node: int) -> tuple[int, ...]:
         """Remove a controller from the voters, and return the ids of the remaining voters.
 
-        The controller may be down.
-
         Nothing changes if the node is not a voter, so the call can be repeated.
-        Raises Refused for the last voter, and for one without which the others have no majority.
+
+        Args:
+            node: The id of the controller, which may be down.
+
+        Raises:
+            Refused: It is the last voter, or the others have no majority without it.
         """
         return requests.remove_voter(self._brokers, node_id_of(node))
 
     def _check_machine(self, node_id: int) -> None:
-        """Raise InvalidArgument if a node that is no voter yet is on the machine of one.
+        """Raise InvalidArgument if a new voter would share a machine with an existing voter.
 
-        Only running brokers tell their machine.
+        Only running brokers report their machine.
         """
         brokers = self._brokers
         running = set(brokers.retry(brokers.node_ids))
         if machine := machines_of(brokers, running & {node_id}).get(node_id):
             voters = set(self.describe_quorum().voters)
-            for voter, other in machines_of(
-                brokers, () if node_id in voters else sorted(running & voters)
-            ).items():
+            compared = () if node_id in voters else sorted(running & voters)
+            for voter, other in machines_of(brokers, compared).items():
                 if other == machine:
                     raise InvalidArgument(
                         f"a machine has at most one voter, and {machine} has node {voter}: "

@@ -15,7 +15,7 @@ from raftlog.protocol.quotas import CLIENT_ID, IP, USER, QuotaKey
 from .arguments import Names, config_texts, names_of, one_name
 from .connected import Connected
 
-# Stands for each one without a quota of its own. In the protocol, that is null.
+# The name of a default quota. In the protocol, that name is null.
 ALL_OTHERS: Final = "*"
 # How a filter matches a name.
 EXACT = 0
@@ -26,7 +26,7 @@ DEFAULT = 1
 class Quota:
     """One limit for a user, a client id, a client id of a user, or an address.
 
-    `*` means each one without a quota of its own.
+    The name `*` marks the default quota, for all that have no quota of their own.
     """
 
     user: str | None
@@ -42,7 +42,13 @@ class QuotaAdmin(Connected):
     def list_quotas(
         self, *, user: str | None = None, client_id: str | None = None, ip: str | None = None
     ) -> list[Quota]:
-        """Return all quotas, or those whose owner has the given names, sorted."""
+        """Return the quotas, sorted.
+
+        Args:
+            user: Return only the quotas of this user. `"*"` selects the default quotas.
+            client_id: The same for a client id.
+            ip: The same for an IP address. It can't be combined with `user` or `client_id`.
+        """
         components = [
             {
                 "entity_type": kind,
@@ -83,15 +89,25 @@ class QuotaAdmin(Connected):
         unset: Names = (),
         validate_only: bool = False,
     ) -> list[str]:
-        """Set `quotas` and remove those in `unset`, for a user, a client id, both, or an address.
+        """Set and remove the quotas of a user, a client id, both, or an address.
 
-        All changes are made, or none.
+        All changes are made, or none. The result lists the names in `unset` that are not known
+        quotas, and so may be misspelt.
 
-        `"*"` as a name means each one without a quota of its own. The quotas are
-        `producer_byte_rate`, `consumer_byte_rate`, `request_percentage`, `controller_mutation_rate`
-        and, for addresses, `connection_creation_rate`. Rates are per second and broker. Byte rates
-        may have units, such as `"10MiB"`. The result lists the names in `unset` that are none of
-        these quotas, and so may be misspelt.
+        Args:
+            user: The user. `"*"` sets the default for users without a quota of their own.
+            client_id: The same for a client id.
+            ip: The same for an IP address. It can't be combined with `user` or `client_id`.
+            quotas: The values to set, for `producer_byte_rate`, `consumer_byte_rate`,
+                `request_percentage`, `controller_mutation_rate` and, for addresses,
+                `connection_creation_rate`. Rates are per second and broker. Byte rates may have
+                units, such as `"10MiB"`.
+            unset: The names of the quotas to remove.
+            validate_only: Only let the cluster check the request, and change nothing.
+
+        Raises:
+            InvalidArgument: No owner or no change is given, or a value is not a number.
+            Refused: The cluster rejects a quota.
         """
         entity = [
             {"entity_type": kind, "entity_name": None if name == ALL_OTHERS else name}

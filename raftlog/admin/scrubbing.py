@@ -33,8 +33,8 @@ class _Running:
 
     node_id: int
     topic: str | None
-    number: int
-    before: ScrubReport
+    number: int  # The number that the broker has given to this scrub.
+    before: ScrubReport  # The broker's report from before the scrub.
     size_bytes: int
     offline_paths: Sequence[str]
     checked_bytes: int = 0
@@ -51,6 +51,7 @@ class _Running:
         if progress.finished_number >= self.number:
             self.checked_bytes = self.size_bytes
             return self._result(report)
+        # The broker may still be running an earlier scrub, whose progress does not count.
         is_next = progress.finished_number == self.number - 1
         if is_next and progress.is_running:
             self.checked_bytes = min(progress.checked_bytes, self.size_bytes)

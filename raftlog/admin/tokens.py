@@ -1,4 +1,4 @@
-"""`Admin`'s methods for delegation tokens: short-lived passwords for programs that act for a user."""
+"""`Admin`'s methods for delegation tokens: short-lived passwords for programs acting for a user."""
 
 from __future__ import annotations
 
@@ -47,7 +47,8 @@ class TokenAdmin(Connected):
     def list_tokens(self) -> list[Token]:
         """Return the tokens that the caller may see.
 
-        Raises Refused if the cluster has no tokens, or if the caller has not logged in.
+        Raises:
+            Refused: Tokens are disabled in the cluster, or the caller has not logged in.
         """
         answer = self._brokers.retry(
             lambda: self._brokers.ask(ApiKey.DESCRIBE_DELEGATION_TOKEN, {"owners": None})
@@ -61,13 +62,18 @@ class TokenAdmin(Connected):
         ]
 
     def create_token(self, *, renewers: Names = (), lifetime_ms: Duration | None = None) -> Token:
-        """Create a token for the caller. `renewers` are other users that may renew it.
+        """Create a token for the caller.
 
-        It can't be renewed after `lifetime_ms`, such as `"12h"`. None is the longest that the
-        cluster allows.
+        Args:
+            renewers: Other users that may renew the token.
+            lifetime_ms: The token can't be renewed beyond this time, such as `"12h"`. The default
+                is the longest time that the cluster allows.
+
+        Raises:
+            Refused: Tokens are disabled in the cluster, or the caller has not logged in.
         """
         names = [name.removeprefix("User:") for name in names_of(renewers, "renewer")]
-        # Kafka takes 0 for LONGEST.
+        # 0 is refused, because Kafka would treat it as LONGEST.
         lifetime = (
             LONGEST
             if lifetime_ms is None
@@ -86,7 +92,11 @@ class TokenAdmin(Connected):
     def renew_token(self, token_id: str) -> Token:
         """Extend a token by the cluster's renewal period, and return it with its new expiry.
 
-        Raises NotFound.
+        Args:
+            token_id: The id of the token.
+
+        Raises:
+            NotFound: The token does not exist, or the caller may not see it.
         """
         return _change(
             self._brokers,
@@ -99,7 +109,13 @@ class TokenAdmin(Connected):
     def delete_token(self, token_id: str) -> Token:
         """Delete a token, so that nobody can log in with it.
 
-        Returns it with the time of its deletion as its expiry. Raises NotFound.
+        Returns the token, with the time of its deletion as its expiry.
+
+        Args:
+            token_id: The id of the token.
+
+        Raises:
+            NotFound: The token does not exist, or the caller may not see it.
         """
         return _change(
             self._brokers,
@@ -117,6 +133,7 @@ def _change(
     api_key: int,
     fields: Mapping[str, int],
 ) -> Token:
+    """Renew or expire a token. Both requests name it by its secret, which `tokens` provides."""
     token = next((token for token in tokens if token.token_id == token_id), None)
     if token is None:
         raise NotFound(

@@ -90,7 +90,8 @@ class TopicAdmin(Connected):
     def list_topics(self, *, internal: bool = False) -> list[TopicSummary]:
         """Return the topics, sorted by name.
 
-        Internal topics, such as `__consumer_offsets`, are included only if `internal` is True.
+        Args:
+            internal: Include internal topics, such as `__consumer_offsets`.
         """
         found = topics_of(self._brokers.retry(self._brokers.metadata), internal=internal).values()
         added = count_added(self._brokers, found)
@@ -99,7 +100,11 @@ class TopicAdmin(Connected):
     def describe_topic(self, topic: str) -> TopicDescription:
         """Return a topic with its configs, and the leader, replicas and offsets of each partition.
 
-        Raises NotFound.
+        Args:
+            topic: The name of the topic.
+
+        Raises:
+            NotFound: The topic does not exist.
         """
         found = _describe(self._brokers, [one_name(topic, "topic")])[topic]
         if isinstance(found, ClientError):
@@ -111,10 +116,14 @@ class TopicAdmin(Connected):
     ) -> dict[str, TopicDescription]:
         """Describe many topics with few requests.
 
-        A name may be a pattern such as `log*`, which does not match internal topics.
+        Args:
+            topics: Names, or patterns such as `"log*"`. Patterns do not match internal topics.
+            on_error: Called with the name of each topic that fails, and its error. Without it, the
+                first error is raised after all have been tried.
 
-        Raises NotFound if a pattern matches nothing. A topic that can't be described raises too, or
-        is passed to `on_error` with its error.
+        Raises:
+            NotFound: A topic does not exist, or a pattern matches nothing. The latter is raised
+                even with `on_error`.
         """
         names = find_topics(self._brokers, names_of(topics, "topic"))
         found: dict[str, TopicDescription | ClientError] = {}
@@ -135,12 +144,19 @@ class TopicAdmin(Connected):
     ) -> bool:
         """Create a topic, and return True.
 
-        Raises AlreadyExists, or returns False with `if_not_exists`.
+        Args:
+            topic: The name of the topic.
+            partitions: The number of partitions. If None, the cluster's default applies.
+            replication_factor: The number of replicas. If None, the cluster's default applies.
+            configs: The topic's configs. Values may have units, such as `"7d"` or `"1GiB"`.
+            assignment: The brokers of each partition, the preferred leader first. It replaces both
+                `partitions` and `replication_factor`.
+            if_not_exists: Return False if the topic exists, instead of raising an error.
+            validate_only: Only let the cluster check the request, and change nothing.
 
-        The cluster's defaults apply where `partitions` or `replication_factor` is None. Instead of
-        both, `assignment` can list the brokers of each partition, the preferred leader first.
-        Values of `configs` may have units, such as `"7d"` or `"1GiB"`. With `validate_only`, the
-        cluster only checks whether it would create the topic.
+        Raises:
+            AlreadyExists: The topic exists, and `if_not_exists` is False.
+            Refused: The cluster rejects the name, a config or the placement of the replicas.
         """
         created = self.create_topics(
             one_name(topic, "topic"),
@@ -165,24 +181,32 @@ class TopicAdmin(Connected):
         validate_only: bool = False,
         on_error: OnError[str] | None = None,
     ) -> list[str]:
-        """Create several topics with one request, see `create_topic`.
+        """Create several topics with one request, and return the names of the created ones.
 
-        Returns the names of those that were created.
+        The other arguments are those of `create_topic`, and apply to each topic.
 
-        All topics are tried. Then the first failure is raised, or each one is passed to `on_error`
-        with the topic's name.
+        Args:
+            topics: The names of the topics.
+            on_error: Called with the name of each topic that fails, and its error. Without it, the
+                first error is raised after all have been tried.
+
+        Raises:
+            AlreadyExists: A topic exists, and `if_not_exists` is False.
+            Refused: The cluster rejects a name, a config or the placement of the replicas.
         """
         if assignment is not None and (partitions is not None or replication_factor is not None):
             raise InvalidArgument("assignment excludes partitions and replication_factor")
+        names = names_of(topics, "topic")
+        if partitions is not None:
+            partitions = whole_number(partitions, "partitions", minimum=1)
+        if replication_factor is not None:
+            replication_factor = whole_number(replication_factor, "replication_factor", minimum=1)
+
         outcomes = requests.create_topics(
             self._brokers,
-            names_of(topics, "topic"),
-            partitions=None
-            if partitions is None
-            else whole_number(partitions, "partitions", minimum=1),
-            replication_factor=None
-            if replication_factor is None
-            else whole_number(replication_factor, "replication_factor", minimum=1),
+            names,
+            partitions=partitions,
+            replication_factor=replication_factor,
             configs=config_texts(configs),
             assignment=_checked(assignment),
             validate_only=validate_only,
@@ -203,13 +227,22 @@ class TopicAdmin(Connected):
         validate_only: bool = False,
         on_error: OnError[str] | None = None,
     ) -> list[str]:
-        """Add partitions to one topic or several, so that each has `total`.
-
-        Returns the names of the topics that were changed.
+        """Add partitions to topics, and return the names of the topics that were changed.
 
         Existing records stay where they are, but new records with the same key may go to another
-        partition. `assignment` lists the brokers of each new partition. Raises NotFound, or Refused
-        if a topic already has that many partitions, unless `on_error` takes the errors.
+        partition.
+
+        Args:
+            topics: One or more names.
+            total: The number of partitions that each topic has afterwards.
+            assignment: The brokers of each new partition.
+            validate_only: Only let the cluster check the request, and change nothing.
+            on_error: Called with the name of each topic that fails, and its error. Without it, the
+                first error is raised after all have been tried.
+
+        Raises:
+            NotFound: A topic does not exist.
+            Refused: A topic already has at least `total` partitions.
         """
         names = names_of(topics, "topic")
         count = whole_number(total, "total", minimum=1)
@@ -223,24 +256,29 @@ class TopicAdmin(Connected):
         return list(successes(outcomes, on_error, subject="topic {}"))
 
     def delete_topic(self, topic: str) -> None:
-        """Delete a topic with all its records. Raises NotFound."""
+        """Delete a topic with all its records.
+
+        Args:
+            topic: The name of the topic.
+
+        Raises:
+            NotFound: The topic does not exist.
+        """
         self.delete_topics(one_name(topic, "topic"))
 
     def delete_topics(self, topics: Names, *, on_error: OnError[str] | None = None) -> list[str]:
         """Delete several topics with one request, and return the names of those that were deleted.
 
-        Names are never patterns.
+        Args:
+            topics: The names of the topics. They are never treated as patterns.
+            on_error: Called with the name of each topic that fails, and its error. Without it, the
+                first error is raised after all have been tried.
 
-        All topics are tried. Then the first failure is raised, or each one is passed to `on_error`
-        with the topic's name.
+        Raises:
+            NotFound: A topic does not exist.
         """
-        return list(
-            successes(
-                requests.delete_topics(self._brokers, names_of(topics, "topic")),
-                on_error,
-                subject="topic {}",
-            )
-        )
+        outcomes = requests.delete_topics(self._brokers, names_of(topics, "topic"))
+        return list(successes(outcomes, on_error, subject="topic {}"))
 
 
 def _raise(_name: str, error: ClientError) -> None:
@@ -277,18 +315,16 @@ def _describe(brokers: Brokers, names: Sequence[str]) -> dict[str, TopicDescript
     """Return each topic or its error, with one request of each kind for all of them."""
     found = requests.describe_topics(brokers, names)
     topics = [topic for topic in found.values() if not isinstance(topic, ClientError)]
-    led = [
+    with_leader = [
         TopicPartition(topic.name, partition.partition_index)
         for topic in topics
         for partition in topic.partitions
         if partition.leader_id >= 0
     ]
-    starts, ends = (known_offsets(brokers, led, when) for when in (EARLIEST, LATEST))
-    configs = (
-        describe_several(brokers, [Resource(TOPIC, topic.name) for topic in topics])
-        if topics
-        else {}
-    )
+    starts = known_offsets(brokers, with_leader, EARLIEST)
+    ends = known_offsets(brokers, with_leader, LATEST)
+    resources = [Resource(TOPIC, topic.name) for topic in topics]
+    configs = describe_several(brokers, resources) if resources else {}
     added = count_added(brokers, topics)
 
     def description_of(topic: Fields) -> TopicDescription | ClientError:

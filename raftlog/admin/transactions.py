@@ -54,10 +54,12 @@ class TransactionAdmin(Connected):
     def list_transactions(
         self, *, states: Names | None = None, longer_than_ms: Duration | None = None
     ) -> list[TransactionSummary]:
-        """Return all transactional ids, sorted, with the state of their last transaction.
+        """Return the transactional ids, sorted, with the state of their last transaction.
 
-        `states`, such as `ongoing`, and `longer_than_ms`, such as `"30s"`, keep only the
-        transactions in these states or open for that long.
+        Args:
+            states: Return only the transactions in these states, such as `"ongoing"`.
+            longer_than_ms: Return only the transactions that are open for this long, such as
+                `"30s"`.
         """
         wanted = (
             None if states is None else kafka_names(names_of(states, "state"), STATES, "the state")
@@ -65,18 +67,21 @@ class TransactionAdmin(Connected):
         duration_ms = (
             -1 if longer_than_ms is None else milliseconds_of(longer_than_ms, "longer_than_ms")
         )
-        return (
-            []
-            if wanted == []
-            else queries.list_transactions(
-                self._brokers, states=wanted or (), duration_ms=duration_ms
-            )
+        # In the request, an empty filter would mean all states.
+        if wanted == []:
+            return []
+        return queries.list_transactions(
+            self._brokers, states=wanted or (), duration_ms=duration_ms
         )
 
     def describe_transaction(self, transactional_id: str) -> TransactionDescription:
         """Return the last transaction of a transactional id, which may have ended.
 
-        Raises NotFound.
+        Args:
+            transactional_id: The producer's `transactional.id`.
+
+        Raises:
+            NotFound: The coordinator does not know this id.
         """
         with errors_about(f"transactional id {transactional_id}"):
             return queries.describe_transaction(
@@ -86,9 +91,14 @@ class TransactionAdmin(Connected):
     def abort_transaction(self, transactional_id: str) -> None:
         """Abort the open transaction of a transactional id.
 
-        Its producer can't continue, and must be started again.
+        This fences its producer, which must be restarted.
 
-        Raises NotFound, and Refused if no transaction is open.
+        Args:
+            transactional_id: The producer's `transactional.id`.
+
+        Raises:
+            NotFound: The coordinator does not know this id.
+            Refused: No transaction is open.
         """
         with errors_about(f"transactional id {transactional_id}"):
             transaction = queries.describe_transaction(
@@ -101,10 +111,15 @@ class TransactionAdmin(Connected):
             queries.fence_producer(self._brokers, transaction)
 
     def list_producers(self, partition: tuple[str, int]) -> list[ProducerState]:
-        """Return the idempotent and transactional producers that the leader of a partition
-        remembers, sorted by id.
+        """Return the idempotent and transactional producers of a partition, sorted by id.
 
-        Raises NotFound.
+        The result has the producers that the partition's leader remembers.
+
+        Args:
+            partition: A topic and a partition number, such as `("orders", 0)`.
+
+        Raises:
+            NotFound: The partition does not exist.
         """
         key = partition_of(partition)
         return sorted(
@@ -119,22 +134,23 @@ class TransactionAdmin(Connected):
         older_than_ms: Duration = HANGING_AFTER,
         on_error: OnError[TopicPartition] | None = None,
     ) -> list[OpenTransaction]:
-        """Return the transactions that are open in a partition, but that their coordinator does not
-        know.
+        """Return the transactions that are open in a partition, but unknown to their coordinator.
 
-        They stay open until they are aborted.
+        They stay open until `abort_hanging_transaction` aborts them.
 
-        Only transactions without a new record for `older_than_ms` count. `partitions` limits the
-        search, see `list_partitions`. If a partition can't be searched, its error is raised, or
-        passed to `on_error` with the partition.
+        Args:
+            partitions: Topics, patterns or partitions, as for `list_partitions`. The default is
+                all.
+            older_than_ms: Return only the transactions that have had no new record for this long.
+            on_error: Called with each partition that can't be searched, and its error. Without it,
+                the first error is raised after all have been tried.
+
+        Raises:
+            NotFound: A topic or partition does not exist, or a pattern matches nothing.
         """
         before_ms = time.time_ns() // 1_000_000 - milliseconds_of(older_than_ms, "older_than_ms")
-        found = successes(
-            queries.open_transactions(
-                self._brokers, choose(self._brokers, partitions, internal=True)
-            ),
-            on_error,
-        )
+        chosen = choose(self._brokers, partitions, internal=True)
+        found = successes(queries.open_transactions(self._brokers, chosen), on_error)
         old = [one for each in found.values() for one in each if one.last_timestamp_ms <= before_ms]
         owned = queries.owners_of(self._brokers, old)
         return [one for one in old if one not in owned]
@@ -142,8 +158,13 @@ class TransactionAdmin(Connected):
     def abort_hanging_transaction(self, partition: tuple[str, int], *, start_offset: int) -> None:
         """Abort the hanging transaction that starts at an offset of a partition.
 
-        Raises ClientError if no open transaction starts there, or if its coordinator knows it: use
-        `abort_transaction` in that case.
+        Args:
+            partition: A topic and a partition number, such as `("orders", 0)`.
+            start_offset: The transaction's first offset, as `find_hanging_transactions` returns it.
+
+        Raises:
+            ClientError: No open transaction starts there, or its coordinator knows it. In the
+                second case, use `abort_transaction`.
         """
         key = partition_of(partition)
         offset = whole_number(start_offset, "start_offset", minimum=0)

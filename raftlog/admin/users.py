@@ -52,7 +52,14 @@ class UserAdmin(Connected):
         return sorted(map(_user_of, _describe(self._brokers, None)), key=lambda user: user.name)
 
     def describe_user(self, user: str) -> User:
-        """Return one user. Raises NotFound."""
+        """Return one user.
+
+        Args:
+            user: The name of the user.
+
+        Raises:
+            NotFound: The user has no password.
+        """
         (found,) = _describe(self._brokers, [{"name": one_name(user, "user")}])
         check(found.error_code, found.error_message)
         return _user_of(found)
@@ -65,11 +72,19 @@ class UserAdmin(Connected):
         mechanism: str = MECHANISM_DEFAULT,
         iterations: int = ITERATIONS_DEFAULT,
     ) -> None:
-        """Create a user, or change its password for one mechanism: `"SCRAM-SHA-256"` or
-        `"SCRAM-SHA-512"`.
+        """Create a user, or change its password for one mechanism.
 
-        A password for the other mechanism stays valid. Only a salted hash is sent. More
-        `iterations` make a stolen hash harder to use.
+        A password for the other mechanism stays valid.
+
+        Args:
+            user: The name of the user.
+            password: The new password. Only a salted hash of it is sent.
+            mechanism: `"SCRAM-SHA-256"` or `"SCRAM-SHA-512"`.
+            iterations: How often the password is hashed. More make a stolen hash harder to use.
+
+        Raises:
+            InvalidArgument: The password is empty, or the mechanism is unknown.
+            Refused: The cluster rejects the user's name or the number of iterations.
         """
         if one_name(mechanism, "mechanism") not in MECHANISMS:
             raise InvalidArgument(f"mechanism {mechanism!r} is not one of {', '.join(MECHANISMS)}")
@@ -83,7 +98,9 @@ class UserAdmin(Connected):
             raise InvalidArgument(
                 f"{iterations} iterations are too many; Kafka accepts 4096 to 16384"
             )
-        (number, algorithm), salt = MECHANISMS[mechanism], secrets.token_bytes()
+
+        number, algorithm = MECHANISMS[mechanism]
+        salt = secrets.token_bytes()
         salted = hashlib.pbkdf2_hmac(algorithm, password.encode(), salt, iterations)
         upsertion = {
             "name": one_name(user, "user"),
@@ -97,18 +114,19 @@ class UserAdmin(Connected):
     def delete_user(self, user: str) -> None:
         """Delete all passwords of a user.
 
-        Its ACLs and quotas stay, and its connections stay open until their session ends. Raises
-        NotFound.
+        Its ACLs and quotas stay, and its connections stay open until their session ends.
+
+        Args:
+            user: The name of the user.
+
+        Raises:
+            NotFound: The user has no password.
         """
         # Kafka allows one change for each user in a request.
         for credential in self.describe_user(user).credentials:
-            _alter(
-                self._brokers,
-                {
-                    "deletions": [{"name": user, "mechanism": MECHANISMS[credential.mechanism][0]}],
-                    "upsertions": [],
-                },
-            )
+            number, _ = MECHANISMS[credential.mechanism]
+            deletion = {"name": user, "mechanism": number}
+            _alter(self._brokers, {"deletions": [deletion], "upsertions": []})
 
 
 def _describe(brokers: Brokers, users: list[dict[str, str]] | None) -> list[Fields]:
@@ -120,12 +138,13 @@ def _describe(brokers: Brokers, users: list[dict[str, str]] | None) -> list[Fiel
 
 
 def _alter(brokers: Brokers, changes: Mapping[str, Any]) -> None:
-    for result in brokers.ask_controller(
+    answer = brokers.ask_controller(
         ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
         changes,
         repeatable=not changes["deletions"],
         at_bootstrap=True,
-    ).results:
+    )
+    for result in answer.results:
         check(result.error_code, result.error_message)
 
 

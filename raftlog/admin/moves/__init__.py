@@ -1,13 +1,15 @@
-"""Moving replicas between brokers. `Admin`'s methods for this are in ../moving.py: start there.
+"""Partition reassignment: moves replicas between brokers.
 
-survey.py      where the partitions are now
-placement.py   where they should be (pure)
-results.py     what a plan changes, as `Admin` returns it
-balance.py     carries out a plan in small, throttled steps
-reassigning.py starts a plan at once, and compares the cluster with it
-leaving.py     empties a broker, and checks whether a lost one can be replaced; cordons.py keeps new
-               partitions away from it
-watch.py       measures the progress of moves
-plan.py        plans in the format of kafka-reassign-partitions; plan_files.py reads and writes the
-               files
+Start with ../moving.py, which has `Admin`'s methods for this.
+
+survey.py       finds out where the partitions are
+placement.py    computes where they should be, without any I/O
+results.py      the moves and plans that `Admin` returns
+balance.py      carries out a plan in small, throttled steps
+reassigning.py  starts all moves of a plan at once, and compares the cluster with the plan
+leaving.py      decommissions a broker, and checks whether a lost broker can be replaced
+cordons.py      keeps new partitions away from a broker that is being decommissioned
+watch.py        measures the progress of moves
+plan.py         converts plans to and from the format of kafka-reassign-partitions
+plan_files.py   reads and writes the files in that format
 """

@@ -1,4 +1,9 @@
-"""Carries out a plan for the partitions of a cluster: in small steps, throttled, and with progress."""
+"""Carries out a reassignment plan in small, throttled steps, and reports its progress.
+
+Each step lists the moves in progress, chooses the next ones, throttles them, and only then starts
+them. A broker gets only as much data as it can copy soon, so an interruption leaves few moves
+running. At the end, the throttle is removed and the preferred leaders are elected.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,7 @@ AHEAD_S: Final = 10
 AHEAD_BYTES: Final = 2**30  # The same without a throttle.
 COPIES_MAX: Final = 20  # Partitions that are copied at a time.
 CHANGES_MAX: Final = 1000  # In one request.
-LIMIT_STEP: Final = 0.2  # The throttle is set again if it must change by this part.
+LIMIT_STEP: Final = 0.2  # The throttle is set again if it must change by this fraction.
 POLL_S: Final = 0.3
 # After this time without a finished move, check that the brokers are still running.
 STALLED_S: Final = 60.0
@@ -43,10 +48,8 @@ def carry_out(
 ) -> None:
     """Make the moves of a plan, continue those in progress, and elect the preferred leaders.
 
-    `rate_bytes` of 0 means no throttle.
-
-    A copy also gets what clients write meanwhile. The throttle grows by that much, or a busy
-    partition would never arrive.
+    A `rate_bytes` of 0 means no throttle. A new replica must also fetch what clients write
+    meanwhile. The throttle grows by that much, or a busy partition would never catch up.
 
     After any exception the throttle is removed, and the few moves in progress continue. A
     KeyboardInterrupt gets a note that says so. Raises ClientError.
@@ -116,8 +119,8 @@ class _Mover:
         self._changed_s = time.monotonic()
         self._limit_bytes = rate_bytes  # Includes what clients write.
         self._throttles = Throttles(brokers)
-        # The throttle is this many times as high, because no move has ended in time.
-        self._haste = 1
+        # Multiplies the throttle. It doubles each time that no move has ended by `_due_s`.
+        self._rate_factor = 1
         self._due_s = float("inf")
 
     def step(self) -> bool:
@@ -125,67 +128,66 @@ class _Mover:
         self._ongoing = {
             key: move for key, move in list_ongoing(self._brokers).items() if key in self._plan
         }
-        started = self._next()
+        started = self._take_next_moves()
+        # Throttle the new moves before they start.
         if self._adapt_limit() or started or self._ongoing.keys() != self._moving:
             self._throttle(started)
         if started:
             self._start(started)
+
         moving = self._ongoing.keys() | started.keys()
         if moving != self._moving:
-            self._moving, self._changed_s = moving, time.monotonic()
-            self._expect()
+            self._moving = moving
+            self._changed_s = time.monotonic()
+            self._set_deadline()
         elif time.monotonic() - self._changed_s > STALLED_S:
             self._changed_s = time.monotonic()
             self._check_receivers()
         return bool(self._moving or self._pending)
 
     def _start(self, moves: Assignment) -> None:
-        """Start moves.
+        """Start moves, and retry those that are refused because a broker is cordoned.
 
-        If a cordon has just been lifted, the controller learns that with the next heartbeat of the
-        broker.
+        The controller learns of a lifted cordon only with the broker's next heartbeat.
         """
         deadline_s = time.monotonic() + self._brokers.timeout_s
         while moves:
             answers = alter_reassignments(self._brokers, moves).items()
+            # Partitions that were deleted meanwhile are left out.
             problems = {
                 key: problem
                 for key, problem in answers
                 if problem is not None and getattr(problem, "code", None) != NO_PARTITION.code
             }
-            # Partitions that were deleted meanwhile are left out.
             for key, problem in problems.items():
                 if "cordoned" not in str(problem) or time.monotonic() > deadline_s:
-                    raise (
-                        Refused(problem.code, f"{key}: {problem}")
-                        if isinstance(problem, Refused)
-                        else problem
-                    )
+                    if isinstance(problem, Refused):
+                        raise Refused(problem.code, f"{key}: {problem}")
+                    raise problem
             if moves := {key: moves[key] for key in problems}:
                 time.sleep(POLL_S)
 
-    def _expect(self) -> None:
-        """Set the time by which a move should have ended: twice what the largest needs."""
+    def _set_deadline(self) -> None:
+        """Set the time by which a move should have ended: twice what the largest one needs."""
         largest = max(map(self._weight, self._moving), default=0)
         self._due_s = time.monotonic() + 2 * max(AHEAD_S, largest / max(1, self._rate_bytes))
 
     def _check_receivers(self) -> None:
         """Raise ClientError if a broker that should get replicas has stopped."""
-        down = {node for move in self._ongoing.values() for node in move.adding} - set(
-            self._brokers.retry(self._brokers.node_ids)
-        )
+        receivers = {node for move in self._ongoing.values() for node in move.adding}
+        down = receivers - set(self._brokers.retry(self._brokers.node_ids))
         if down:
             raise ClientError(
                 f"broker {min(down)} is down, so the moves to it can't end: start it and try again"
             )
 
-    def _next(self) -> dict[TopicPartition, tuple[int, ...]]:
+    def _take_next_moves(self) -> dict[TopicPartition, tuple[int, ...]]:
         """Take the moves that start now from those that are pending.
 
         Each broker gets no more than it can copy soon.
         """
         limit_bytes = self._rate_bytes * AHEAD_S or AHEAD_BYTES
-        ahead: Counter[int] = Counter()
+        ahead: Counter[int] = Counter()  # The bytes that each broker is to copy.
         for key, move in self._ongoing.items():
             ahead.update(dict.fromkeys(move.adding, self._weight(key)))
         copies = len(self._ongoing)
@@ -194,6 +196,7 @@ class _Mover:
             if len(started) >= CHANGES_MAX and not self._at_once:
                 break
             adding = set(replicas) - set(self._found.assignment[key])
+            # An idle broker takes a partition of any size, or a large one would never move.
             has_room = copies < COPIES_MAX and all(
                 ahead[node] == 0 or ahead[node] + self._weight(key) <= limit_bytes
                 for node in adding
@@ -207,14 +210,15 @@ class _Mover:
         return started
 
     def _adapt_limit(self) -> bool:
-        """Return True if the throttle must be set again: clients write more or less than before, or
-        nothing arrives in twice the time it needs.
+        """Recompute the throttle, and return True if it must be set again.
+
+        It follows the rate at which clients write, and doubles whenever the moves are overdue.
         """
         needed = self._rate_bytes + int(self._meter.written_bytes_s)
         if self._moving and self._rate_bytes and time.monotonic() > self._due_s:
-            self._haste *= 2
-            self._expect()
-        needed *= self._haste
+            self._rate_factor *= 2
+            self._set_deadline()
+        needed *= self._rate_factor
         if not self._rate_bytes or abs(needed - self._limit_bytes) < LIMIT_STEP * self._limit_bytes:
             return False
         self._limit_bytes = needed
@@ -233,25 +237,26 @@ class _Mover:
             self._throttles.limit(moves, self._limit_bytes, replaces=True)
 
     def progress(self) -> tuple[float, str]:
-        """The completed part, from 0 to 1, and a text about it."""
+        """Return the completed fraction, from 0 to 1, and a description of it."""
         copied = self._meter.fraction(self._ongoing) if self._moving else 1
-        left = sum(map(self._weight, self._pending)) + sum(map(self._weight, self._moving)) * (
-            1 - copied
-        )
+        pending_bytes = sum(map(self._weight, self._pending))
+        moving_bytes = sum(map(self._weight, self._moving))
+        total_bytes = sum(map(self._weight, self._plan))
+        left_bytes = pending_bytes + moving_bytes * (1 - copied)
+        completed = 1 - left_bytes / max(1, total_bytes)
+
         done = len(self._plan) - len(self._pending) - len(self._moving)
         size = size_text(sum(self._found.sizes.get(key, 0) for key in self._plan))
-        return 1 - left / max(
-            1, sum(map(self._weight, self._plan))
-        ), f"{done:,} of {counted(len(self._plan), 'partition')}, {size}"
+        return completed, f"{done:,} of {counted(len(self._plan), 'partition')}, {size}"
 
     def _weight(self, key: TopicPartition) -> int:
         return self._found.sizes.get(key, 0) + PARTITION_BYTES
 
     def abandon(self) -> int:
-        """Remove the throttle. Returns the number of partitions that are still moving.
+        """Remove the throttle, and return the number of partitions that are still moving.
 
-        One more Ctrl-C only restarts this, so that pressing it twice leaves no throttle behind.
-        That needs no signal handler.
+        A second Ctrl-C restarts the removal, so that it leaves no throttle behind. This works
+        without a signal handler.
         """
         try:
             return self._abandon()

@@ -1,5 +1,6 @@
-"""Keeps new partitions away from a broker that is being decommissioned, also after an interruption
-and after its next start.
+"""Keeps new partitions away from a broker that is being decommissioned.
+
+The cordon is a dynamic config, so it survives an interruption and a restart of the broker.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ SETTING: Final = "cordoned.log.dirs"
 
 
 def cordon(brokers: Brokers, node_id: int) -> None:
-    """Cordon a broker that runs, unless the operator has cordoned some of it.
+    """Cordon a running broker, unless the operator has cordoned some of its directories.
 
-    Apache Kafka refuses this value, which is no error.
+    Apache Kafka refuses this value. That is ignored.
     """
     with contextlib.suppress(ClientError):
         if _value(brokers, node_id) == "":
@@ -30,24 +31,24 @@ def cordon(brokers: Brokers, node_id: int) -> None:
 
 
 def leaving(brokers: Brokers, cordoned: Iterable[int]) -> set[int]:
-    """The brokers that `cordon` has cordoned."""
+    """Return the brokers that were cordoned by `cordon`, and not by the operator."""
     found = set()
     for node_id in cordoned:
         with contextlib.suppress(ClientError):
-            found |= {node_id} if _value(brokers, node_id) == CORDON_OF_LEAVING else set()
+            if _value(brokers, node_id) == CORDON_OF_LEAVING:
+                found.add(node_id)
     return found
 
 
 def lift(brokers: Brokers, node_ids: Iterable[int]) -> None:
     """Undo `cordon`. Raises ClientError."""
-    for resource, problem in alter_configs(
-        brokers, {Resource(BROKER, str(node)): [Change(SETTING, DELETE, None)] for node in node_ids}
-    ).items():
+    changes = {Resource(BROKER, str(node)): [Change(SETTING, DELETE, None)] for node in node_ids}
+    for resource, problem in alter_configs(brokers, changes).items():
         if problem is not None:
             raise ClientError(f"{SETTING} of {resource}: {problem}")
 
 
 def _value(brokers: Brokers, node_id: int) -> str | None:
-    """None if the broker does not know the setting."""
+    """Return a broker's value of the setting, or None if the broker does not know the setting."""
     configs = describe_configs(brokers, Resource(BROKER, str(node_id)), [SETTING])
     return next((str(config.value or "") for config in configs), None)

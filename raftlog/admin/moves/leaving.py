@@ -1,4 +1,8 @@
-"""Takes a broker out of the cluster, and checks whether a lost broker can be replaced."""
+"""Decommissions a broker, and checks whether a lost broker can be replaced.
+
+A broker is unregistered only after it is empty and has stopped. It may get new partitions while it
+still runs, so it is emptied once more after it has stopped.
+"""
 
 from __future__ import annotations
 
@@ -41,8 +45,7 @@ class StillVoter(ClientError):
 
 
 def find_broker(brokers: Brokers, found: Survey, node_id: int) -> Any | None:
-    """Return the registration of a broker, or None if it is no longer registered but still has
-    replicas.
+    """Return the registration of a broker, or None if it is unregistered but still has replicas.
 
     Raises NotFound.
     """
@@ -111,7 +114,7 @@ def unregister_when_stopped(
         except KeyboardInterrupt as interrupt:
             interrupt.add_note(f"broker {node_id} is empty, but still registered")
             raise
-        # It may have got new partitions.
+        # The broker may have got new partitions while it was still running.
         empty(brokers, survey(brokers), node_id, rate_bytes=rate_bytes, progress=progress)
     if any(broker.broker_id == node_id for broker in registered_brokers(brokers)):
         unregister(brokers, node_id)
@@ -150,7 +153,7 @@ def unclean_election(names: Sequence[TopicPartition]) -> str:
 
 
 def _compares_logs(brokers: Brokers, found: Survey) -> bool:
-    """True if the cluster elects no empty log without consent.
+    """True if the cluster elects an empty log only in an unclean election by the operator.
 
     Asking the brokers is enough: controllers are never upgraded after them.
     """

@@ -1,7 +1,10 @@
-"""Plans where the replicas of partitions should be: even over brokers by number, leaders and bytes,
-spread over racks, with few moves. No machine gets two replicas of a partition.
+"""Plans where the replicas of partitions should be, with few moves.
 
-Pure: the same cluster gives the same plan, and a plan that was carried out leaves nothing to do.
+The brokers get similar numbers of replicas, leaders and bytes. The replicas of a partition are
+spread over racks, and no machine gets two of them.
+
+This module does no I/O. The same cluster always gives the same plan, and after a plan is carried
+out, the next one has no moves.
 """
 
 from __future__ import annotations
@@ -36,14 +39,19 @@ def plan_moves(
     cordoned: Collection[int] = (),
     machines: Mapping[int, str] = {},
 ) -> dict[TopicPartition, tuple[int, ...]]:
-    """Distribute partitions evenly over the brokers in `racks`: replicas, preferred leaders, and
-    the replicas of a partition over racks.
+    """Distribute replicas and preferred leaders evenly over brokers and racks.
 
-    Replicas stay where they are if possible. Without a `replication_factor`, each partition keeps
-    its own. With `sizes` in bytes, the brokers also get similar amounts of data. With
-    `only_missing`, replicas move only if they are on other brokers. `cordoned` brokers may keep
-    their replicas, but get none. `machines` has the machine of each broker that names one. Raises
-    InvalidArgument.
+    Args:
+        current: The replicas of each partition. They stay where they are if possible.
+        racks: The brokers to use, with the rack of each.
+        replication_factor: The new number of replicas. By default, each partition keeps its own.
+        sizes: The bytes of each partition. With them, the brokers get similar amounts of data.
+        only_missing: Move only the replicas on brokers that are not in `racks`.
+        cordoned: Brokers that may keep their replicas, but get no new ones.
+        machines: The machine of each broker that names one.
+
+    Raises:
+        InvalidArgument: There are too few brokers or machines.
     """
     wanted = {key: replication_factor or len(replicas) for key, replicas in current.items()}
     if max(wanted.values(), default=0) > len(racks):
@@ -52,6 +60,7 @@ def plan_moves(
             f"{needed} replicas need {needed} brokers, but there are only {len(racks)}: "
             f"{', '.join(map(str, sorted(racks))) or 'none'}"
         )
+
     all_closed = sorted(node for node in racks if node in cordoned)
     for key in sorted(current) if all_closed else ():
         closed = [node for node in all_closed if node not in current[key]]
@@ -64,6 +73,7 @@ def plan_moves(
                 f"and only {len(racks) - len(closed)} can have it: "
                 f"add a broker, or lift the cordon with `{command}`"
             )
+
     placement = _Placement(racks, sizes or {}, cordoned, machines)
     for key in sorted(current, key=_scattered):
         placement.keep(key, current[key], wanted[key], spreads=not only_missing)
@@ -72,15 +82,13 @@ def plan_moves(
     if not only_missing:
         placement.level_replicas()
         while placement.level_bytes() and placement.level_replicas():
-            pass  # This ends, because the second one only makes the numbers of replicas more even.
+            pass  # This ends, because `level_replicas` only makes the replica counts more even.
     placement.level_leaders()
     return {key: tuple(placement.replicas[key]) for key in sorted(current)}
 
 
 def _scattered(key: TopicPartition) -> tuple[int, TopicPartition]:
-    """An order in which neighbours are of different topics, so that the first ones are a fair
-    sample.
-    """
+    """Return a sort key that mixes the topics, so that the first partitions are a fair sample."""
     return crc32(f"{key.topic}-{key.partition}".encode()), key
 
 
@@ -110,7 +118,7 @@ class _Placement:
         }
         self._racks_count = len(set(self._racks.values()))
         self._sizes = sizes
-        self._load = dict.fromkeys(racks, 0)
+        self._load = dict.fromkeys(racks, 0)  # The number of replicas on each broker.
         self._bytes = dict.fromkeys(racks, 0)
         self._of_topic: Counter[tuple[int, str]] = Counter()  # Replicas by broker and topic.
         # The partitions on each broker, by the racks of all their replicas. So those that may move
@@ -122,25 +130,23 @@ class _Placement:
         self.replicas: dict[TopicPartition, list[int]] = {}
 
     def keep(self, key: TopicPartition, before: Sequence[int], size: int, *, spreads: bool) -> None:
-        """Keep up to `size` replicas.
+        """Keep up to `size` of the existing replicas.
 
-        If it `spreads`, keep no two on one machine, or in one rack while another one is free.
+        With `spreads`, keep no two on one machine, nor in one rack while another rack is free.
         """
         kept: list[int] = []
+        # How many replicas may be in a rack that already has one.
         doubled_max = size - min(size, self._racks_count) if spreads else size
         for node in before:
             if node not in self._racks or (spreads and self._shares_machine(node, kept)):
                 continue
-            if (
-                len(kept) < size
-                and len(kept) + 1 - len(set(self._racks_of((*kept, node)))) <= doubled_max
-            ):
+            doubled = len(kept) + 1 - len(set(self._racks_of((*kept, node))))
+            if len(kept) < size and doubled <= doubled_max:
                 kept.append(node)
         self._put(key, kept)
 
     def fill(self, key: TopicPartition, before: Sequence[int], size: int) -> None:
-        """Add the missing replicas, each on the broker with the fewest replicas, in a free rack if
-        possible.
+        """Add each missing replica on the broker with the fewest, in a free rack if possible.
 
         Raises InvalidArgument.
         """
@@ -159,26 +165,21 @@ class _Placement:
                     "have it: add a machine, or give it fewer replicas"
                 )
             best = [node for node in free if self._racks[node] not in used] or free
-            replicas.append(
-                min(zip(map(self._load.get, best), map(self._bytes.get, best), best, strict=True))[
-                    -1
-                ]
+            _, _, chosen = min(
+                zip(map(self._load.get, best), map(self._bytes.get, best), best, strict=True)
             )
+            replicas.append(chosen)
         if len(replicas) > len(self.replicas[key]):
             self._put(key, replicas)
 
     def level_replicas(self) -> bool:
-        """Move replicas from the brokers with most replicas to those with fewest, until they are
-        even.
-
-        Returns False if they were.
-        """
+        """Even out the brokers' numbers of replicas. Return False if nothing was moved."""
         return _level(self._load, self._find_replica, self._replace)
 
     def level_leaders(self) -> None:
         """Reorder the replicas of partitions until the preferred leaders are even."""
         counts = dict.fromkeys(self._racks, 0)
-        # By the leader and each of the followers.
+        # The partitions of each pair of a leader and a follower. The dicts serve as ordered sets.
         pairs: defaultdict[tuple[int, int], dict[TopicPartition, None]] = defaultdict(dict)
         for key in sorted(self.replicas):
             leader, *followers = self.replicas[key]
@@ -191,7 +192,8 @@ class _Placement:
             for node in replicas[1:]:
                 del pairs[old, node][key]
             place = replicas.index(new)
-            replicas[0], replicas[place] = new, old
+            replicas[0] = new
+            replicas[place] = old
             for node in replicas[1:]:
                 pairs[new, node][key] = None
             counts[old] -= 1
@@ -200,17 +202,17 @@ class _Placement:
         _level(counts, lambda old, new: next(iter(pairs[old, new]), None), lead)
 
     def level_bytes(self) -> bool:
-        """Exchange large replicas for small ones, until no broker has much more data than the
-        average.
+        """Swap large replicas for small ones until no broker has much more data than the average.
 
-        Returns False if none had.
+        Returns False if nothing was moved.
         """
         allowed = max(
             sum(self._bytes.values()) / max(1, len(self._bytes)) * (1 + BYTES_TOLERANCE), BYTES_MIN
         )
         has_changed = False
+        # This is a list and not a generator, so that each round handles every full broker.
         while any(
-            [self._relieve(full) for full in self._by_bytes() if self._bytes[full] > allowed]
+            [self._shed_bytes(full) for full in self._by_bytes() if self._bytes[full] > allowed]
         ):
             # This ends, because each exchange makes two brokers more similar by at least BYTES_MIN.
             has_changed = True
@@ -219,7 +221,7 @@ class _Placement:
     def _by_bytes(self) -> list[int]:
         return sorted(self._bytes, key=lambda node: (self._bytes[node], node))
 
-    def _relieve(self, full: int) -> bool:
+    def _shed_bytes(self, full: int) -> bool:
         """Exchange a large replica on this broker for a small one on a broker with less data.
 
         Returns False if there is none.
@@ -245,12 +247,13 @@ class _Placement:
     def _exchanges(
         self, large: Sequence[TopicPartition], full: int, empty: int, gap: int
     ) -> Iterator[tuple[float, TopicPartition, TopicPartition | None]]:
-        """Pairs of replicas to exchange, and how far each is from making the brokers equal.
+        """Yield the possible swaps between two brokers, each with the imbalance that it leaves.
 
-        Without a second one, the first only moves.
+        If the second partition is None, the first one moves without a swap.
         """
+        _, smallest = self._extremes_of(empty)
         small: list[TopicPartition | None] = [
-            key for key in self._extremes_of(empty)[1] if self._may_move(key, empty, full)
+            key for key in smallest if self._may_move(key, empty, full)
         ]
         if self._load[full] > self._load[empty]:
             small.append(None)
@@ -261,7 +264,7 @@ class _Placement:
                     yield abs(gap / 2 - moved), key, other
 
     def _extremes_of(self, node: int) -> tuple[list[TopicPartition], list[TopicPartition]]:
-        """The largest and the smallest replicas on a broker."""
+        """Return the largest and the smallest replicas on a broker."""
         if node not in self._extremes:
             hosted = [(self._size(key), key) for key in chain(*self._hosted[node].values())]
             self._extremes[node] = (
@@ -271,10 +274,9 @@ class _Placement:
         return self._extremes[node]
 
     def _find_replica(self, old: int, new: int) -> TopicPartition | None:
-        """A replica that may move.
+        """Return a partition whose replica may move from broker `old` to broker `new`, or None.
 
-        Prefers topics that `new` has little of, and a size that also makes the amounts of data more
-        even.
+        Prefers topics of which `new` has few replicas, and then a size that evens out the bytes.
         """
         wanted = (self._bytes[old] - self._bytes[new]) / max(1, self._load[old] - self._load[new])
         return min(
@@ -287,17 +289,15 @@ class _Placement:
         )
 
     def _movable(self, old: int, new: int) -> Iterator[TopicPartition]:
-        """The partitions that could move and would still be in as many racks, and on as many
-        machines.
-        """
+        """Yield the partitions that can move and still be in as many racks and machines."""
         for racks, keys in self._hosted[old].items():
             if self._may_take(racks, old, new):
                 yield from (key for key in keys if self._has_room(key, old, new))
 
     def _may_move(self, key: TopicPartition, old: int, new: int) -> bool:
-        return self._has_room(key, old, new) and self._may_take(
-            self._racks_of(self.replicas[key]), old, new
-        )
+        if not self._has_room(key, old, new):
+            return False
+        return self._may_take(self._racks_of(self.replicas[key]), old, new)
 
     def _has_room(self, key: TopicPartition, old: int, new: int) -> bool:
         """True if the machine of `new` has no replica of the partition, except the one on `old`."""
@@ -310,9 +310,7 @@ class _Placement:
         return self._machines[node] in map(self._machines.__getitem__, others)
 
     def _may_take(self, racks: Sequence[str], old: int, new: int) -> bool:
-        """True if `new` gets replicas, and a partition in these racks would still be in as many
-        after its move from `old`.
-        """
+        """True if `new` is not cordoned, and the move from `old` keeps the number of `racks`."""
         here = self._racks[old]
         there = self._racks[new]
         return new not in self._cordoned and (
@@ -356,27 +354,21 @@ def _level(
     find: Callable[[int, int], TopicPartition | None],
     move: Callable[[TopicPartition, int, int], None],
 ) -> bool:
-    """Move partitions from the brokers with the highest load to those with the lowest, until they
-    differ by 1 at most.
+    """Move partitions from the most loaded brokers to the least loaded, until they differ by 1.
 
-    `find` returns a partition that may move between two brokers. If there is none, it may go a way
-    over others: each gives one and gets one. Returns False if nothing was moved.
+    `find` returns a partition that may move between two brokers. If there is none, the load may
+    take a path over other brokers, each of which gives one partition and gets another. Returns
+    False if nothing was moved.
     """
     has_moved = False
-    stuck: set[int] = set()  # No way led from these brokers to one with a lower load.
+    stuck: set[int] = set()  # No path led from these brokers to one with a lower load.
     is_complete = True  # No broker was left out because it was stuck before the last move.
     while True:  # This ends, because each turn decreases the sum of the squared loads.
         by_load = sorted(load, key=lambda node: (load[node], node))
-        way = next(
-            (
-                way
-                for full in reversed(by_load)
-                if (way := _find_way(full, by_load, load, find, stuck))
-            ),
-            None,
-        )
-        if way is not None:
-            for key, old, new in way:
+        paths = (_find_path(full, by_load, load, find, stuck) for full in reversed(by_load))
+        path = next(filter(None, paths), None)
+        if path is not None:
+            for key, old, new in path:
                 move(key, old, new)
             has_moved = True
             is_complete = False
@@ -387,31 +379,31 @@ def _level(
             is_complete = True
 
 
-def _find_way(
+def _find_path(
     full: int,
     by_load: Sequence[int],
     load: Mapping[int, int],
     find: Callable[[int, int], TopicPartition | None],
     stuck: set[int],
 ) -> list[Step]:
-    """The shortest way from a broker to one with a load that is lower by at least 2.
+    """Return the shortest path from a broker to one whose load is lower by at least 2.
 
-    If there is none, all brokers on the way are stuck.
+    This is a breadth-first search. If it finds none, all visited brokers are added to `stuck`.
     """
     if full in stuck or load[full] - load[by_load[0]] < 2:
         return []
-    ways: dict[int, list[Step]] = {full: []}
+    paths: dict[int, list[Step]] = {full: []}
     waiting = deque([full])
     while waiting:
         node = waiting.popleft()
         for other in by_load:
-            if other in ways or other in stuck:
+            if other in paths or other in stuck:
                 continue
             key = find(node, other)
-            if key is not None and all(key != moved for moved, _, _ in ways[node]):
-                ways[other] = [*ways[node], (key, node, other)]
+            if key is not None and all(key != moved for moved, _, _ in paths[node]):
+                paths[other] = [*paths[node], (key, node, other)]
                 if load[full] - load[other] >= 2:
-                    return ways[other]
+                    return paths[other]
                 waiting.append(other)
-    stuck.update(ways)
+    stuck.update(paths)
     return []

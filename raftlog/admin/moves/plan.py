@@ -16,7 +16,7 @@ ANY_DIRECTORY: Final = "any"
 
 
 def plan_document(assignment: Assignment) -> dict[str, Any]:
-    """The plan in the format of kafka-reassign-partitions."""
+    """Return the plan in the format of kafka-reassign-partitions."""
     partitions = [
         {
             "topic": key.topic,
@@ -30,19 +30,17 @@ def plan_document(assignment: Assignment) -> dict[str, Any]:
 
 
 def plan_of_items(items: Sequence[Any], source: str) -> dict[TopicPartition, tuple[int, ...]]:
-    """Parse the partitions of such a file. Raises ClientError, which names the `source`."""
+    """Parse the `partitions` of a plan file. Raises ClientError, which names the `source`."""
     plan: dict[TopicPartition, tuple[int, ...]] = {}
     for item in items:
         try:
-            key, replicas = (
-                TopicPartition(str(item["topic"]), index(item["partition"])),
-                tuple(index(node) for node in item["replicas"]),
-            )
+            key = TopicPartition(str(item["topic"]), index(item["partition"]))
+            replicas = tuple(index(node) for node in item["replicas"])
             directories = item.get("log_dirs") or []
         except (KeyError, TypeError, ValueError, AttributeError):
             raise ClientError(
-                f'{source}: {item} is not like {{"topic": "orders", "partition": 0, "replicas": '
-                f"[1, 2]}}"
+                f"{source}: {item} is not like "
+                '{"topic": "orders", "partition": 0, "replicas": [1, 2]}'
             ) from None
         if key.partition < 0:
             raise ClientError(f"{source}: {key.topic} has no partition {key.partition}")
@@ -64,9 +62,9 @@ def plan_of_items(items: Sequence[Any], source: str) -> dict[TopicPartition, tup
 
 
 def directories_of_items(items: Sequence[Any]) -> dict[int, dict[str, list[TopicPartition]]]:
-    """The log directories in such a file, by broker, with the partitions that should be there.
+    """Return the partitions that a plan file assigns to each log directory of each broker.
 
-    `plan_of_items` has checked the items.
+    `plan_of_items` must have checked the items.
     """
     found: dict[int, dict[str, list[TopicPartition]]] = {}
     for item in items:

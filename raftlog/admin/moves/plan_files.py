@@ -26,9 +26,9 @@ def read_plan(path: Path) -> list[Any]:
 
 
 def write_plan(path: Path, document: Mapping[str, Any]) -> None:
-    """Write such a new file.
+    """Write a plan to a new file.
 
-    Raises ClientError if it exists, because it may be the only way back from an earlier move.
+    Raises ClientError if the file exists, because it may be the only way to undo an earlier move.
     """
     try:
         with path.open("x", encoding="utf-8") as file:

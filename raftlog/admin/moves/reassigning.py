@@ -35,12 +35,11 @@ def start(
     rate_bytes: int,
     progress: OnProgress | None,
 ) -> dict[TopicPartition, ClientError | None]:
-    """Start the moves of a plan.
+    """Start the moves of a plan, and return the error of each new move, or None for success.
 
-    A throttle also applies to those in progress. Returns the error of each new move, None for
-    success.
-
-    If no partition is moving afterwards, the throttle is removed again. Raises ClientError.
+    The throttle and the log directories are set first, so that they apply from the first byte. The
+    throttle also applies to the plan's moves that are in progress. If no partition is moving
+    afterwards, it is removed again. Raises ClientError.
     """
     changes = found.changes(plan)
     origins = {key: found.assignment[key] for key in changes if key in found.assignment}
@@ -49,10 +48,10 @@ def start(
     throttles = Throttles(brokers)
     is_moving = bool(found.ongoing)
     if throttled and progress is not None:
-        for warning in throttles.own_rates(
-            {node for both in throttled.values() for part in both for node in part}
-        ):
+        nodes = {node for before, after in throttled.values() for node in (*before, *after)}
+        for warning in throttles.own_rates(nodes):
             progress(Progress(warning))
+
     try:
         if throttled:
             throttles.limit(throttled, rate_bytes)
@@ -69,20 +68,18 @@ def start(
 def foreseen(
     brokers: Brokers, found: Survey, changes: Assignment
 ) -> dict[TopicPartition, ClientError]:
-    """Return the errors that `start` would get for missing partitions, unregistered brokers and
-    shared machines.
+    """Return the errors that `start` would get, without changing anything.
 
-    Nothing is changed.
+    This finds missing partitions, unregistered brokers, and replicas that share a machine.
     """
-    unknown = {node for replicas in changes.values() for node in replicas} - found.racks.keys()
+    planned = {node for replicas in changes.values() for node in replicas}
+    unknown = planned - found.racks.keys()
     if unknown:  # A broker that is down may get replicas. Older clusters name it only as a replica.
         unknown -= {broker.broker_id for broker in registered_brokers(brokers)}
         if not knows_fenced_brokers(brokers):
             unknown -= {node for replicas in found.assignment.values() for node in replicas}
-    machines = machines_of(
-        brokers,
-        sorted(found.racks.keys() & {node for replicas in changes.values() for node in replicas}),
-    )
+    machines = machines_of(brokers, sorted(found.racks.keys() & planned))
+
     problems: dict[TopicPartition, ClientError] = {}
     for key, replicas in changes.items():
         if key not in found.assignment:
@@ -103,9 +100,9 @@ def foreseen(
 def _shared_machine(
     replicas: Sequence[int], settled: Sequence[int], machines: Mapping[int, str]
 ) -> str | None:
-    """Name two of the replicas that are on one machine.
+    """Return a message about two replicas that are on one machine, or None.
 
-    As at the controller, those that are both `settled` may stay.
+    Like the controller, this allows two that are both `settled`, which means already there.
     """
     for first, second in combinations(replicas, 2):
         if (
@@ -118,11 +115,10 @@ def _shared_machine(
 
 
 def _choose_directories(brokers: Brokers, directories: Directories) -> None:
-    """Tell each broker the log directories of its replicas, including the replicas that it will
-    get.
-    """
+    """Tell each broker the log directories for its present and future replicas."""
     for node_id, moves in directories.items():
         for key, problem in move_to_directories(brokers, node_id, moves).items():
+            # A broker that has no such replica yet answers so, and remembers the directory.
             if problem is not None and problem.code != Code.REPLICA_NOT_AVAILABLE:
                 raise Refused(problem.code, f"{key} on broker {node_id}: {problem}")
 
@@ -130,13 +126,11 @@ def _choose_directories(brokers: Brokers, directories: Directories) -> None:
 def to_cancel(
     brokers: Brokers, choices: Sequence[Choice], ongoing: Collection[TopicPartition]
 ) -> set[TopicPartition]:
-    """Return the partitions that are named one by one, and those of whole topics and patterns that
-    are moving.
+    """Return the partitions whose moves should be cancelled. Raises NotFound.
 
-    Raises NotFound.
-
-    The controller checks the named ones. A look-up would need the right to describe them, and one
-    deleted topic would stop all others.
+    Whole topics and patterns are looked up, and only their moving partitions are returned.
+    Partitions that are named one by one are left for the controller to check: a look-up would need
+    the right to describe them, and one deleted topic would stop all others.
     """
     named: set[TopicPartition] = set()
     others = []
@@ -145,9 +139,8 @@ def to_cancel(
             others.append(choice)
         else:
             named.update(TopicPartition(choice.topic, number) for number in choice.partitions)
-    return named | {
-        key for key in (find_partitions(brokers, others) if others else ()) if key in ongoing
-    }
+    matched = find_partitions(brokers, others) if others else ()
+    return named | {key for key in matched if key in ongoing}
 
 
 def verify(brokers: Brokers, plan: Assignment) -> PlanStatus:
@@ -156,11 +149,13 @@ def verify(brokers: Brokers, plan: Assignment) -> PlanStatus:
     Raises ClientError.
     """
     found = survey_partitions(brokers)
+    statuses = tuple(status_of(key, replicas, found) for key, replicas in sorted(plan.items()))
+    topics = {key.topic for key in plan if key in found.assignment}
+    is_throttle_removed = not found.ongoing and Throttles(brokers).remove(topics)
     return PlanStatus(
-        partitions=tuple(status_of(key, replicas, found) for key, replicas in sorted(plan.items())),
+        partitions=statuses,
         moving=len(found.ongoing.keys() & plan.keys()),
-        is_throttle_removed=not found.ongoing
-        and Throttles(brokers).remove({key.topic for key in plan if key in found.assignment}),
+        is_throttle_removed=is_throttle_removed,
     )
 
 

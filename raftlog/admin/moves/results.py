@@ -35,8 +35,9 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class BrokerLoad:
-    """How many partitions a broker leads, and the number and size of its replicas: before a plan,
-    and after it.
+    """A broker's number of leaders, and the number and size of its replicas.
+
+    The fields that end with `_after` have the values after the plan is carried out.
     """
 
     broker: int
@@ -106,10 +107,8 @@ def ongoing_move(key: TopicPartition, move: Ongoing) -> Move:
 
 
 def planned_move(key: TopicPartition, before: tuple[int, ...], after: tuple[int, ...]) -> Move:
-    adding, removing = (
-        tuple(node for node in after if node not in before),
-        tuple(node for node in before if node not in after),
-    )
+    adding = tuple(node for node in after if node not in before)
+    removing = tuple(node for node in before if node not in after)
     return Move(key.topic, key.partition, before, after, adding=adding, removing=removing)
 
 
@@ -133,6 +132,10 @@ def describe_plan(
             own_rates = Throttles(brokers).own_rates(
                 {node for move in moves.values() for node in (*move.replicas, *move.adding)}
             )
+
+    # The broker that receives most decides the duration. The division rounds up.
+    duration_s = -(-max(received.values(), default=0) // rate_bytes) if rate_bytes else None
+    # These are in the order of the fields of BrokerLoad.
     counts = (
         *_loads(found.assignment, found.leaders.values(), found.sizes),
         *_loads(plan, (replicas[0] for replicas in plan.values() if replicas), found.sizes),
@@ -146,7 +149,7 @@ def describe_plan(
             for node in nodes
         ),
         copy_bytes=received.total(),
-        duration_s=-(-max(received.values(), default=0) // rate_bytes) if rate_bytes else None,
+        duration_s=duration_s,
         warnings=(*own_rates, *warnings),
     )
 

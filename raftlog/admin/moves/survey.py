@@ -34,7 +34,7 @@ class Survey:
     silent: Mapping[int, str] = field(default_factory=dict)
 
     def hosted(self, node_id: int) -> list[TopicPartition]:
-        """Return the partitions with a replica on this broker, including those that are leaving it."""
+        """Return the partitions with a replica on this broker, even if it is moving away."""
         return [
             key
             for key, replicas in self.assignment.items()
@@ -60,7 +60,7 @@ class Survey:
     def check_all_answer(self, *, but: int | None = None) -> None:
         """Raise ClientError if a broker other than `but` counts as running but did not answer.
 
-        A plan would give it replicas.
+        Otherwise a plan would give it replicas.
         """
         if silent := sorted(self.silent.keys() - {but}):
             raise ClientError(
@@ -73,7 +73,7 @@ def survey_partitions(brokers: Brokers) -> Survey:
 
     This does not ask each broker, so the fields from `down` on are empty. Raises ClientError.
     """
-    # Before the metadata, so that a move that ends in between is not missed.
+    # List the moves before the metadata, so that a move that ends in between is not missed.
     ongoing = list_ongoing(brokers)
     metadata = brokers.retry(brokers.metadata)
     return Survey(
@@ -103,6 +103,7 @@ def survey(brokers: Brokers) -> Survey:
     if not knows_fenced_brokers(brokers):
         replicas = (*found.assignment.values(), *(move.replicas for move in found.ongoing.values()))
         down |= {node for nodes in replicas for node in nodes} - found.racks.keys()
+
     sizes: dict[TopicPartition, int] = {}
     cordoned = set()
     machines: dict[int, str] = {}
@@ -122,6 +123,7 @@ def survey(brokers: Brokers) -> Survey:
             key = TopicPartition(replica.topic, replica.partition)
             sizes[key] = max(sizes.get(key, 0), replica.size_bytes)
         machines |= machines_of(brokers, [node])
+
     racks = {node: rack for node, rack in found.racks.items() if node not in down}
     return replace(
         found,

@@ -91,17 +91,13 @@ class CopyMeter:
         partitions = sorted(ongoing)
         try:
             sizes = replica_sizes(self._brokers, nodes, grouped(partitions))
-            starts, ends = (
-                local_starts(self._brokers, partitions),
-                known_offsets(self._brokers, partitions, LATEST),
-            )
+            starts = local_starts(self._brokers, partitions)
+            ends = known_offsets(self._brokers, partitions, LATEST)
         except ClientError:
             return self._fraction
         written = written_bytes(ongoing, sizes, starts, self._ends, ends)
-        self.written_bytes_s = (
-            busiest_broker(written, {key: move.replicas for key, move in ongoing.items()})
-            / elapsed_s
-        )
+        replicas = {key: move.replicas for key, move in ongoing.items()}
+        self.written_bytes_s = busiest_broker(written, replicas) / elapsed_s
         self._ends = ends
         copied, total = copied_bytes(ongoing, sizes)
         self._fraction = copied / total if total else 0.0
@@ -112,8 +108,9 @@ class CopyMeter:
 def copied_bytes(
     ongoing: Mapping[TopicPartition, Ongoing], sizes: Mapping[tuple[int, str, int], int]
 ) -> tuple[int, int]:
-    """The size of the added replicas now, and at the end, when each is as large as the largest
-    existing replica.
+    """Return the bytes that the new replicas have, and the bytes that they will have in the end.
+
+    Each new replica is expected to become as large as the largest existing one.
     """
     copied = total = 0
     for key, move in ongoing.items():
@@ -131,10 +128,10 @@ def written_bytes(
     before: Mapping[TopicPartition, int],
     ends: Mapping[TopicPartition, int],
 ) -> dict[TopicPartition, float]:
-    """How much clients have written to each moving partition since its log ended at `before`, by
-    the average size of its records.
+    """Estimate the bytes written to each moving partition since its end offset was `before`.
 
-    The growth of its files is no measure, because retention may delete just as much.
+    The estimate uses the average record size. The growth of the files would be misleading, because
+    retention may delete as much as clients write.
     """
     written: dict[TopicPartition, float] = {}
     for key in ongoing.keys() & starts.keys() & before.keys() & ends.keys():
@@ -146,7 +143,7 @@ def written_bytes(
 def busiest_broker(
     written: Mapping[TopicPartition, float], replicas: Mapping[TopicPartition, Iterable[int]]
 ) -> float:
-    """The largest sum of what is written to the replicas of one broker."""
+    """Return the largest sum of bytes that are written to the replicas of one broker."""
     sums: dict[int, float] = defaultdict(float)
     for key, amount in written.items():
         for node in set(replicas[key]):

@@ -1,14 +1,17 @@
-"""Requests to a cluster, as functions of a `Brokers`. They are not public. Start with topics.py.
+"""The Kafka requests that `Admin` and the tools share, as functions that take a `Brokers`.
+
+They are not public. Start with topics.py.
 
 topics.py, offsets.py, configs.py, records.py    topics and their contents
 fetch.py                                         one Fetch to each leader, for all tools
-groups.py, shares.py, transactions.py            what clients are doing
-cluster.py, quorum.py, features.py, log_dirs.py  nodes
+groups.py, shares.py, transactions.py            groups, share groups and transactions
+cluster.py, quorum.py, features.py, log_dirs.py  brokers and controllers
 scrubs.py                                        checks and repairs of a broker's files
-archive.py                                       the archive, and what lies there
+archive.py                                       the archive and its contents
 reassignments.py, throttles.py                   moves of replicas
-partitions.py, names.py                          parse what users name: `orders:0,2-4`, `log*`, `preparing-rebalance`
+partitions.py                                    parses `orders:0,2-4` and `log*`
+names.py                                         parses states, such as `preparing-rebalance`
 
-The numbers of APIs and errors stand beside the requests that use them. `raftlog.protocol` has their
-names, but is slow to import.
+The numbers of APIs and errors come from `raftlog.codes`, because `raftlog.protocol` is slow to
+import.
 """

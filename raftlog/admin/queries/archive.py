@@ -1,4 +1,7 @@
-"""Requests about the archive of a raftlog cluster, and about what lies there."""
+"""Requests about the archive of a raftlog cluster and its contents.
+
+They use Kafka's config APIs: a question describes a hidden broker config, and an order sets one.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ from .configs import (
 from .offsets import EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, known_offsets
 
 TIERED: Final = "remote.storage.enable"
-OWNER_WAIT_S: Final = 7.0  # A broker needs five seconds to be sure that a copy has the archive.
+OWNER_WAIT_S: Final = 7.0  # A broker needs five seconds to be sure that a clone has the archive.
 
 
 class Placement(NamedTuple):
@@ -64,7 +67,8 @@ def ask(brokers: Brokers, node: int, question: str, *, wait_s: float) -> Answer 
     Return None if the broker has no archive, or is of an earlier release. Raises ClientError.
     """
     deadline_s = time.monotonic() + wait_s
-    while (text := _hidden_config(brokers, node, question)) is not None:  # The broker pauses.
+    # This loop needs no sleep, because the broker pauses before a pending answer.
+    while (text := _hidden_config(brokers, node, question)) is not None:
         try:
             answer = Answer.parse(text)
         except ValueError as error:
@@ -93,10 +97,10 @@ def ask_owner(brokers: Brokers) -> Answer | None:
 def failed_stores(
     brokers: Brokers, reports: Mapping[int, ArchiveReport | None]
 ) -> dict[int, Answer]:
-    """Let the brokers that know of no problem ask the store. Return the first answer that is bad.
+    """Let the brokers that report no problem check the store, and return the first failure.
 
-    With nothing to upload, a broker notices the loss of its store only after a minute. Each broker
-    may have a mount of its own. Raises ClientError.
+    With nothing to upload, a broker notices a lost store only after a minute. Each broker is asked,
+    because each may have its own mount. Raises ClientError.
     """
     for node, report in reports.items():
         if report is None or report.is_read_only or report.problems or not report.is_claimed:

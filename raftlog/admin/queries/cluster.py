@@ -20,7 +20,7 @@ FENCED_BROKERS_VERSION: Final = 2
 
 
 def registered_brokers(brokers: Brokers) -> list[Any]:
-    """All registered brokers, by DescribeCluster.
+    """Return all registered brokers, from DescribeCluster.
 
     Clusters before Kafka 4.0 leave out fenced brokers.
     """
@@ -35,9 +35,8 @@ def registered_brokers(brokers: Brokers) -> list[Any]:
 
 def knows_fenced_brokers(brokers: Brokers) -> bool:
     """True if `registered_brokers` also has the brokers that are down."""
-    return (
-        brokers.client().supported_versions()[ApiKey.DESCRIBE_CLUSTER][1] >= FENCED_BROKERS_VERSION
-    )
+    _, version_max = brokers.client().supported_versions()[ApiKey.DESCRIBE_CLUSTER]
+    return version_max >= FENCED_BROKERS_VERSION
 
 
 def is_running(brokers: Brokers, node_id: int) -> bool:
@@ -51,12 +50,12 @@ def is_running(brokers: Brokers, node_id: int) -> bool:
 def machines_of(
     brokers: Brokers, node_ids: Iterable[int], *, asked: Iterable[int] | None = None
 ) -> dict[int, str]:
-    """The machine of each of these brokers that names one.
+    """Return the machine of each of these brokers that names one.
 
-    Each `asked` broker tells those of all. By default, these brokers are asked.
+    Any broker can report the machines of all. `asked` are the brokers to ask, by default these.
 
-    A user who may not read the configs of brokers gets none. The controller still refuses two
-    replicas on one machine.
+    The result is empty for a user who may not read the configs of brokers. The controller still
+    refuses two replicas on one machine.
     """
     names = {f"{MACHINE_CONFIG_PREFIX}{node_id}": node_id for node_id in node_ids}
     resource = {
@@ -92,22 +91,20 @@ def unregister(brokers: Brokers, node_id: int) -> None:
 
 
 def find_voters(brokers: Brokers) -> dict[int, str]:
-    """The controllers with their addresses. Raises ClientError."""
+    """Return the address of each voter of the metadata quorum. Raises ClientError."""
     found = brokers.retry(lambda: describe_controllers(brokers.client()))
     if not found:  # Before Kafka 3.9, DescribeQuorum does not report the addresses.
-        text = str(
-            static_configs(brokers, brokers.node_ids()[0]).get("controller.quorum.voters") or ""
-        )
-        found = {
-            int(number): address
-            for number, _, address in (part.strip().partition("@") for part in text.split(","))
-            if number.isdecimal()
-        }
+        configs = static_configs(brokers, brokers.node_ids()[0])
+        voters = str(configs.get("controller.quorum.voters") or "")
+        for voter in voters.split(","):
+            number, _, address = voter.strip().partition("@")
+            if number.isdecimal():
+                found[int(number)] = address
     return found
 
 
 def static_configs(brokers: Brokers, node_id: int) -> dict[str, str | None]:
-    """What the .properties file of a broker sets. Secrets are None. Raises ClientError."""
+    """Return the settings in a broker's .properties file. Secrets are None. Raises ClientError."""
     found = {}
     for config in describe_configs(brokers, Resource(BROKER, str(node_id))):
         in_file = [each.value for each in config.synonyms if SOURCES.get(each.source) == "file"]

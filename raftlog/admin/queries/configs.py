@@ -193,18 +193,13 @@ def describe_several(
 
     def ask() -> dict[Resource, list[Fields] | ClientError]:
         found: dict[Resource, list[Fields] | ClientError] = {}
-        for result in brokers.ask(
-            ApiKey.DESCRIBE_CONFIGS, request, node_id=resources[0].node_id
-        ).results:
+        answer = brokers.ask(ApiKey.DESCRIBE_CONFIGS, request, node_id=resources[0].node_id)
+        for result in answer.results:
             resource = Resource(TYPE_NAMES[result.resource_type], result.resource_name)
+            is_missing = result.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+            message = "no such topic" if is_missing else result.error_message
             try:
-                check(
-                    result.error_code,
-                    "no such topic"
-                    if result.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
-                    else result.error_message,
-                    about=resource,
-                )
+                check(result.error_code, message, about=resource)
                 found[resource] = sorted(result.configs, key=lambda config: config.name)
             except ClientError as problem:
                 if is_retriable(problem):
@@ -225,18 +220,16 @@ def unknown_names(brokers: Brokers, resource: Resource, names: Sequence[str]) ->
     """
     if not names or resource.kind in OF_ONE_BROKER:
         return []
-    # Among them are the topic configs of Kafka that raftlog does not describe.
+    # NAMES includes the topic configs of Kafka that raftlog does not describe.
     from raftlog.config.ignored import NAMES
 
     try:
         configs = describe_several(brokers, [resource], names, with_synonyms=False)[resource]
     except Refused:
         return []
-    return (
-        []
-        if isinstance(configs, ClientError)
-        else sorted(set(names) - {config.name for config in configs} - NAMES.keys())
-    )
+    if isinstance(configs, ClientError):
+        return []
+    return sorted(set(names) - {config.name for config in configs} - NAMES.keys())
 
 
 def alter_configs(
@@ -296,9 +289,8 @@ def list_resources(brokers: Brokers, kind: str | None) -> list[Resource]:
 
     Raises ClientError.
     """
-    version_max = brokers.retry(lambda: brokers.client().supported_versions()).get(
-        ApiKey.LIST_CONFIG_RESOURCES, (0, 0)
-    )[1]
+    supported = brokers.retry(lambda: brokers.client().supported_versions())
+    _, version_max = supported.get(ApiKey.LIST_CONFIG_RESOURCES, (0, 0))
     if version_max < ALL_TYPES_VERSION and kind in (None, TOPIC, BROKER):
         return [
             resource for resource in _listed_by_metadata(brokers) if kind in (None, resource.kind)

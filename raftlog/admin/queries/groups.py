@@ -43,7 +43,7 @@ UNCHANGED_TASKS: Final = (
     "task_offsets",
     "task_end_offsets",
 )
-# By type of group, with the fields that have no default.
+# The heartbeat API of each type of group, and its fields that have no default.
 HEARTBEATS: Final[Mapping[str | None, tuple[int, Mapping[str, Any]]]] = {
     "consumer": (ApiKey.CONSUMER_GROUP_HEARTBEAT, {"topic_partitions": None}),
     SHARE: (ApiKey.SHARE_GROUP_HEARTBEAT, {}),
@@ -60,28 +60,24 @@ WITHOUT_MEMBERS: Final = ("empty", DEAD)  # States of a group.
 def list_groups(
     brokers: Brokers, *, states: Iterable[str] = (), types: Iterable[str] = ()
 ) -> list[GroupSummary]:
-    """Return all groups without their lag, or only those in these states and of these types, by
-    Kafka's names.
+    """Return the groups without their lag. Raises ClientError.
 
-    Raises ClientError.
+    `states` and `types` filter them, and have Kafka's spelling.
     """
     wanted = {"states_filter": list(states), "types_filter": list(types)}
-    version_min = (
-        TYPES_VERSION_MIN
-        if wanted["types_filter"]
-        else STATES_VERSION_MIN
-        if wanted["states_filter"]
-        else 0
-    )
+    if wanted["types_filter"]:
+        version_min = TYPES_VERSION_MIN
+    elif wanted["states_filter"]:
+        version_min = STATES_VERSION_MIN
+    else:
+        version_min = 0
+
     found: dict[str, GroupSummary] = {}
-    for node_id, answer in brokers.ask_all(
-        ApiKey.LIST_GROUPS, wanted, version_min=version_min
-    ).items():
+    answers = brokers.ask_all(ApiKey.LIST_GROUPS, wanted, version_min=version_min)
+    for node_id, answer in answers.items():
         for group in answer.groups:
-            state, kind = (
-                state_name(group.group_state or "") or None,
-                (group.group_type or "").lower() or None,
-            )
+            state = state_name(group.group_state or "") or None
+            kind = (group.group_type or "").lower() or None
             found[group.group_id] = GroupSummary(
                 group.group_id, state, kind, group.protocol_type or None, node_id
             )
@@ -106,6 +102,7 @@ def describe_groups(brokers: Brokers, names: Sequence[str]) -> dict[str, GroupDe
         found: dict[str, GroupDescription] = {}
         for node_id, chosen in by_coordinator(brokers.coordinators(names)).items():
             coordinator = node_id, brokers.client(node_id).address
+            # The type of a group is not known, so try the API of each type, the classic one last.
             rest = chosen
             described = (
                 (ApiKey.CONSUMER_GROUP_DESCRIBE, _consumer_group),
@@ -153,14 +150,15 @@ def _with_epochs(
     group: Fields, kind: str, members: tuple[Member, ...], coordinator: tuple[int, str]
 ) -> GroupDescription:
     """Return a group whose coordinator assigns the partitions."""
+    node_id, address = coordinator
     return GroupDescription(
         name=group.group_id,
         state=state_name(group.group_state),
         type=kind,
         assignor=group.assignor_name or None,
         members=members,
-        coordinator=coordinator[0],
-        coordinator_address=coordinator[1],
+        coordinator=node_id,
+        coordinator_address=address,
         epoch=group.group_epoch,
         assignment_epoch=group.assignment_epoch,
     )
@@ -273,9 +271,7 @@ def _classic_group(group: Fields, coordinator: tuple[int, str]) -> GroupDescript
 
 
 def parse_assignment(data: bytes) -> tuple[TopicPartition, ...]:
-    """Return the partitions of a classic consumer, none if the bytes are not an assignment of
-    Kafka's consumers.
-    """
+    """Return the partitions of a classic consumer, or none if the bytes have another format."""
     from raftlog.protocol.consumer_protocol import read_assignment
 
     try:
@@ -305,8 +301,11 @@ def committed_metadata(brokers: Brokers, name: str) -> set[str]:
 
 
 def _fetched(brokers: Brokers, name: str) -> Fields:
+    """Return a group's part of an OffsetFetch response with all its offsets."""
+
     def ask() -> Fields:
-        request = {"groups": [_whole(name)], "group_id": name, "topics": None}
+        # The request has the fields of both the newer and the older versions.
+        request = {"groups": [_all_offsets_of(name)], "group_id": name, "topics": None}
         answer = brokers.ask_coordinator(
             name, ApiKey.OFFSET_FETCH, request, version_max=BY_NAME_VERSION_MAX
         )
@@ -320,16 +319,15 @@ def _fetched(brokers: Brokers, name: str) -> Fields:
 def committed_by_name(
     brokers: Brokers, names: Sequence[str]
 ) -> dict[str, dict[TopicPartition, int]]:
-    """Return the committed offsets of each of these groups, with as few requests as the cluster
-    allows.
+    """Return the committed offsets of each group, with as few requests as the cluster allows.
 
     Raises ClientError.
     """
-    together = (
-        len(names) > 1
-        and brokers.client().supported_versions()[ApiKey.OFFSET_FETCH][1] >= SEVERAL_VERSION_MIN
-    )
-    found = committed_by_group(brokers, brokers.coordinators(names)) if together else {}
+    found = {}
+    if len(names) > 1:
+        _, version_max = brokers.client().supported_versions()[ApiKey.OFFSET_FETCH]
+        if version_max >= SEVERAL_VERSION_MIN:
+            found = committed_by_group(brokers, brokers.coordinators(names))
     return {
         name: found[name] if name in found else committed_offsets(brokers, name) for name in names
     }
@@ -338,19 +336,15 @@ def committed_by_name(
 def committed_by_group(
     brokers: Brokers, coordinators: Mapping[str, int]
 ) -> dict[str, dict[TopicPartition, int]]:
-    """Return the committed offsets of many groups, without those whose coordinator has just
-    changed.
+    """Return the committed offsets of many groups. Raises ClientError.
 
-    Raises ClientError.
+    A group with an error is left out, for example if its coordinator has just changed.
     """
     found = {}
     for node_id, coordinated in by_coordinator(coordinators).items():
         for first in range(0, len(coordinated), GROUPS_PER_REQUEST_MAX):
-            request = {
-                "groups": [
-                    _whole(name) for name in coordinated[first : first + GROUPS_PER_REQUEST_MAX]
-                ]
-            }
+            names = coordinated[first : first + GROUPS_PER_REQUEST_MAX]
+            request = {"groups": [_all_offsets_of(name) for name in names]}
             answer = brokers.ask(
                 ApiKey.OFFSET_FETCH,
                 request,
@@ -358,17 +352,13 @@ def committed_by_group(
                 version_min=SEVERAL_VERSION_MIN,
                 version_max=BY_NAME_VERSION_MAX,
             )
-            found.update(
-                {
-                    group.group_id: _offsets(group)
-                    for group in answer.groups
-                    if int(group.error_code) == 0
-                }
-            )
+            for group in answer.groups:
+                if int(group.error_code) == 0:
+                    found[group.group_id] = _offsets(group)
     return found
 
 
-def _whole(name: str) -> dict[str, Any]:
+def _all_offsets_of(name: str) -> dict[str, Any]:
     """Return the part of OffsetFetch that asks for all offsets of a group."""
     return {"group_id": name, "topics": None, "member_epoch": -1}
 

@@ -14,8 +14,7 @@ def state_name(state: str) -> str:
 
 
 def kafka_names(given: Sequence[str] | None, known: tuple[str, ...], option: str) -> list[str]:
-    """Return Kafka's names for what the user typed, such as `PreparingRebalance` for
-    `preparing-rebalance`.
+    """Return Kafka's spelling, such as `PreparingRebalance` for `preparing-rebalance`.
 
     Raises InvalidArgument.
     """

@@ -1,6 +1,4 @@
-"""Requests about offsets: the start and the end of partitions, the offset at a time, and the
-deletion of records before an offset.
-"""
+"""Requests that look up offsets, and that delete the records before an offset."""
 
 from __future__ import annotations
 
@@ -80,12 +78,10 @@ def list_offsets(
     retry_s: float | None = None,
     is_committed: bool = False,
 ) -> dict[TopicPartition, OffsetAt | ClientError]:
-    """Return the first offset at or after a time in ms, or at one of SPECIAL_TIMES, for each
-    partition.
+    """Return the first offset at or after a time in each partition.
 
-    See `Brokers.ask_leaders`.
-
-    If `is_committed`, a partition ends before its first open transaction.
+    A time is in milliseconds, or one of SPECIAL_TIMES. If `is_committed`, a partition ends before
+    its first open transaction. For `leaders` and `retry_s`, see `Brokers.ask_leaders`.
     """
     version_min = max((VERSION_MIN.get(time_ms, 1) for time_ms in times.values()), default=1)
 
@@ -111,9 +107,9 @@ def list_offsets(
 
 
 class EpochEnd(NamedTuple):
-    """The latest leader epoch of a log up to the one that was asked for, and where it ends.
+    """A log's latest leader epoch up to the requested one, and that epoch's end offset.
 
-    Both are -1 if that one is too new.
+    Both are -1 if the requested epoch is too new.
     """
 
     epoch: int
@@ -185,7 +181,7 @@ def delete_records(
 def _error_of_leader(code: int) -> Refused | None:
     """Return the error in a leader's answer.
 
-    A leader may not know a new partition yet, so that error is one to retry.
+    A leader may not know a new partition yet, so that error is turned into a retriable one.
     """
     return error_of(
         Code.NOT_LEADER_OR_FOLLOWER if code == Code.UNKNOWN_TOPIC_OR_PARTITION else code
@@ -195,9 +191,7 @@ def _error_of_leader(code: int) -> Refused | None:
 def offsets_at(
     brokers: Brokers, partitions: Sequence[TopicPartition], times: Sequence[int]
 ) -> dict[TopicPartition, list[OffsetAt] | ClientError]:
-    """Return the offsets of each partition at several times, or the error if its leader did not
-    answer.
-    """
+    """Return each partition's offsets at several times, or the error of its leader."""
     leaders = brokers.leaders({key.topic for key in partitions})
     found = [
         list_offsets(brokers, dict.fromkeys(partitions, time_ms), leaders=leaders)
@@ -219,18 +213,16 @@ def bounds_of(
     Raises ClientError.
     """
     leaders = brokers.leaders({key.topic for key in partitions})
-    starts, ends = (
-        require({key: at.offset if isinstance(at, OffsetAt) else at for key, at in found.items()})
-        for found in (
-            list_offsets(
-                brokers,
-                dict.fromkeys(partitions, time_ms),
-                leaders=leaders,
-                is_committed=is_committed,
-            )
-            for time_ms in (EARLIEST, LATEST)
+
+    def offsets(time_ms: int) -> dict[TopicPartition, int]:
+        times = dict.fromkeys(partitions, time_ms)
+        found = list_offsets(brokers, times, leaders=leaders, is_committed=is_committed)
+        return require(
+            {key: at.offset if isinstance(at, OffsetAt) else at for key, at in found.items()}
         )
-    )
+
+    starts = offsets(EARLIEST)
+    ends = offsets(LATEST)
     return {key: (start, ends[key]) for key, start in starts.items()}
 
 
@@ -242,8 +234,9 @@ def known_offsets(
     leaders: Leaders | None = None,
     is_committed: bool = False,
 ) -> dict[TopicPartition, int]:
-    """Return the offsets of partitions at one time, see `list_offsets`, without those that have no
-    leader or were just deleted.
+    """Return the offsets of partitions at one time, like `list_offsets`, but without errors.
+
+    Partitions that have no leader or were just deleted are left out.
     """
     found = list_offsets(
         brokers,

@@ -1,6 +1,4 @@
-"""The topics and partitions that the user names, such as `orders`, `orders:0,2-4` or `log*`, and
-their lookup in the cluster.
-"""
+"""Parses names such as `orders`, `orders:0,2-4` or `log*`, and looks them up in the cluster."""
 
 from __future__ import annotations
 
@@ -59,9 +57,8 @@ def parse_numbers(text: str) -> tuple[int, ...]:
     numbers: dict[int, None] = {}
     for part in text.split(","):
         first, separator, last = part.strip().partition("-")
-        if len(part) > NUMBER_LENGTH_MAX or not (
-            first.isdecimal() and (last.isdecimal() or not separator)
-        ):
+        is_well_formed = first.isdecimal() and (last.isdecimal() or not separator)
+        if len(part) > NUMBER_LENGTH_MAX or not is_well_formed:
             raise InvalidArgument(f"{text!r} is not like 0,2-4")
         chosen = range(int(first), int(last or first) + 1)
         if not 0 < len(chosen) <= PARTITIONS_MAX:
@@ -92,20 +89,18 @@ def topics_of(metadata: Fields, *, internal: bool) -> dict[str, Fields]:
 
 
 def health_of(topics: Iterable[Fields], added: Mapping[TopicPartition, int]) -> dict[str, int]:
-    """Count the partitions that lack an in-sync replica, and those without a leader.
+    """Count the under-replicated partitions, and those without a leader.
 
-    `added` counts the replicas of moves, which may lag.
+    `added` counts the replicas that moves are adding. These are allowed to be out of sync.
     """
-    partitions = [(topic.name, partition) for topic in topics for partition in topic.partitions]
-    return {
-        "under_replicated": sum(
-            len(partition.isr_nodes)
-            < len(partition.replica_nodes)
-            - added.get(TopicPartition(name, partition.partition_index), 0)
-            for name, partition in partitions
-        ),
-        "leaderless": sum(partition.leader_id < 0 for _, partition in partitions),
-    }
+    under_replicated = 0
+    leaderless = 0
+    for key, partition in partitions_in(topics):
+        if len(partition.isr_nodes) < len(partition.replica_nodes) - added.get(key, 0):
+            under_replicated += 1
+        if partition.leader_id < 0:
+            leaderless += 1
+    return {"under_replicated": under_replicated, "leaderless": leaderless}
 
 
 def choose_partitions(
@@ -130,7 +125,7 @@ def choose_partitions(
     }
     for choice in choices or [Choice("*")]:
         check(refused.get(choice.topic, 0), about=f"topic {choice.topic}")
-        for name in _names(choice.topic, numbers, eligible, must_be=bool(choices)):
+        for name in _names(choice.topic, numbers, eligible, must_match=bool(choices)):
             wanted = numbers[name] if choice.partitions is None else choice.partitions
             missing = sorted(set(wanted) - set(numbers[name]))
             if missing:
@@ -149,7 +144,9 @@ def find_topics(brokers: Brokers, names: Sequence[str]) -> list[str]:
     eligible = topics_of(brokers.retry(brokers.metadata), internal=False)
     return list(
         dict.fromkeys(
-            found for name in names for found in _names(name, {name: None}, eligible, must_be=True)
+            found
+            for name in names
+            for found in _names(name, {name: None}, eligible, must_match=True)
         )
     )
 
@@ -160,7 +157,9 @@ def find_partitions(
     """Look up the chosen partitions in the cluster. Raises ClientError."""
     try:
         return choose_partitions(brokers.retry(brokers.metadata), choices, internal=internal)
-    except NotFound:  # The list of all topics leaves out those that the caller may not see.
+    except NotFound:
+        # The list of all topics leaves out those that the caller may not see. Ask for them by
+        # name, so that a missing permission is not reported as a missing topic.
         names = {
             name
             for name, _ in choices
@@ -168,20 +167,25 @@ def find_partitions(
             and name.isascii()
             and 0 < len(name) <= NAME_LENGTH_MAX
         }
-        for topic in brokers.retry(lambda: brokers.metadata(sorted(names))).topics if names else ():
+        topics = brokers.retry(lambda: brokers.metadata(sorted(names))).topics if names else ()
+        for topic in topics:
             if topic.error_code == Code.TOPIC_AUTHORIZATION_FAILED:
                 check(topic.error_code, about=f"topic {topic.name}")
         raise
 
 
 def _names(
-    wanted: str, all_topics: Mapping[str, object], eligible: Mapping[str, object], *, must_be: bool
+    wanted: str,
+    all_topics: Mapping[str, object],
+    eligible: Mapping[str, object],
+    *,
+    must_match: bool,
 ) -> list[str]:
     if PATTERN_CHARACTERS.isdisjoint(wanted):
         names = [wanted] if wanted in all_topics else []
     else:
         names = [name for name in eligible if fnmatchcase(name, wanted)]
-    if must_be and not names:
+    if must_match and not names:
         raise no_such_topic(wanted)
     return names
 

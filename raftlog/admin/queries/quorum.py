@@ -29,7 +29,7 @@ class AddressNeeded(Refused):
 
 
 class _Members(NamedTuple):
-    """The directory ids of the voters and of the observers, and the addresses of the controllers."""
+    """The directory ids of the voters and observers, and the listeners of the controllers."""
 
     voters: dict[int, Any]
     observers: dict[int, Any]
@@ -37,16 +37,16 @@ class _Members(NamedTuple):
 
 
 def describe_quorum(client: WireClient) -> Fields:
-    """The state of the metadata quorum. Raises ClientError."""
+    """Return the state of the metadata quorum. Raises ClientError."""
     partition: Fields = _ask_quorum(client).topics[0].partitions[0]
     check(partition.error_code, getattr(partition, "error_message", None))
     return partition
 
 
 def describe_controllers(client: WireClient, *, without_vote: bool = False) -> dict[int, str]:
-    """Return the addresses of the voters, or of the other controllers.
+    """Return the addresses of the voters or, with `without_vote`, of the other controllers.
 
-    Empty if the cluster does not report them. Raises ClientError.
+    The result is empty if the cluster does not report them. Raises ClientError.
     """
     answer = _ask_quorum(client)
     voters = {voter.replica_id for voter in answer.topics[0].partitions[0].current_voters}
@@ -73,9 +73,8 @@ def add_voter(brokers: Brokers, node_id: int, address: str | None) -> tuple[int,
             return
         # Only raftlog reports the addresses of controllers without a vote. With Apache Kafka they
         # must be given.
-        if node_id not in members.observers or (
-            address is None and node_id not in members.listeners
-        ):
+        has_address = address is not None or node_id in members.listeners
+        if node_id not in members.observers or not has_address:
             start = (
                 shell_command("raftlog", "start", "-c", "FILE")
                 + " (or DIR, on a machine with several brokers)"

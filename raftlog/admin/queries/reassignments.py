@@ -15,9 +15,7 @@ from .partitions import grouped
 
 
 class Ongoing(NamedTuple):
-    """A move in progress: all replicas, those that are added, and those that are removed at the
-    end.
-    """
+    """A move in progress. `replicas` includes both the added and the removed replicas."""
 
     replicas: tuple[int, ...]
     adding: tuple[int, ...]
@@ -25,15 +23,17 @@ class Ongoing(NamedTuple):
 
     @property
     def target(self) -> tuple[int, ...]:
+        """The replicas after the move."""
         return tuple(node for node in self.replicas if node not in self.removing)
 
     @property
     def origin(self) -> tuple[int, ...]:
+        """The replicas before the move."""
         return tuple(node for node in self.replicas if node not in self.adding)
 
 
 def assignment_of(metadata: Any) -> dict[TopicPartition, tuple[int, ...]]:
-    """The replicas of all partitions in a Metadata response."""
+    """Return the replicas of all partitions in a Metadata response."""
     return {
         TopicPartition(topic.name, partition.partition_index): tuple(partition.replica_nodes)
         for topic in metadata.topics
@@ -44,7 +44,7 @@ def assignment_of(metadata: Any) -> dict[TopicPartition, tuple[int, ...]]:
 def list_ongoing(
     brokers: Brokers, partitions: Sequence[TopicPartition] | None = None
 ) -> dict[TopicPartition, Ongoing]:
-    """The moves in progress, of these partitions or of all. Raises ClientError."""
+    """Return the moves in progress, of these partitions or of all. Raises ClientError."""
     topics = (
         None
         if partitions is None
@@ -69,9 +69,9 @@ def list_ongoing(
 
 
 def count_added(brokers: Brokers, topics: Iterable[Any]) -> dict[TopicPartition, int]:
-    """How many replicas the moves in progress add to each partition.
+    """Return how many replicas the moves in progress add to each partition.
 
-    Asks only if an ISR is incomplete. Empty if the request fails.
+    The controller is asked only if an ISR is incomplete. The result is empty if that fails.
     """
     if all(
         len(partition.isr_nodes) == len(partition.replica_nodes)

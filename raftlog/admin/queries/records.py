@@ -1,4 +1,4 @@
-"""Reads and writes the record batches of one partition, without changing anything in the records."""
+"""Reads and writes the record batches of one partition, without changing the records."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ FETCH_LIMITS: Final = FetchLimits(
 
 
 class PartitionClient:
-    """Each method asks the leader, and asks again while that changes. All raise ClientError."""
+    """A small client for one partition.
+
+    Each method asks the leader, and retries during a leader change. All raise ClientError.
+    """
 
     def __init__(self, brokers: Brokers, name: TopicPartition) -> None:
         self.name = name
@@ -55,9 +58,7 @@ class PartitionClient:
         return found.offset
 
     def batches(self, offsets: range) -> Iterator[tuple[BatchHeader, memoryview]]:
-        """Yield the batches with these offsets, also control batches and those of aborted
-        transactions.
-        """
+        """Yield the batches with these offsets, including control batches and aborted ones."""
         offset = offsets.start
         while offset < offsets.stop:
             found = self._batches_at(offset)

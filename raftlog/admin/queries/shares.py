@@ -18,11 +18,10 @@ if TYPE_CHECKING:
 
 
 class ShareOffset(NamedTuple):
-    """`start` is the first record of a partition that a share group has not finished, or None if it
-    has not begun to read.
+    """The position of a share group in one partition.
 
-    `lag` is the number of records that it has not finished. It is None if the broker does not
-    report it.
+    `start` is the first record that the group has not finished, or None if it has not begun to
+    read. `lag` is the number of unfinished records, or None if the broker does not report it.
     """
 
     start: int | None
@@ -40,15 +39,14 @@ def share_offsets(
     def ask() -> dict[str, dict[TopicPartition, ShareOffset]]:
         found: dict[str, dict[TopicPartition, ShareOffset]] = {name: {} for name in names}
         for node_id, chosen in by_coordinator(brokers.coordinators(names)).items():
-            if (
-                ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS
-                not in brokers.client(node_id).supported_versions()
-            ):
+            supported = brokers.client(node_id).supported_versions()
+            if ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS not in supported:
                 continue
             asked = [{"group_id": name, "topics": None} for name in chosen]
-            for group in brokers.ask(
+            answer = brokers.ask(
                 ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, {"groups": asked}, node_id=node_id
-            ).groups:
+            )
+            for group in answer.groups:
                 problem = error_of(group.error_code, group.error_message)
                 if problem is not None and is_retriable(problem):
                     raise problem

@@ -1,10 +1,18 @@
-"""The throttles of moves. Those that an operator has set are never changed or removed.
+"""Sets and removes the replication throttles of moves.
 
-A later command, perhaps on another machine, removes what an earlier one has set. So each broker
-keeps a note of it, in the dynamic config that has the name of the topics' list of throttled
-replicas. On a broker this name has no effect, in raftlog and in Apache Kafka. Kafka hides the value
-of the note. There, a note only means that we set the rate and this broker's entries in the topics
-that move.
+Throttles that an operator has set are never changed or removed. A later command, perhaps on another
+machine, must be able to remove what an earlier command has set. So each broker keeps a note of what
+raftlog has set. The note is the value of the dynamic broker config
+`leader.replication.throttled.replicas`, or of its `follower` counterpart. That name has an effect
+only on topics, both in raftlog and in Apache Kafka.
+
+The notes are written before the topics' lists of throttled replicas, and deleted after them. So a
+later command can remove what an interrupted one has left.
+
+Apache Kafka hides the value of a note. There, a note only means that raftlog has set the rate, and
+this broker's entries in the topics that move.
+
+A "side" is `leader` or `follower`: each has its own rate, list and note.
 """
 
 from __future__ import annotations
@@ -57,7 +65,7 @@ def list_name(side: str) -> str:
 class Note(msgspec.Struct, tag_field="note", tag="set by raftlog for a move, version 1"):
     """What moves have set for one side of one broker.
 
-    `rate` is None if it is the operator's, `partitions` if they are unknown.
+    `rate` is None if the operator has set the rate. `partitions` is None if they are unknown.
     """
 
     rate: str | None = None
@@ -73,7 +81,7 @@ class _Side(NamedTuple):
 
     rate: str | None
     note: Note | None
-    tells_notes: bool
+    shows_notes: bool  # False for Apache Kafka, which hides the value of a note.
 
     @property
     def is_operators(self) -> bool:
@@ -94,21 +102,22 @@ class Throttles:
         self._unknown: set[tuple[int, str]] = set()
 
     def limit(self, moves: Moves, rate_bytes: int, *, replaces: bool = False) -> None:
-        """Limit the bandwidth of moves, in bytes per second on each of their brokers that runs.
+        """Limit the bandwidth of moves, in bytes per second on each of their running brokers.
 
         Like kafka-reassign-partitions, this throttles the previous replicas as leaders and the
-        added ones as followers. If it `replaces`, earlier moves in these topics are no longer
-        throttled: all data of throttled replicas counts, also that which clients write.
+        added ones as followers. With `replaces`, earlier moves in these topics are no longer
+        throttled. That matters because all traffic of a throttled replica counts against the limit,
+        including what clients write.
         """
         found = self._read_brokers(
-            {node for both in moves.values() for part in both for node in part}
+            {node for before, after in moves.values() for node in (*before, *after)}
         )
         lists = self._read_topics({key.topic for key in moves})
+
         wanted: dict[tuple[str, str], list[str]] = defaultdict(list)
         for key, (before, after) in sorted(moves.items()):
-            for side, nodes in zip(
-                SIDES, (before, [node for node in after if node not in before]), strict=True
-            ):
+            adding = [node for node in after if node not in before]
+            for side, nodes in zip(SIDES, (before, adding), strict=True):
                 # A deleted topic needs no throttle.
                 present = lists.get((key.topic, side), [ALL_REPLICAS])
                 for node in nodes:
@@ -117,18 +126,14 @@ class Throttles:
                     if (node, side) in found and ALL_REPLICAS not in present and is_free:
                         self._added[node, side].setdefault(key.topic, set()).add(key.partition)
                         wanted[key.topic, side].append(entry)
-        # First, so that nothing is left without a note after an interruption.
+
+        # Write the notes first, so that an interruption leaves no throttle without a note.
         self._write_notes(found, str(rate_bytes))
-        self._write_lists(
-            lists,
-            {
-                place: [
-                    *(self._others(*place, lists[place]) if replaces else lists[place]),
-                    *wanted[place],
-                ]
-                for place in lists
-            },
-        )
+        new_lists = {}
+        for (topic, side), entries in lists.items():
+            kept = self._others(topic, side, entries) if replaces else entries
+            new_lists[topic, side] = [*kept, *wanted[topic, side]]
+        self._write_lists(lists, new_lists)
 
     def remove(self, topics: Collection[str]) -> bool:
         """Remove the throttles of all moves.
@@ -141,13 +146,14 @@ class Throttles:
         has_lists = self._write_lists(
             lists, {place: self._others(*place, lists[place]) for place in lists}
         )
+
+        # Delete the notes last, so that a later command can finish an interrupted removal.
         changes: dict[Resource, list[Change]] = defaultdict(list)
         for (node, side), present in found.items():
             if present.note is not None or (node, side) in self._rates:
-                names = [
-                    list_name(side),
-                    *(() if self._is_operators(node, side, present) else [rate_name(side)]),
-                ]
+                names = [list_name(side)]
+                if not self._is_operators(node, side, present):
+                    names.append(rate_name(side))
                 changes[Resource(BROKER, str(node))] += [
                     Change(name, DELETE, None) for name in names
                 ]
@@ -172,33 +178,36 @@ class Throttles:
         return present.is_operators and present.rate not in self._rates.get((node, side), ())
 
     def _is_ours(self, topic: str, side: str, entry: str) -> bool:
+        """True if raftlog has added this `partition:broker` entry to a topic's list."""
         partition, _, node = entry.partition(":")
         if not (partition.isdecimal() and node.isdecimal()):
             return False
-        return (int(node), side) in self._unknown or int(partition) in self._added.get(
-            (int(node), side), {}
-        ).get(topic, ())
+        place = (int(node), side)
+        if place in self._unknown:
+            return True
+        return int(partition) in self._added.get(place, {}).get(topic, ())
 
     def _others(self, topic: str, side: str, entries: Iterable[str]) -> list[str]:
+        """Return the entries of a topic's list that raftlog has not added."""
         return [entry for entry in entries if not self._is_ours(topic, side, entry)]
 
     def _read_brokers(self, nodes: Collection[int] | None) -> dict[tuple[int, str], _Side]:
-        """The configs of these brokers, or of all, if they run.
+        """Return the throttle configs of these brokers, or of all, if they are running.
 
-        Their notes are added to what this process knows.
+        This also merges their notes into what this object knows.
         """
         found = {}
         names = [RAFTLOG_ONLY, *map(rate_name, SIDES), *map(list_name, SIDES)]
         for node in self._brokers.retry(self._brokers.node_ids):
             if nodes is None or node in nodes:
-                with self._unless_ended():
+                with self._skip_if_stopped():
                     configs = describe_configs(self._brokers, Resource(BROKER, str(node)), names)
                     own = {
                         config.name: config.value
                         for config in configs
                         if SOURCES.get(config.config_source) == BROKER
                     }
-                    tells_notes = any(config.name == RAFTLOG_ONLY for config in configs)
+                    shows_notes = any(config.name == RAFTLOG_ONLY for config in configs)
                     for side in SIDES:
                         rate = own.get(rate_name(side))
                         note = (
@@ -206,12 +215,12 @@ class Throttles:
                             if list_name(side) in own
                             else None
                         )
-                        found[node, side] = _Side(rate, note, tells_notes)
+                        found[node, side] = _Side(rate, note, shows_notes)
                         self._learn(node, side, note)
         return found
 
     @contextlib.contextmanager
-    def _unless_ended(self) -> Iterator[None]:
+    def _skip_if_stopped(self) -> Iterator[None]:
         """Skip a broker that has just stopped.
 
         Moves continue without it, so do not wait for the whole time-out.
@@ -225,20 +234,21 @@ class Throttles:
             self._brokers.retry_s = retry_s
 
     def _learn(self, node: int, side: str, note: Note | None) -> None:
-        if note is not None and note.partitions is None and (node, side) not in self._rates:
+        """Merge a broker's note into what this object knows."""
+        if note is None:
+            return
+        if note.partitions is None and (node, side) not in self._rates:
             self._unknown.add((node, side))
-        for topic, partitions in ({} if note is None else note.partitions or {}).items():
+        for topic, partitions in (note.partitions or {}).items():
             self._added[node, side].setdefault(topic, set()).update(partitions)
 
     def _read_topics(self, topics: Collection[str]) -> dict[tuple[str, str], list[str]]:
-        """The throttled replicas by topic and side. Deleted topics are left out."""
+        """Return the throttled replicas by topic and side. Deleted topics are left out."""
         resources = [Resource(TOPIC, name) for name in sorted(topics)]
         lists: dict[tuple[str, str], list[str]] = {}
-        for resource, configs in (
-            describe_several(self._brokers, resources, [*map(list_name, SIDES)])
-            if resources
-            else {}
-        ).items():
+        names = [list_name(side) for side in SIDES]
+        described = describe_several(self._brokers, resources, names) if resources else {}
+        for resource, configs in described.items():
             if not isinstance(configs, ClientError):
                 values = {config.name: config.value or "" for config in configs}
                 lists |= {
@@ -250,12 +260,13 @@ class Throttles:
         return lists
 
     def _write_notes(self, found: Mapping[tuple[int, str], _Side], rate: str) -> None:
+        """Set the rate and the note on each broker, but keep a rate that the operator has set."""
         changes: dict[Resource, list[Change]] = defaultdict(list)
         for (node, side), present in found.items():
             note = Note(rate, None if (node, side) in self._unknown else self._added[node, side])
             if self._is_operators(node, side, present):
                 note.rate = None
-                if not present.tells_notes:
+                if not present.shows_notes:
                     continue  # A later command would take the note to mean that the rate is ours.
             else:
                 self._rates[node, side].add(rate)
@@ -268,9 +279,9 @@ class Throttles:
         before: Mapping[tuple[str, str], list[str]],
         after: Mapping[tuple[str, str], list[str]],
     ) -> bool:
-        """Returns False if nothing differs.
+        """Write the topics' lists of throttled replicas, and return True if any differs.
 
-        The lists that this process has added to are always written: `before` may be out of date.
+        The lists with raftlog's entries are always written, because `before` may be out of date.
         """
         touched = {(topic, side) for (_, side), topics in self._added.items() for topic in topics}
         changes: dict[Resource, list[Change]] = defaultdict(list)
@@ -288,7 +299,7 @@ class Throttles:
             self._brokers,
             {resource: each for resource, each in changes.items() if resource.kind == TOPIC},
         )
-        with self._unless_ended():
+        with self._skip_if_stopped():
             found = alter_configs(
                 self._brokers,
                 {resource: each for resource, each in changes.items() if resource.kind == BROKER},
@@ -307,7 +318,10 @@ class Throttles:
 
 
 def _parse_note(text: str | None, rate: str | None) -> Note | None:
-    """None if something else has written the value."""
+    """Return the note in a config value, or None if raftlog has not written the value.
+
+    `text` is None where Apache Kafka hides the value.
+    """
     if text is None:
         return Note(rate)
     try:

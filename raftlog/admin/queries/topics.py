@@ -39,7 +39,7 @@ def create_topics(
     assignment: Sequence[Sequence[int]] | None = None,
     validate_only: bool = False,
 ) -> dict[str, Refused | None]:
-    """Create topics that are alike.
+    """Create topics that all have the same settings.
 
     Returns the error of each, None for success. Raises ClientError.
     """
@@ -103,6 +103,7 @@ def _change(
     answer = brokers.ask_controller(
         api_key, {"timeout": brokers.timeout_ms, **request}, repeatable=False, at_bootstrap=True
     )
+    # Each of the three APIs has its own name for the list of results.
     results = next(
         getattr(answer, name)
         for name in ("topics", "responses", "results")
@@ -143,7 +144,7 @@ def _wait_until_shown(
 def elect_leaders(
     brokers: Brokers, partitions: Sequence[TopicPartition] | None, election_type: int
 ) -> dict[TopicPartition, ClientError | None]:
-    """Elect leaders, for all partitions that need it if None.
+    """Elect the leaders of these partitions or, for None, of all that need an election.
 
     Returns the error of each, None for success. Raises ClientError.
     """
@@ -190,14 +191,11 @@ def describe_topics(brokers: Brokers, names: Sequence[str]) -> dict[str, Fields 
 
 
 def _all_pages(brokers: Brokers, names: Sequence[str]) -> dict[str, Fields]:
+    """Page through DescribeTopicPartitions, and return each topic with all its partitions."""
     found: dict[str, Fields] = {}
     position: tuple[str, int] | None = None
+    cursor = None
     while True:
-        cursor = (
-            None
-            if position is None
-            else {"topic_name": position[0], "partition_index": position[1]}
-        )
         request = {
             "topics": [{"name": name} for name in sorted(names)],
             "response_partition_limit": PARTITIONS_PER_PAGE,
@@ -210,11 +208,13 @@ def _all_pages(brokers: Brokers, names: Sequence[str]) -> dict[str, Fields]:
             else:
                 found.setdefault(topic.name, topic)
         following = answer.next_cursor
-        if following is None or (
-            position is not None and (following.topic_name, following.partition_index) <= position
-        ):
+        if following is None:
             return found
-        position = following.topic_name, following.partition_index
+        # A cursor that does not advance would make this loop endless.
+        if position is not None and (following.topic_name, following.partition_index) <= position:
+            return found
+        position = (following.topic_name, following.partition_index)
+        cursor = {"topic_name": following.topic_name, "partition_index": following.partition_index}
 
 
 def _problem(topic: Fields) -> ClientError | None:
@@ -257,6 +257,7 @@ def ensure_topic(brokers: Brokers, name: str) -> bool:
 
     if brokers.retry(lambda: exists(may_create=False)):
         return False
+
     broker = Resource(BROKER, str(brokers.node_ids()[0]))
     is_switched_off = False
     with contextlib.suppress(Refused):  # Not everybody may read a broker's configs.
@@ -268,6 +269,8 @@ def ensure_topic(brokers: Brokers, name: str) -> bool:
         raise NotFound(
             Code.UNKNOWN_TOPIC_OR_PARTITION, f"no such topic: {name!r}; create it with: {command}"
         )
+
+    # Validate the creation first, to report a reason for a refusal instead of a time-out.
     why_not = create_topics(brokers, [name], validate_only=True)[name]
     if (
         why_not is not None

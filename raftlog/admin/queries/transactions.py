@@ -1,4 +1,4 @@
-"""Requests about transactions: to their coordinators, and to the partitions in which they are open."""
+"""Requests about transactions, to their coordinators and to the leaders of their partitions."""
 
 from __future__ import annotations
 
@@ -88,8 +88,9 @@ def list_transactions(
     duration_ms: int = -1,
     producer_ids: Iterable[int] = (),
 ) -> list[TransactionSummary]:
-    """Return all transactional ids, or those with these producers, or with a transaction in these
-    states or open for this time.
+    """Return the transactional ids, sorted.
+
+    Each argument is a filter: by state, by how long a transaction is open, or by producer id.
     """
     wanted = {
         "state_filters": list(states),
@@ -97,11 +98,9 @@ def list_transactions(
         "duration_filter": duration_ms,
     }
     found = {}
-    for node_id, answer in brokers.ask_all(
-        ApiKey.LIST_TRANSACTIONS,
-        wanted,
-        version_min=DURATION_VERSION_MIN if duration_ms >= 0 else 0,
-    ).items():
+    version_min = DURATION_VERSION_MIN if duration_ms >= 0 else 0
+    answers = brokers.ask_all(ApiKey.LIST_TRANSACTIONS, wanted, version_min=version_min)
+    for node_id, answer in answers.items():
         for one in answer.transaction_states:
             found[one.transactional_id] = TransactionSummary(
                 one.transactional_id, state_name(one.transaction_state), one.producer_id, node_id
@@ -117,12 +116,8 @@ def describe_transaction(brokers: Brokers, name: str) -> TransactionDescription:
         (one,) = brokers.ask(
             ApiKey.DESCRIBE_TRANSACTIONS, {"transactional_ids": [name]}, node_id=node_id
         ).transaction_states
-        check(
-            one.error_code,
-            "no such transactional id"
-            if int(one.error_code) == Code.TRANSACTIONAL_ID_NOT_FOUND
-            else None,
-        )
+        is_missing = int(one.error_code) == Code.TRANSACTIONAL_ID_NOT_FOUND
+        check(one.error_code, "no such transactional id" if is_missing else None)
         return TransactionDescription(
             transactional_id=name,
             state=state_name(one.transaction_state),
@@ -155,13 +150,15 @@ def fence_producer(brokers: Brokers, transaction: TransactionDescription) -> Non
         "producer_id": -1,
         "producer_epoch": -1,
     }
-    brokers.retry(
-        lambda: check(
-            brokers.ask_coordinator(
-                transaction.transactional_id, ApiKey.INIT_PRODUCER_ID, fields, key_type=TRANSACTION
-            ).error_code
+
+    # InitProducerId bumps the producer's epoch, which makes the coordinator abort the transaction.
+    def ask() -> None:
+        answer = brokers.ask_coordinator(
+            transaction.transactional_id, ApiKey.INIT_PRODUCER_ID, fields, key_type=TRANSACTION
         )
-    )
+        check(answer.error_code)
+
+    brokers.retry(ask)
 
 
 def producers_of(
@@ -203,9 +200,7 @@ def _known(number: int) -> int | None:
 def open_transactions(
     brokers: Brokers, partitions: Iterable[TopicPartition]
 ) -> dict[TopicPartition, list[OpenTransaction] | ClientError]:
-    """Return the transactions that are open in each partition, or the error if its leader did not
-    answer.
-    """
+    """Return the open transactions of each partition, or the error of its leader."""
     return {
         key: found if isinstance(found, ClientError) else _open_in(key, found)
         for key, found in producers_of(brokers, partitions).items()
