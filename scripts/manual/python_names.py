@@ -27,6 +27,8 @@ from raftlog.testing import plugin
 from raftlog.testing.clock import ClusterClock
 
 WIDTH: Final = 120  # The longest line of a signature.
+# The sections of a docstring that become lists. Each entry is an indented `name: text`.
+LIST_SECTIONS: Final = ("Args:", "Attributes:", "Raises:")
 SUBJECTS: Final = {
     "AclAdmin": "ACLs",
     "ClusterAdmin": "cluster",
@@ -37,9 +39,7 @@ SUBJECTS: Final = {
 
 
 def library() -> str:
-    """Return the sections on `Admin`, on the other names of `raftlog`, and on the types in their
-    annotations.
-    """
+    """Return the sections on `Admin`, on the other names of `raftlog`, and on their types."""
     exported = [getattr(raftlog, name) for name in raftlog.__all__]
     errors = [
         thing for thing in exported if inspect.isclass(thing) and issubclass(thing, Exception)
@@ -97,9 +97,7 @@ def test_kit() -> str:
 
 @dataclass
 class Reference:
-    """Describes classes and functions, and collects the types from `packages` that their
-    annotations name.
-    """
+    """Describes classes and functions, and collects the types from `packages` that they name."""
 
     packages: tuple[str, ...]
     described: set[Any]
@@ -107,9 +105,7 @@ class Reference:
     aliases: dict[str, str] = field(default_factory=dict)
 
     def with_their_types(self, things: Iterable[Any]) -> Iterator[str]:
-        """Describe these things and all collected types in the order of their names, and then the
-        type aliases.
-        """
+        """Describe these things and all collected types, sorted by name, and then the aliases."""
         self.waiting += things
         sections = []
         while self.waiting:
@@ -147,10 +143,8 @@ class Reference:
         """
         fields = [line for base in reversed(_bases(cls)) for line in self.fields(base)]
         create = cls.__init__
-        is_created_by_users = cls.__name__ in (
-            *raftlog.__all__,
-            *raftlog.testing.__all__,
-        ) and inspect.isfunction(create)
+        is_exported = cls.__name__ in (*raftlog.__all__, *raftlog.testing.__all__)
+        is_created_by_users = is_exported and inspect.isfunction(create)
         if fields:
             yield code("python", "\n    ".join([f"class {cls.__name__}:", *fields]))
         yield _prose(cls)
@@ -158,7 +152,7 @@ class Reference:
             yield from (code("python", self.signature(create, cls.__name__)), _prose(create))
 
     def fields(self, cls: type) -> Iterator[str]:
-        """Return the lines that declare public fields or members of an enum, with their comments."""
+        """Yield the lines that declare public fields or enum members, with their comments."""
         source = textwrap.dedent(inspect.getsource(cls))
         lines = source.splitlines()
         for statement in ast.parse(source).body[0].body:
@@ -189,9 +183,8 @@ class Reference:
             )
             if name.startswith("_") or not inspect.isfunction(function):
                 continue
-            if function.__qualname__.partition(".")[0] not in {
-                base.__name__ for base in _bases(cls)
-            }:
+            owner, _, _ = function.__qualname__.partition(".")
+            if owner not in {base.__name__ for base in _bases(cls)}:
                 wrapping.append(f"`{function.__qualname__}`")
                 continue
             signature = self.signature(function, name)
@@ -275,13 +268,11 @@ class _Source(str):
 
     @classmethod
     def of_default(cls, value: Any) -> Any:
-        """Return a default as source code, without memory addresses, which differ from run to run."""
+        """Return a default as source code, without memory addresses, which vary between runs."""
+        if value is inspect.Parameter.empty:
+            return value
         text = re.sub(r"<function (\w+) at \w+>", r"\1", repr(value))
-        return (
-            value
-            if value is inspect.Parameter.empty
-            else cls("..." if text.startswith("<") else text.replace("mappingproxy({})", "{}"))
-        )
+        return cls("..." if text.startswith("<") else text.replace("mappingproxy({})", "{}"))
 
 
 def _definition(name: str, module: ModuleType) -> tuple[ModuleType, Any] | None:
@@ -350,14 +341,35 @@ def _doc(thing: Any) -> str:
 
 
 def _prose(thing: Any) -> str:
-    """Return a docstring as Markdown.
+    """Return a docstring as Markdown."""
+    return "\n\n".join(_paragraph(text) for text in _doc(thing).split("\n\n"))
 
-    Paragraphs that are indented or have columns keep their layout.
+
+def _paragraph(text: str) -> str:
+    """Return one paragraph of a docstring as Markdown.
+
+    A section such as `Args:` becomes a list. Other paragraphs that are indented or have columns
+    keep their layout.
     """
-    return "\n\n".join(
-        code("text", textwrap.dedent(text)) if "   " in text else escaped(text)
-        for text in _doc(thing).split("\n\n")
-    )
+    heading, _, entries = text.partition("\n")
+    if heading in LIST_SECTIONS:
+        return f"**{heading}**\n\n{_bullet_list(entries)}"
+    if "   " in text:
+        return code("text", textwrap.dedent(text))
+    return escaped(text)
+
+
+def _bullet_list(entries: str) -> str:
+    """Return a list with one line for each `name: text`. Deeper lines continue an entry."""
+    items = []
+    for entry in re.split(r"\n(?=\S)", textwrap.dedent(entries)):
+        names, separator, text = " ".join(entry.split()).partition(": ")
+        if separator:
+            quoted = ", ".join(f"`{name.strip('`')}`" for name in names.split(", "))
+            items.append(f"- {quoted}: {escaped(text)}")
+        else:
+            items.append(f"- {escaped(names)}")
+    return "\n".join(items)
 
 
 def _comment_above(lines: list[str], statement: ast.stmt) -> list[str]:
