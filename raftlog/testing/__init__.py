@@ -1,12 +1,32 @@
-"""For tests of your own: a real cluster in your process, by `Cluster` or by the pytest fixtures of
-`raftlog.testing.plugin`.
+"""The test kit: a real cluster inside the process of your test.
 
-from raftlog.testing import Cluster
+Use `Cluster`, or the pytest fixtures of `raftlog.testing.plugin`. `raftlog docs testing` has more
+examples.
 
-with Cluster(nodes=3) as cluster:
-    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap_servers})
+    from raftlog.testing import Cluster
 
-`raftlog docs testing` teaches the rest in ten examples.
+    with Cluster(nodes=3) as cluster:
+        producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap_servers})
+
+Start reading at `cluster.py`.
+
+cluster.py         `Cluster`, which delegates to the modules below
+async_cluster.py   the same methods for asyncio tests
+container.py       a replacement for `KafkaContainer` of testcontainers
+plugin.py          the pytest fixtures
+nodes.py           configures, starts and stops the nodes
+clock.py           advances the cluster's time
+topics.py          creates topics without a client
+inspection.py      reads records, offsets and lag without a client
+report.py          describes the cluster when a test fails
+resetting.py       empties the cluster between tests
+registry.py        the cluster's schema registry
+histories.py       checks a recorded history of client operations
+faults/            fault injection: failing requests, paused nodes, network partitions
+host/              threads, ports and directories inside the test's process
+snapshots/         saves topics and loads them into another cluster
+transcripts/       records the requests of clients and replays them
+simulation/        deterministic simulation, with a virtual clock
 """
 
 from __future__ import annotations
@@ -65,8 +85,9 @@ _MODULES: Final = {
 if not TYPE_CHECKING:  # Type checkers report unknown names themselves.
 
     def __getattr__(name: str) -> Any:
-        """Import a name when it is used: pytest loads the plugin of this package in runs that never
-        use it.
+        """Import a public name on first use.
+
+        pytest loads this package's plugin in every run, also if no test needs a cluster.
         """
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

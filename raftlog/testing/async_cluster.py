@@ -1,11 +1,11 @@
-"""The cluster for asyncio tests: the methods of `Cluster`, to be awaited.
+"""The cluster for asyncio tests: the methods of `Cluster`, as coroutines.
 
-They never block the test's event loop.
+Each call runs in its own thread, so it never blocks the test's event loop.
 
-async with AsyncCluster() as cluster:
-    await cluster.create_topic("orders")
-    async with aiokafka.AIOKafkaProducer(bootstrap_servers=cluster.bootstrap_servers) as producer:
-        await producer.send_and_wait("orders", b"one")
+    async with AsyncCluster() as cluster:
+        await cluster.create_topic("orders")
+        async with AIOKafkaProducer(bootstrap_servers=cluster.bootstrap_servers) as producer:
+            await producer.send_and_wait("orders", b"one")
 """
 
 from __future__ import annotations
@@ -30,9 +30,7 @@ Result = TypeVar("Result")
 def _awaited(
     method: Callable[Concatenate[Cluster, Arguments], Result],
 ) -> Callable[Concatenate[AsyncCluster, Arguments], Coroutine[Any, Any, Result]]:
-    """Return a method of AsyncCluster that does what `method` does, with the same arguments and
-    documentation.
-    """
+    """Wrap a method of `Cluster` as a coroutine with the same arguments and docstring."""
 
     @functools.wraps(method)
     async def call(
@@ -44,6 +42,8 @@ def _awaited(
 
 
 class AsyncClock:
+    """`ClusterClock` for asyncio tests."""
+
     def __init__(self, clock: ClusterClock) -> None:
         self._clock = clock
 
@@ -88,15 +88,19 @@ class AsyncCluster:
         of: Cluster | None = None,
         **options: Unpack[ClusterOptions],
     ) -> None:
-        """Takes the arguments of `Cluster`, or a cluster that runs already:
-        `AsyncCluster(of=raftlog_shared_cluster)`.
+        """Take the arguments of `Cluster`, or wrap a running cluster.
+
+        Args:
+            of: A running cluster, as in `AsyncCluster(of=raftlog_shared_cluster)`. It keeps
+                running after an `async with` block.
         """
         self.blocking = of or Cluster(nodes, settings, **options)
         self.clock = AsyncClock(self.blocking.clock)
-        self._is_own = of is None  # Otherwise it goes on when a `with` block ends.
+        # A cluster that was passed in keeps running when the `async with` block ends.
+        self._owns_cluster = of is None
 
     async def __aenter__(self) -> Self:
-        if self._is_own:
+        if self._owns_cluster:
             await in_thread(self.blocking.__enter__)
         return self
 
@@ -106,7 +110,7 @@ class AsyncCluster:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if self._is_own:
+        if self._owns_cluster:
             await in_thread(lambda: self.blocking.__exit__(kind, error, trace))
 
     async def wait_until(
@@ -115,7 +119,15 @@ class AsyncCluster:
         *,
         timeout: float = READY_TIMEOUT_MS / 1000,
     ) -> None:
-        """Wait until `await condition()` is true. Raises TimeoutError."""
+        """Wait until `await condition()` is true.
+
+        Args:
+            condition: An async function, which is called every few milliseconds.
+            timeout: How long to wait, in seconds.
+
+        Raises:
+            TimeoutError: The condition did not become true in time.
+        """
         try:
             async with asyncio.timeout(timeout):
                 while True:
@@ -132,7 +144,7 @@ class AsyncCluster:
 
     @property
     def running(self) -> list[int]:
-        """The ids of the nodes that run."""
+        """The ids of the running nodes."""
         return self.blocking.running
 
     async def schema_registry_url(self) -> str:

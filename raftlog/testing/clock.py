@@ -1,12 +1,12 @@
-"""`cluster.clock`: hours pass for data and clients in milliseconds, and the nodes stay in contact.
+"""`cluster.clock`: advances the cluster's time by hours or days, within milliseconds.
 
-cluster.clock.advance(days=8)
-assert cluster.records("orders") == []  # retention.ms is seven days.
+    cluster.clock.advance(days=8)
+    assert cluster.records("orders") == []  # retention.ms is seven days.
 
-Two things stay as they are: the timeouts between nodes, so that no broker is fenced, and the
-clients' own clocks. Clients stay connected. For a consumer whose session has timed out, it is as
-after a long pause of its process: with its next heartbeat it joins its group again, and continues
-from the committed offsets. Until then its commits fail.
+The timeouts between nodes do not advance, so no broker is fenced. The clients' own clocks do not
+advance either, and clients stay connected. A consumer whose session has timed out behaves as after
+a long pause of its process: it rejoins its group with its next heartbeat, and continues from the
+committed offsets. Until then its commits fail.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ if TYPE_CHECKING:
 
 ADVANCE_TIMEOUT_MS: Final = 60_000
 POLL_MS: Final = 1
-# A record with a timestamp this close to the client's clock was created now. Clients retry for two
-# minutes.
+# A record counts as new if its timestamp is this close to the machine's clock. The margin covers
+# the retries of clients, which last up to two minutes.
 NEW_RECORD_MS: Final = 300_000
 
 
@@ -49,13 +49,14 @@ class ClusterClock:
     """The clock of a running cluster. It can only be advanced."""
 
     def __init__(self, cluster: RunningCluster, start_time: datetime | None = None) -> None:
-        # A number does not say its unit.
+        # Refuse numbers: they could be seconds or milliseconds.
         if start_time is not None and not isinstance(start_time, datetime):
             raise TypeError(
                 "start_time must be a datetime, such as datetime(2026, 1, 31, tzinfo=UTC), "
                 f"not {start_time!r}"
             )
         self._cluster = cluster
+        # How far the cluster's clock is ahead of the machine's, at the start and after a reset.
         self._start_ms = (
             0 if start_time is None else round(start_time.timestamp() * 1000) - machine_ms()
         )
@@ -74,21 +75,28 @@ class ClusterClock:
         seconds: float = 0,
         milliseconds: float = 0,
     ) -> contextlib.AbstractContextManager[object]:
-        """Let time pass, and return when everything that has become due is done, on all nodes.
+        """Let time pass, and return when all nodes have done the work that became due.
 
         Old records and expired offsets are deleted, members without a heartbeat are removed from
         their groups, transactions that took too long are aborted, and delegation tokens expire.
-        Logs are compacted, as in Kafka without their newest segment.
+        Logs are compacted, except for their newest segment, as in Kafka.
 
-        New records get the advanced time. Other timestamps that a client sets stay: those that are
-        not within five minutes of the machine's clock. `Cluster.reset` sets the clock back. As a
-        context manager, the result does that at the end of its block.
+        New records get the advanced time. A timestamp that is more than five minutes away from
+        the machine's clock stays as the client has set it. `Cluster.reset` sets the clock back.
+        So does the end of a `with` block on the result.
+
+        Args:
+            days, hours, minutes, seconds, milliseconds: The time to pass. They are added up.
+
+        Raises:
+            ValueError: The time is negative, or would end after the year 9999.
+            TimeoutError: The work was not done within a minute.
         """
         try:
             passed = timedelta(
                 days=days, hours=hours, minutes=minutes, seconds=seconds, milliseconds=milliseconds
             )
-            self.now() + passed
+            self.now() + passed  # Only to detect an overflow before the clock changes.
         except OverflowError:
             raise ValueError(
                 "the clock would be after the year 9999: "
@@ -100,11 +108,8 @@ class ClusterClock:
             )
         before_ms = self.of_nodes.ahead_ms
         self._cluster.on_reset(lambda: self._set_back(self._start_ms))
-        self._cluster.call(
-            _advance(
-                self.of_nodes, passed // timedelta(milliseconds=1), self._cluster.running_nodes
-            )
-        )
+        passed_ms = passed // timedelta(milliseconds=1)
+        self._cluster.call(_advance(self.of_nodes, passed_ms, self._cluster.running_nodes))
         end = contextlib.ExitStack()
         end.callback(self._set_back, before_ms)
         return end
@@ -128,7 +133,7 @@ class AdvancedClock(Clock):
         # All the time that was skipped. It stays when the wall clock is set back.
         self._expired_ms = 0
         self._timers: set[_Timer] = set()
-        # The tasks that have slept here, and are doing their regular work now.
+        # The periodic tasks that have woken from `sleep_ms` and have not gone back to sleep.
         self._awake: set[asyncio.Task[Any]] = set()
 
     def wall_ms(self) -> int:
@@ -160,7 +165,7 @@ class AdvancedClock(Clock):
             timer.cancel()
 
     def skip(self, passed_ms: int) -> None:
-        """Advance the clock, and call what has become due."""
+        """Advance the clock, and fire the timers that have become due."""
         self.ahead_ms += passed_ms
         self._expired_ms += passed_ms
         now_ms = self.expiry_ms()
@@ -169,15 +174,13 @@ class AdvancedClock(Clock):
                 timer.call()
 
     async def wait_until_asleep(self) -> None:
-        """Return when all regular work that has begun is done."""
+        """Wait until every periodic task that has woken up has finished its work."""
         while self._awake:
             await asyncio.sleep(POLL_MS / 1000)
             self._awake = {task for task in self._awake if not task.done()}
 
     def date(self, records: Buffer) -> Buffer:
-        """Return a client's batch with the time of this clock, if its newest record was created
-        now.
-        """
+        """Shift the timestamps of a client's batch to this clock, if the batch is new."""
         if not self.ahead_ms:
             return records
         view = memoryview(records)
@@ -185,10 +188,8 @@ class AdvancedClock(Clock):
             header = verify(view, 0)
         except (CorruptMessage, UnsupportedForMessageFormat):
             return records  # The broker refuses it.
-        if (
-            header.size_bytes != len(view)
-            or abs(header.max_timestamp_ms - machine_ms()) > NEW_RECORD_MS
-        ):
+        is_single_batch = header.size_bytes == len(view)
+        if not is_single_batch or abs(header.max_timestamp_ms - machine_ms()) > NEW_RECORD_MS:
             return records
         dated = header._replace(
             base_timestamp_ms=header.base_timestamp_ms + self.ahead_ms,
@@ -200,7 +201,7 @@ class AdvancedClock(Clock):
 
 
 class _Timer:
-    """`environment.Timer`, which can be called before its time."""
+    """An `environment.Timer` that can be fired early."""
 
     def __init__(
         self, timers: set[_Timer], due_ms: float, delay_ms: float, callback: Callable[[], object]
@@ -227,7 +228,7 @@ def machine_ms() -> int:
 
 
 def date_new_records(node: Node, clock: AdvancedClock) -> None:
-    """Have a node's broker date new records by `clock`: clients date them by the machine's clock."""
+    """Make a broker shift new records to `clock`, because clients use the machine's clock."""
     assert node.broker is not None
     replicas = node.broker.replicas
     admit = replicas.admit
@@ -238,7 +239,8 @@ async def _advance(clock: AdvancedClock, passed_ms: int, nodes: list[Node]) -> N
     """Let time pass, and wait until what is due has happened."""
     try:
         async with asyncio.timeout(ADVANCE_TIMEOUT_MS / 1000):
-            await clock.wait_until_asleep()  # What works by the old time now may miss something.
+            # A task that is working has read the old time, and would miss what becomes due.
+            await clock.wait_until_asleep()
             clock.skip(passed_ms)
             due = [
                 (runtime, key)
@@ -260,15 +262,16 @@ async def _advance(clock: AdvancedClock, passed_ms: int, nodes: list[Node]) -> N
 
 
 def _coordinators(node: Node) -> tuple[CoordinatorRuntime[Any], ...]:
-    return (
-        () if node.broker is None else (node.broker.coordinators, node.broker.transactions.runtime)
-    )
+    if node.broker is None:
+        return ()
+    return node.broker.coordinators, node.broker.transactions.runtime
 
 
 def _due_keys(runtime: CoordinatorRuntime[Any], now_ms: int) -> Iterator[str]:
     """Yield the groups or transactional ids with a deadline that has passed."""
     for shard in runtime.loaded_shards():
-        for key in shard.transactions if isinstance(shard, TransactionShard) else shard.group_ids:
+        keys = shard.transactions if isinstance(shard, TransactionShard) else shard.group_ids
+        for key in keys:
             if _is_due(shard, key, now_ms):
                 yield key
 
@@ -285,15 +288,15 @@ def _is_due(shard: Shard[Any], key: str, now_ms: int) -> bool:
 
 
 async def _wait_until_expired(runtime: CoordinatorRuntime[Any], key: str, now_ms: int) -> None:
-    """Wait until the coordinator has done what was due, and its records are committed."""
+    """Wait until the coordinator has handled the key's deadline and committed the result."""
     is_due = True
     while is_due:
         await asyncio.sleep(POLL_MS / 1000)
         try:
             is_due = _is_due(runtime.shard(key), key, now_ms)
-            # Its turn comes when the last one is committed.
+            # An empty decision returns only when the decision before it is committed.
             await runtime.decide(key, lambda shard, context: Outcome(None))
         except (CoordinatorLoadInProgress, CoordinatorNotAvailable):
             is_due = True
         except NotCoordinator:
-            return  # The new coordinator looks at all deadlines when it begins.
+            return  # The new coordinator checks all deadlines when it takes over.

@@ -1,7 +1,7 @@
-"""A whole cluster inside the process of a test, with real files, and real sockets on free loopback
-ports.
+"""A whole cluster inside the process of a test, with real files and real loopback sockets.
 
-All nodes run on one event loop in a separate thread, so the test can use blocking clients.
+All nodes run on one event loop in a separate thread, so the test can use blocking clients. The
+test's thread reaches the nodes through `Cluster.call` and `Cluster.run`.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ Result = TypeVar("Result")
 
 
 class ClusterOptions(TypedDict, total=False):
-    """The further arguments of `Cluster`, for functions that pass them on."""
+    """The keyword arguments of `Cluster`, for functions that pass them on."""
 
     port: int
     directory: str | None
@@ -83,11 +83,19 @@ class Cluster:
         racks: Sequence[str] = (),
         start_time: datetime | None = None,
     ) -> None:
-        """`settings` are for all nodes, with Kafka's names. The nodes are spread over `racks`.
+        """Describe a cluster. No node runs until `start` is called or a `with` block begins.
 
-        Clients find the first node at `port`. 0 chooses a free port, as for all other nodes.
-        The cluster's clock begins at `start_time`, by default at the machine's time.
-        The data is kept if `directory` is given, otherwise `close` deletes it.
+        Args:
+            nodes: The number of nodes.
+            settings: Settings for all nodes, with Kafka's names.
+            port: The first node's port for clients. 0 chooses a free port, as for all other nodes.
+            directory: Where to keep the data. By default it is temporary, and `close` deletes it.
+            racks: The racks that the nodes are spread over.
+            start_time: Where the cluster's clock begins. By default, at the machine's time.
+
+        Raises:
+            ValueError: `nodes` is less than 1.
+            TypeError: `start_time` is not a datetime.
         """
         if nodes < 1:
             raise ValueError(f"a cluster needs at least one node, not {nodes}")
@@ -100,7 +108,7 @@ class Cluster:
             if directory is None
             else (os.path.abspath(directory), lambda: None)
         )
-        # `start` makes the one that runs, perhaps after a fork.
+        # A placeholder. `start` creates the real thread, because a fork may come in between.
         self._thread: threading.Thread | threads.RealThread = threading.Thread()
         self._undo: list[Callable[[], object]] = []
         self.clock = ClusterClock(self, start_time)
@@ -116,7 +124,8 @@ class Cluster:
             network=self._network,
             faults=self._faults,
         )
-        self._ports, self._nodes = self._starter.ports, self._starter.running
+        self._ports = self._starter.ports
+        self._nodes = self._starter.running
         self._inspector = Inspector(self._nodes)
         self._registry = ClusterRegistry(self)
         self._closed = False
@@ -133,10 +142,12 @@ class Cluster:
     ) -> Self:
         """Start a cluster with the topics of a snapshot.
 
-        The other arguments are those of `Cluster`.
+        As in Kafka, records older than the topic's `retention.ms` are soon deleted. To keep them,
+        pass `start_time=snapshot.time`.
 
-        As in Kafka, records older than the topic's `retention.ms` are soon deleted; with
-        `start_time=snapshot.time` they are not.
+        Args:
+            snapshot: The topics and committed offsets to begin with.
+            nodes, settings, options: The arguments of `Cluster`.
         """
         cluster = cls(nodes, settings, **options)
         cluster.start()
@@ -167,10 +178,11 @@ class Cluster:
         """The value for a client's `bootstrap.servers`."""
         if not self._ports:
             raise RuntimeError(NOT_STARTED)
-        return ",".join(f"{HOST}:{ports[0]}" for ports in self._ports.values())
+        return ",".join(f"{HOST}:{broker_port}" for broker_port, _ in self._ports.values())
 
     @property
     def running(self) -> list[NodeId]:
+        """The ids of the running nodes."""
         return sorted(self._nodes)
 
     @property
@@ -184,11 +196,17 @@ class Cluster:
         return self._registry.url()
 
     def start(self) -> None:
-        """Start all nodes and wait until they are ready."""
+        """Start all nodes and wait until they are ready.
+
+        Raises:
+            RaftlogError: A port is in use, or the nodes were not ready in time.
+            RuntimeError: The cluster was started before.
+        """
         if self._ports:
             raise RuntimeError("a cluster can be started only once")
         descriptors.raise_limit(OPEN_FILES_WANTED)
         try:
+            # Reserve all ports first: the settings of each node name the ports of the voters.
             for node_id in self.node_ids:
                 self._ports[node_id] = (
                     self._network.hold(self._first_port if node_id == 1 else 0),
@@ -205,7 +223,7 @@ class Cluster:
             raise
 
     def close(self) -> None:
-        """Stop all nodes at once and delete the data."""
+        """Stop all nodes at once, and delete the data unless `directory` was given."""
         # A forked child must not stop the nodes of its parent.
         if self._closed or self._process_id != os.getpid():
             return
@@ -229,16 +247,14 @@ class Cluster:
             self._delete_data()
 
     def reset(self) -> None:
-        """Make the cluster as good as new for the next test, in milliseconds.
-
-        Connections stay open.
+        """Empty the cluster for the next test, in milliseconds. Connections stay open.
 
         Faults end, and nodes that are down start again. Open transactions are aborted. Then topics,
         groups, changed configs, ACLs and quotas are removed. Users stay, and so do transactional
-        ids, so that connected producers can go on.
+        ids, so that connected producers can continue.
 
-        Let each test close its consumers or `unsubscribe` them. One that stays subscribed goes on
-        at its old offset, and may miss records of the next test.
+        Let each test close its consumers or `unsubscribe` them. A consumer that stays subscribed
+        continues at its old offset, and may miss records of the next test.
         """
         self._end_faults()
         self.restart(*(node_id for node_id in self.node_ids if node_id not in self._nodes))
@@ -248,7 +264,11 @@ class Cluster:
     def snapshot(self, *topics: str) -> Snapshot:
         """Copy topics with their records, configs and committed offsets.
 
-        `topics` are names or patterns like `audit-*`; all by default.
+        Args:
+            topics: Names, or patterns like `audit-*`. By default, all topics.
+
+        Raises:
+            RaftlogError: A name or pattern matches no topic.
         """
         from raftlog.testing.snapshots.snapshot import Snapshot
 
@@ -257,16 +277,18 @@ class Cluster:
     def load(self, snapshot: Snapshot) -> None:
         """Add the topics of a snapshot to this cluster, for example after `reset`.
 
-        Raises ApiError if one exists already.
+        Raises:
+            ApiError: One of the topics exists already.
         """
         from raftlog.testing.snapshots.restoring import restore
 
         self.call(restore(self.running_nodes, snapshot.content))
 
     def on_reset(self, undo: Callable[[], object]) -> None:
-        """Call `undo` at the next `reset` or `close`, the newest first.
+        """Register a function for the next `reset` or `close`. The newest is called first.
 
-        It must do no harm if there is nothing left to undo.
+        Args:
+            undo: The function. It must do no harm if there is nothing left to undo.
         """
         self._undo.append(undo)
 
@@ -275,20 +297,28 @@ class Cluster:
             self._undo.pop()()
 
     def kill(self, node_id: NodeId) -> Fault:
-        """Kill a node, as `kill -9` does.
+        """Kill a node, as `kill -9` does. Ending the returned fault starts the node again.
 
-        The end of this fault starts it again. Raises ValueError if it is not running.
+        Raises:
+            ValueError: The node is not running.
         """
         self.call(self._starter.kill(node_id))
         return Fault(lambda: self.restart(*{node_id}.difference(self._nodes)))
 
     def stop(self, node_id: NodeId) -> None:
-        """Shut down a node. Other nodes take over its partitions first."""
+        """Shut down a node. Other nodes take over its partitions first.
+
+        Raises:
+            ValueError: The node is not running.
+        """
         self.call(self._starter.stop(node_id))
 
     def restart(self, *node_ids: NodeId) -> None:
-        """Start nodes that were killed or stopped, with their old data and ports, and wait until
-        they are ready.
+        """Start killed or stopped nodes with their old data and ports, and wait until ready.
+
+        Raises:
+            ValueError: A node is unknown, or is running.
+            RaftlogError: The nodes were not ready in time.
         """
         self.call(self._starter.start(node_ids))
 
@@ -299,55 +329,90 @@ class Cluster:
         """Answer requests with an error. They do not take effect.
 
         `cluster.fail("Produce", topic="orders", error="NOT_ENOUGH_REPLICAS", times=2)`
+
+        Args:
+            api: Kafka's name of the API.
+            error: Kafka's name or number of the error.
+            selection: Which requests fail. See `Selection`.
+
+        Raises:
+            ValueError: The API or the error is unknown, or the selection does not fit the API.
+            TypeError: A keyword is not a field of `Selection`.
         """
         return self._faults.fail(api, error, selection)
 
     def delay(self, api: str, *, seconds: float, **selection: Unpack[Selection]) -> Fault:
-        """Handle requests later. Other requests on the same connection wait as well."""
+        """Delay requests. Later requests on the same connection wait as well.
+
+        Args:
+            api, selection: Which requests are delayed, as for `fail`.
+            seconds: The delay. It ends early when the fault ends.
+        """
         return self._faults.delay(api, seconds, selection)
 
     def lose_response(self, api: str, **selection: Unpack[Selection]) -> Fault:
-        """Let requests take effect, but close the connection instead of sending the response."""
+        """Let requests take effect, but close the connection instead of sending the response.
+
+        Args:
+            api, selection: Which requests lose their response, as for `fail`.
+        """
         return self._faults.lose_response(api, selection)
 
     def disconnect(self, api: str, **selection: Unpack[Selection]) -> Fault:
-        """Close the connections on which these requests arrive. They do not take effect."""
+        """Close the connections on which these requests arrive. They do not take effect.
+
+        Args:
+            api, selection: Which requests close their connection, as for `fail`.
+        """
         return self._faults.disconnect(api, selection)
 
     def pause(self, *node_ids: NodeId) -> Fault:
-        """Suspend nodes, as `kill -STOP` does: their connections stay open, but clients and other
-        nodes hear nothing from them.
+        """Suspend nodes, as `kill -STOP` does.
 
-        Other nodes take over after `broker.session.timeout.ms`, and clients notice after their own
-        timeout for requests.
+        Their connections stay open, but clients and other nodes receive nothing from them. Other
+        nodes take over after `broker.session.timeout.ms`. Clients notice after their own request
+        timeout.
+
+        Raises:
+            ValueError: A node is unknown.
         """
         return self._faults.pause(node_ids)
 
     def cut_off(self, *node_ids: NodeId) -> Fault:
-        """Cut the network between these nodes and all others. Clients still reach both sides."""
+        """Cut the network between these nodes and all others. Clients still reach both sides.
+
+        Raises:
+            ValueError: A node is unknown.
+        """
         return self._faults.cut_off(node_ids)
 
     def fill_disk(self, node_id: NodeId) -> Fault:
-        """Let all writes of a node fail, as on a full disk.
+        """Make all writes of a node fail, as on a full disk.
 
-        It stops when it writes, as Kafka's brokers do after their last disk has failed.
-
+        The node stops at its next write, as Kafka's brokers do after their last disk has failed.
         You can `restart` it when the fault has ended.
+
+        Raises:
+            ValueError: The node is unknown.
         """
         return self._faults.break_disk(node_id, FULL)
 
     def fail_fsync(self, node_id: NodeId) -> Fault:
-        """Let a node's disk fail when it has to flush data.
+        """Make every fsync of a node fail. The node then stops, as with `fill_disk`.
 
-        The node stops then; see `fill_disk`.
+        Raises:
+            ValueError: The node is unknown.
         """
         return self._faults.break_disk(node_id, FAILING_SYNC)
 
     def rebalance(self, group: str) -> None:
         """Begin a rebalance of a consumer group.
 
-        Its members learn of it with their next heartbeat: set `heartbeat.interval.ms` to a small
-        value.
+        Its members learn of it with their next heartbeat, so set `heartbeat.interval.ms` to a
+        small value.
+
+        Raises:
+            ValueError: The group has no members, or groups of its type do not rebalance.
         """
         self._faults.rebalance(group)
 
@@ -396,9 +461,13 @@ class Cluster:
     ) -> None:
         """Wait until `condition()` is true.
 
-        It may call any method of this cluster. Raises TimeoutError after `timeout` seconds.
+        Args:
+            condition: Called every few milliseconds. It may call any method of this cluster.
+            timeout: How long to wait, in seconds.
+            timeout_ms: An older name for the timeout, in milliseconds. It overrides `timeout`.
 
-        `timeout_ms` is the former name, in milliseconds.
+        Raises:
+            TimeoutError: The condition did not become true in time.
         """
         timeout = timeout if timeout_ms is None else timeout_ms / 1000
         deadline = threading.Event()
@@ -414,14 +483,19 @@ class Cluster:
     def records(
         self, topic: str, *, count: int = 0, timeout: float = 30, uncommitted: bool = False
     ) -> list[Record]:
-        """Return the records of a topic, by partition and offset, as consumers with
-        `read_committed` see them.
-
-        `count`: wait until there are at least this many, because your program still writes them.
-        Raises TimeoutError after `timeout` seconds. `uncommitted`: also those of open and aborted
-        transactions. Raises UnknownTopicOrPartition.
+        """Return a topic's records, by partition and offset, as `read_committed` consumers do.
 
             assert [record.value for record in cluster.records("orders", count=2)] == [b"1", b"2"]
+
+        Args:
+            topic: The name of the topic.
+            count: Wait until the topic exists and has at least this many records.
+            timeout: How long to wait for `count` records, in seconds.
+            uncommitted: Include the records of open and aborted transactions.
+
+        Raises:
+            TimeoutError: The topic did not get `count` records in time.
+            UnknownTopicOrPartition: The topic does not exist, and `count` is 0.
         """
         if not count:
             return self.call(self._inspector.records(topic, uncommitted=uncommitted))
@@ -433,31 +507,42 @@ class Cluster:
     def committed(self, group: str) -> dict[tuple[str, int], Offset]:
         """Return the offsets that a group has committed, such as `{("orders", 0): 5}`.
 
-        Raises GroupIdNotFound.
+        Raises:
+            GroupIdNotFound: The group does not exist.
         """
         return dict(self.call(self._inspector.committed(group)).items())
 
     def records_in_flight(self, topic: str, *, group: str | None = None) -> list[Record]:
-        """Return the records that workers have got from a topic and not acknowledged yet, by
-        partition and offset.
+        """Return the records that share consumers have acquired and not yet acknowledged.
 
-        `group`: only the workers of this share group. Raises UnknownTopicOrPartition.
+        They are sorted by partition and offset.
+
+        Args:
+            topic: The name of the topic.
+            group: Only the records of this share group.
+
+        Raises:
+            UnknownTopicOrPartition: The topic does not exist.
         """
         return self.call(self._inspector.records_in_flight(topic, group))
 
     def lag(self, group: str) -> int:
         """Return how many records of its topics a group has not consumed yet.
 
-        Raises GroupIdNotFound.
+        Raises:
+            GroupIdNotFound: The group does not exist.
         """
         return sum(self.call(self._inspector.lags(group)).values())
 
     def wait_until_consumed(self, group: str, *, timeout: float = 30) -> None:
         """Wait until a group has committed the offsets of all records in its topics.
 
-        Raises TimeoutError after `timeout` seconds.
+        Args:
+            group: The group. It need not exist yet: your program may still be starting.
+            timeout: How long to wait, in seconds.
 
-        The group need not exist yet: your program may still be starting.
+        Raises:
+            TimeoutError: The group did not catch up in time.
         """
         self.call(
             self._inspector.wait_until_consumed(group, timeout=timeout),
@@ -471,7 +556,7 @@ class Cluster:
         """
         try:
             return self.call(report.describe(self._nodes), timeout=DESCRIBE_TIMEOUT_S)
-        except Exception as error:  # The test has failed for another reason, which must be shown.
+        except Exception as error:  # Raising would hide the reason why the test has failed.
             return f"the state of the cluster is not known: {error or type(error).__name__}"
 
     def last_requests(self) -> str:
@@ -489,7 +574,17 @@ class Cluster:
         replicas: int | None = None,
         config: Mapping[str, Any] | None = None,
     ) -> None:
-        """Create a topic and wait until every running node knows it. Raises ApiError."""
+        """Create a topic and wait until every reachable node knows it.
+
+        Args:
+            name: The name of the topic.
+            partitions: The number of partitions.
+            replicas: The replication factor. By default 3, or the number of nodes if that is less.
+            config: Topic configs, with Kafka's names.
+
+        Raises:
+            ApiError: The controller refused the topic, for example because it exists.
+        """
         topic = {
             "name": name,
             "num_partitions": partitions,
@@ -526,7 +621,13 @@ class Cluster:
     ) -> Result:
         """Run a coroutine in the cluster's thread, and return its result.
 
-        Raises TimeoutError after `timeout` seconds.
+        Args:
+            work: The coroutine.
+            timeout: How long to wait, in seconds.
+
+        Raises:
+            TimeoutError: The coroutine did not finish in time.
+            RuntimeError: The cluster is not running, or the caller is a forked child process.
         """
         if self._process_id != os.getpid():
             work.close()
@@ -537,7 +638,7 @@ class Cluster:
         return threads.call(self._loop, work, timeout)
 
     def leave_to_parent(self) -> None:
-        """Release what a forked process has inherited of the cluster."""
+        """In a forked child process, release the inherited files and sockets of the cluster."""
         ports = {port for both in self._ports.values() for port in both}
         forks.release_copies(self.directory, ports, self._network.socket_type)
 
@@ -546,6 +647,7 @@ class Cluster:
         return next((node_id for node_id, ports in self._ports.items() if port in ports), None)
 
     def newest_image(self) -> MetadataImage:
+        """Return the newest metadata that any running node has."""
         return self._inspector.image
 
 

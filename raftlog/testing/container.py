@@ -2,10 +2,10 @@
 
 It starts a raftlog node in this process, not a container.
 
-from raftlog.testing import KafkaContainer
+    from raftlog.testing import KafkaContainer
 
-with KafkaContainer() as kafka:
-    producer = KafkaProducer(bootstrap_servers=kafka.get_bootstrap_server())
+    with KafkaContainer() as kafka:
+        producer = KafkaProducer(bootstrap_servers=kafka.get_bootstrap_server())
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from raftlog.testing.host.ports import HOST
 BROKER_PORT: Final = 9092  # The port of the second listener that Kafka has in a container.
 NOT_STARTED: Final = "the container is not started"
 
-# These follow from the ports that are free on this machine.
+# The cluster chooses these settings itself, so `KAFKA_…` variables for them are ignored.
 _CHOSEN_SETTINGS: Final = frozenset(
     [
         "advertised.listeners",
@@ -75,7 +75,7 @@ class KafkaContainer:
         self._cluster: Cluster | None = None
 
     def with_kraft(self) -> Self:
-        """Kafka's own metadata log is in use in any case."""
+        """Accept the option. It changes nothing, because raftlog always uses KRaft."""
         self.kraft_enabled = True
         return self
 
@@ -93,19 +93,31 @@ class KafkaContainer:
         return self
 
     def with_bind_ports(self, container: str | int, host: str | int | None = None) -> Self:
-        """Choose the port on this machine. Without `host`, a free one is chosen."""
+        """Choose the port on this machine.
+
+        Args:
+            container: Kafka's port in a container: `port`, or 9092.
+            host: The port on this machine. By default, a free one.
+
+        Raises:
+            ValueError: Kafka would not listen on the port `container`.
+        """
         self._check_port(container)
-        self._host_port = _number(host or 0)
+        self._host_port = _port_number(host or 0)
         return self
 
     def _without_effect(self, *args: Any, **kwargs: Any) -> Self:
-        """This is accepted, but means nothing without a real container."""
+        """Accept an option that has no effect without a real container."""
         return self
 
-    with_exposed_ports = with_kwargs = with_name = with_network = with_network_aliases = (
-        with_tmpfs_mount
-    ) = _without_effect
-    maybe_emulate_amd64 = waiting_for = _without_effect
+    with_exposed_ports = _without_effect
+    with_kwargs = _without_effect
+    with_name = _without_effect
+    with_network = _without_effect
+    with_network_aliases = _without_effect
+    with_tmpfs_mount = _without_effect
+    maybe_emulate_amd64 = _without_effect
+    waiting_for = _without_effect
 
     def start(self, timeout: int = 30) -> Self:
         """Start the node and wait until it is ready."""
@@ -150,12 +162,18 @@ class KafkaContainer:
         return HOST
 
     def get_exposed_port(self, port: int) -> int:
-        """Return the port on this machine for Kafka's port in a container."""
+        """Return the port on this machine for Kafka's port in a container.
+
+        Raises:
+            ValueError: Kafka would not listen on `port`.
+            RuntimeError: The container is not started.
+        """
         self._check_port(port)
-        return int(self.get_bootstrap_server().rpartition(":")[2])
+        _, _, host_port = self.get_bootstrap_server().rpartition(":")
+        return int(host_port)
 
     def _check_port(self, port: str | int) -> None:
-        if _number(port) not in (self.port, BROKER_PORT):
+        if _port_number(port) not in (self.port, BROKER_PORT):
             raise ValueError(
                 f"Kafka does not listen on port {port} in this container, but on {self.port}"
             )
@@ -170,7 +188,8 @@ class KafkaContainer:
             )
 
 
-def _number(port: str | int) -> int:
+def _port_number(port: str | int) -> int:
+    """Return the number of a port that may be written as `9093/tcp`."""
     return int(str(port).partition("/")[0])
 
 

@@ -69,8 +69,8 @@ MARKERS_POLL_MS: Final = 1
 NAMES_SHOWN_MAX: Final = 10
 SHARE: Final = "share"  # The type of share groups.
 
-# A client would look for the leader again.
-_MOVED: Final = (
+# After these errors, a client would look for the leader or coordinator again.
+_RETRIABLE: Final = (
     CoordinatorLoadInProgress,
     NotCoordinator,
     NotLeaderOrFollower,
@@ -91,7 +91,7 @@ class Record(NamedTuple):
 
 
 class OwnedTransaction(NamedTuple):
-    """The last transaction of a transactional id, and the coordinators of the broker that has it."""
+    """The last transaction of a transactional id, with its broker's transaction coordinators."""
 
     coordinators: TransactionCoordinators
     transactional_id: str
@@ -138,11 +138,11 @@ class Inspector:
         ]
 
     def _topic(self, name: TopicName) -> Topic:
-        """Raises UnknownTopicOrPartition."""
+        """Return a topic's metadata. Raises UnknownTopicOrPartition."""
         found: Topic | None = self.image.topics.get(name)
         if found is None:
             raise UnknownTopicOrPartition(
-                _unknown("topic", name, self.image.topics.keys() - BROKERS_TOPICS)
+                _not_found_message("topic", name, self.image.topics.keys() - BROKERS_TOPICS)
             )
         return found
 
@@ -154,23 +154,21 @@ class Inspector:
     ) -> AsyncIterator[Record]:
         """Yield the records of a partition from an offset on."""
         broker, _ = await self._leader(partition)
-        # The first batch may have deleted records.
-        start = max(
-            start, (await broker.replicas.list_offset(partition, EARLIEST_TIMESTAMP_MS)).offset
-        )
+        # The first batch may begin before the log start offset, with records that are deleted.
+        earliest = await broker.replicas.list_offset(partition, EARLIEST_TIMESTAMP_MS)
+        start = max(start, earliest.offset)
         async for _, batch in self._batches(partition, start, uncommitted=uncommitted):
             for offset, timestamp_ms, key, value, headers in decode_batch(batch):
                 if offset >= start:
                     yield Record(key, value, headers, timestamp_ms, partition.partition, offset)
 
     async def records_in_flight(self, topic: TopicName, group: GroupId | None) -> list[Record]:
-        """Return the records of a topic that workers have got and not acknowledged yet, by
-        partition and offset.
+        """Return the records that share consumers have acquired and not yet acknowledged.
 
         Raises UnknownTopicOrPartition.
         """
         self._topic(topic)
-        taken = {
+        acquired = {
             (leader.partition.name, first, end)
             for broker in self._brokers()
             for leader in broker.share_groups.partitions()
@@ -181,7 +179,7 @@ class Inspector:
             if delivery.state is State.ACQUIRED
         }
         records: dict[tuple[int, Offset], Record] = {}
-        for partition, first, end in sorted(taken):
+        for partition, first, end in sorted(acquired):
             async for record in self.partition_records(partition, first):
                 if record.offset >= end:
                     break
@@ -189,6 +187,7 @@ class Inspector:
         return [records[place] for place in sorted(records)]
 
     async def last_records(self, partition: TopicPartition, count: int) -> list[Record]:
+        """Return the last `count` visible records of a partition, or fewer if it has fewer."""
         _, end = await self._leader(partition)
         span = count
         while True:
@@ -209,13 +208,12 @@ class Inspector:
         }
 
     async def lags(self, group: GroupId) -> dict[TopicPartition, int]:
-        """Return how many records a group has not consumed, for each partition that it subscribes
-        to or has an offset of.
+        """Return a group's lag for each partition that it subscribes to or has an offset for.
 
         Raises GroupIdNotFound.
         """
         members = (await self._shard(group)).require(group)
-        # Records of a share group after its first unfinished one.
+        # A share group may have finished records above its start offset. They are not lag.
         finished: Counter[TopicPartition] = Counter()
         if members.TYPE == SHARE:
             states = {
@@ -252,25 +250,23 @@ class Inspector:
     ) -> list[Record]:
         """Return the records of a topic when there are at least `count`.
 
-        The topic may still have to be made. Raises TimeoutError.
+        The topic need not exist yet. Raises TimeoutError.
         """
         records: list[Record] = []
 
         async def find_problem() -> str:
             records[:] = await self.records(topic, uncommitted=uncommitted)
-            return (
-                ""
-                if len(records) >= count
-                else f"topic {topic!r} has {len(records)} of {count} records"
-            )
+            if len(records) >= count:
+                return ""
+            return f"topic {topic!r} has {len(records)} of {count} records"
 
         await _wait_until_solved(find_problem, timeout=timeout)
         return records
 
     async def wait_until_consumed(self, group: GroupId, *, timeout: float) -> None:
-        """Wait until a group has committed all records that there are.
+        """Wait until a group has no lag.
 
-        The group may still have to be made. Raises TimeoutError.
+        The group need not exist yet. Raises TimeoutError.
         """
 
         async def find_problem() -> str:
@@ -283,13 +279,14 @@ class Inspector:
         await _wait_until_solved(find_problem, timeout=timeout)
 
     async def _wait_for_markers(self) -> None:
-        """Wait until committed transactions are visible: producers get their answer a little
-        earlier.
+        """Wait until the markers of ended transactions are written.
+
+        A producer's commit returns a little before its records become visible.
         """
         deadline_s = asyncio.get_running_loop().time() + MARKERS_WAIT_MS / 1000
         while any(one.transaction.state.is_prepared for one in transactions(self._nodes.values())):
             if asyncio.get_running_loop().time() >= deadline_s:
-                return  # A partition has no leader.
+                return  # A marker can't be written, for example to a partition without a leader.
             await asyncio.sleep(MARKERS_POLL_MS / 1000)
 
     def group_ids(self) -> list[GroupId]:
@@ -302,7 +299,7 @@ class Inspector:
         )
 
     async def _shard(self, group: GroupId) -> GroupShard:
-        """Return the coordinator's state that has a group. Raises GroupIdNotFound."""
+        """Return the coordinator shard that holds a group. Raises GroupIdNotFound."""
         topic = self.image.topics.get(GROUP_METADATA_TOPIC)
         while topic is not None:
             broker, _ = await self._leader(
@@ -310,13 +307,13 @@ class Inspector:
             )
             try:
                 shard = broker.coordinators.shard(group)
-            except _MOVED:
+            except _RETRIABLE:
                 await asyncio.sleep(POLL_MS / 1000)  # It is being loaded.
                 continue
             if shard.find(group) is None:
                 break
             return shard
-        raise GroupIdNotFound(_unknown("group", group, self.group_ids()))
+        raise GroupIdNotFound(_not_found_message("group", group, self.group_ids()))
 
     async def _count(self, partition: TopicPartition, start: Offset) -> int:
         """Return the number of records from an offset on.
@@ -325,27 +322,23 @@ class Inspector:
         """
         count = 0
         async for header, batch in self._batches(partition, start):
-            count += (
-                header.record_count
-                if header.base_offset >= start
-                else sum(record.offset >= start for record in decode_batch(batch))
-            )
+            if header.base_offset >= start:
+                count += header.record_count
+            else:
+                count += sum(record.offset >= start for record in decode_batch(batch))
         return count
 
     async def _batches(
         self, partition: TopicPartition, start: Offset, *, uncommitted: bool = False
     ) -> AsyncIterator[tuple[BatchHeader, memoryview]]:
-        """Yield the batches of a partition that have records for consumers, from that with the
-        offset `start` on.
-        """
+        """Yield the batches that consumers see, beginning with the one that contains `start`."""
         isolation = Isolation.READ_UNCOMMITTED if uncommitted else Isolation.READ_COMMITTED
         limits = FetchLimits(
             wait_ms_max=0, size_bytes_min=0, size_bytes_max=READ_BYTES, isolation=isolation
         )
         broker, end = await self._leader(partition)
-        offset = max(
-            start, (await broker.replicas.list_offset(partition, EARLIEST_TIMESTAMP_MS)).offset
-        )
+        earliest = await broker.replicas.list_offset(partition, EARLIEST_TIMESTAMP_MS)
+        offset = max(start, earliest.offset)
         while offset < end:
             results = broker.replicas.read(
                 limits, (FetchTarget(partition.topic, partition.partition, offset, READ_BYTES),)
@@ -353,7 +346,7 @@ class Inspector:
             fetched = (results if isinstance(results, list) else await results)[0]
             if fetched.error_code:
                 error = error_for(fetched.error_code)
-                if not isinstance(error, _MOVED):
+                if not isinstance(error, _RETRIABLE):
                     raise error
                 broker, end = await self._leader(partition)
                 continue
@@ -361,12 +354,10 @@ class Inspector:
                 stable = await broker.replicas.list_offset(
                     partition, LATEST_TIMESTAMP_MS, isolation=isolation
                 )
-                if offset < min(
-                    stable.offset,
-                    (
-                        await broker.replicas.list_offset(partition, EARLIEST_LOCAL_TIMESTAMP_MS)
-                    ).offset,
-                ):
+                local_start = await broker.replicas.list_offset(
+                    partition, EARLIEST_LOCAL_TIMESTAMP_MS
+                )
+                if offset < min(stable.offset, local_start.offset):
                     continue  # The archive has not answered yet.
                 return  # The next records belong to an open transaction.
             for header, batch in _visible(fetched):
@@ -377,9 +368,7 @@ class Inspector:
             await asyncio.sleep(0)
 
     async def _leader(self, partition: TopicPartition) -> tuple[BrokerRole, Offset]:
-        """Return the broker that leads a partition, and the end of the committed records.
-
-        Wait while it is elected.
+        """Return the leader of a partition and its high watermark, waiting during an election.
 
         Raises UnknownTopicOrPartition, TimeoutError.
         """
@@ -388,13 +377,11 @@ class Inspector:
                 while (found := self.image.partition(partition)) is not None:
                     leader = self._nodes.get(found.leader)
                     if leader is not None and leader.broker is not None:
-                        # It does not know of its election yet, or not how much is committed.
-                        with contextlib.suppress(*_MOVED):
-                            return leader.broker, (
-                                await leader.broker.replicas.list_offset(
-                                    partition, LATEST_TIMESTAMP_MS
-                                )
-                            ).offset
+                        # A new leader may not know yet that it leads, or how much is committed.
+                        with contextlib.suppress(*_RETRIABLE):
+                            broker = leader.broker
+                            end = await broker.replicas.list_offset(partition, LATEST_TIMESTAMP_MS)
+                            return broker, end.offset
                     await asyncio.sleep(POLL_MS / 1000)
         except TimeoutError:
             raise TimeoutError(f"{partition} has no leader") from None
@@ -402,9 +389,9 @@ class Inspector:
 
 
 async def _wait_until_solved(find_problem: Callable[[], Awaitable[str]], *, timeout: float) -> None:
-    """Call `find_problem` until it returns an empty text.
+    """Call `find_problem` until it returns an empty string.
 
-    Topics and groups that do not exist are a problem, too. Raises TimeoutError.
+    A missing topic or group also counts as a problem. Raises TimeoutError with the last problem.
     """
     problem = "the cluster did not answer"
     try:
@@ -423,19 +410,25 @@ async def _wait_until_solved(find_problem: Callable[[], Awaitable[str]], *, time
 
 def _visible(fetched: Fetched) -> Iterator[tuple[BatchHeader, memoryview]]:
     """Yield the batches without markers and aborted transactions, as a consumer filters them."""
-    starts = deque(sorted(fetched.aborted, key=lambda transaction: transaction[1]))
+    # The aborted transactions that have not begun yet, in the order of their first offsets.
+    upcoming = deque(sorted((first, producer_id) for producer_id, first in fetched.aborted))
+    # The producers whose current transaction is aborted.
     aborted = set()
     for header, batch in iterate_batches(in_memory(fetched.records)):
-        while starts and starts[0][1] <= header.last_offset:
-            aborted.add(starts.popleft()[0])
+        while upcoming:
+            first, producer_id = upcoming[0]
+            if first > header.last_offset:
+                break
+            aborted.add(producer_id)
+            upcoming.popleft()
         if header.is_control:
             aborted.discard(header.producer_id)
         elif not (header.is_transactional and header.producer_id in aborted):
             yield header, batch
 
 
-def _unknown(kind: str, name: str, known: Collection[str]) -> str:
-    shown = ", ".join(sorted(known)[:NAMES_SHOWN_MAX]) + (
-        ", …" if len(known) > NAMES_SHOWN_MAX else ""
-    )
+def _not_found_message(kind: str, name: str, known: Collection[str]) -> str:
+    shown = ", ".join(sorted(known)[:NAMES_SHOWN_MAX])
+    if len(known) > NAMES_SHOWN_MAX:
+        shown += ", …"
     return f"there is no {kind} {name!r}; " + (f"there are: {shown}" if known else "there are none")

@@ -42,7 +42,7 @@ TEST_SETTINGS: Final[Mapping[str, str]] = {
 
 
 class NodeStarter:
-    """Use its methods only in the cluster's thread. `running` has the nodes that run."""
+    """Configures, starts and stops nodes. Use it only in the cluster's thread."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class NodeStarter:
         self._files = files
         self._network = network
         self._faults = faults
-        self._lives: dict[NodeId, CrashableEnvironment] = {}
+        self._environments: dict[NodeId, CrashableEnvironment] = {}
         self._background = BackgroundTasks()
 
     async def start(self, node_ids: Sequence[NodeId]) -> None:
@@ -93,16 +93,17 @@ class NodeStarter:
         environment = Environment(
             clock=self._clock, random=random.Random(), files=self._files, network=self._network
         )
-        life = self._faults.environment_of(node_id, environment)
-        node = Node(self._settings_of(node_id), life.environment, cluster_id=self._cluster_id)
-        self.running[node_id], self._lives[node_id] = node, life
+        crashable = self._faults.environment_of(node_id, environment)
+        node = Node(self._settings_of(node_id), crashable.environment, cluster_id=self._cluster_id)
+        self.running[node_id] = node
+        self._environments[node_id] = crashable
         node.failed.add_done_callback(lambda _: self._background.spawn(self._end_failed(node)))
         await node.start()
         date_new_records(node, self._clock)
         await node.wait_until_ready()
 
     async def _end_failed(self, node: Node) -> None:
-        """A node that can't continue ends its process."""
+        """Kill a node that has failed, because a real one would exit."""
         if self.running.get(node.node_id) is node:
             await self.kill(node.node_id)
 
@@ -114,18 +115,16 @@ class NodeStarter:
 
     async def kill(self, node_id: NodeId) -> None:
         """End a node at once, and reserve its ports. Raises ValueError if it is not running."""
-        node, life = self._remove(node_id)
+        node, crashable = self._remove(node_id)
         if node.logs is not None:
             # Otherwise tasks that are writing would log that the disk is out of reach.
             node.logs.abandon()
-        life.die()
+        crashable.die()
         await node.kill()
         self._reserve_ports(node_id)
 
     async def kill_all(self) -> None:
-        """Kill all nodes, and cancel all other tasks: these wait for responses that no node will
-        send any more.
-        """
+        """Kill all nodes, then cancel the remaining tasks, which would wait for them forever."""
         for node_id in list(self.running):
             with contextlib.suppress(Exception):
                 await self.kill(node_id)
@@ -141,7 +140,7 @@ class NodeStarter:
                 f"node {node_id} is not running; these are: "
                 f"{', '.join(map(str, sorted(self.running))) or 'none'}"
             )
-        return self.running.pop(node_id), self._lives.pop(node_id)
+        return self.running.pop(node_id), self._environments.pop(node_id)
 
     def _reserve_ports(self, node_id: NodeId) -> None:
         for port in self.ports[node_id]:
@@ -151,18 +150,22 @@ class NodeStarter:
         broker_port, controller_port = self.ports[node_id]
         voters = self._node_ids[: min(len(self._node_ids) | 1, VOTERS_MAX)]
         is_voter = node_id in voters
-        copies = str(min(3, len(self._node_ids)))
+        replication_factor = str(min(3, len(self._node_ids)))
+        listeners = f"PLAINTEXT://{HOST}:{broker_port}"
+        if is_voter:
+            listeners += f",CONTROLLER://{HOST}:{controller_port}"
+        voter_addresses = []
+        for voter in voters:
+            _, voter_port = self.ports[voter]
+            voter_addresses.append(f"{voter}@{HOST}:{voter_port}")
         own = {
             "node.id": str(node_id),
             "process.roles": "broker,controller" if is_voter else "broker",
-            "listeners": f"PLAINTEXT://{HOST}:{broker_port}"
-            + (f",CONTROLLER://{HOST}:{controller_port}" if is_voter else ""),
-            "controller.quorum.voters": ",".join(
-                f"{voter}@{HOST}:{self.ports[voter][1]}" for voter in voters
-            ),
+            "listeners": listeners,
+            "controller.quorum.voters": ",".join(voter_addresses),
             "log.dirs": join_list([f"{self._directory}/node-{node_id}"]),
-            "default.replication.factor": copies,
-            "offsets.topic.replication.factor": copies,
+            "default.replication.factor": replication_factor,
+            "offsets.topic.replication.factor": replication_factor,
         }
         if self._racks:
             own["broker.rack"] = self._racks[self._node_ids.index(node_id) % len(self._racks)]

@@ -1,8 +1,7 @@
 """The pytest fixtures, and the state of the clusters in the report of a failed test.
 
 raftlog_cluster           a new cluster for each test
-raftlog_shared_cluster    one cluster for the whole run, which is reset before each test that uses
-                          it
+raftlog_shared_cluster    one cluster for the whole run, reset before each test that uses it
 raftlog_cluster_factory   clusters of any size, closed after the test
 raftlog_cluster_options   override it to choose the size and the settings of the first two
 
@@ -28,20 +27,18 @@ _shared: pytest.StashKey[Cluster] = pytest.StashKey()
 
 
 class _PlainImports(MetaPathFinder):
-    """Imports the modules of raftlog as they are.
+    """Imports the modules of raftlog without pytest's assertion rewriting.
 
-    pytest rewrites the assertions in all modules of a plugin's package. For a node, that took 1 s
+    pytest rewrites all modules of a plugin's package. For the modules of a node, that takes 1 s
     in the first run and 0.1 s in each later one.
     """
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        return (
-            PathFinder.find_spec(fullname, path, target)
-            if fullname.startswith("raftlog.")
-            else None
-        )
+        if not fullname.startswith("raftlog."):
+            return None
+        return PathFinder.find_spec(fullname, path, target)
 
 
 sys.meta_path.insert(0, _PlainImports())
@@ -71,9 +68,9 @@ def raftlog_shared_cluster(
 ) -> Iterator[Cluster]:
     """A cluster for the whole run.
 
-    Before each test that uses it, `Cluster.reset` removes what the tests before have left.
+    Before each test that uses it, `Cluster.reset` removes what earlier tests have left.
 
-    Clients may live as long: make them in fixtures of your own with `scope="session"`.
+    Clients can be shared too: create them in your own fixtures with `scope="session"`.
     """
     from raftlog.testing.cluster import Cluster
 
@@ -85,10 +82,9 @@ def raftlog_shared_cluster(
 
 @pytest.fixture
 def raftlog_cluster_factory() -> Iterator[Callable[..., Cluster]]:
-    """Starts clusters, for example `raftlog_cluster_factory(nodes=1, settings={"num.partitions":
-    6})`.
+    """A function that starts clusters, which are closed after the test.
 
-    They are closed after the test.
+    For example: `raftlog_cluster_factory(nodes=1, settings={"num.partitions": 6})`.
     """
     from raftlog.testing.cluster import Cluster
 
@@ -121,6 +117,7 @@ def _uses_shared_cluster(item: pytest.Item) -> bool:
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the state of the running clusters to the report of a failed test."""
     report = (yield).get_result()
+    # Do not import the module: if it is not loaded, no cluster can be running.
     clusters = sys.modules.get("raftlog.testing.cluster")
     if report.failed and report.when != "teardown" and clusters is not None:
         unused = None if _uses_shared_cluster(item) else item.config.stash.get(_shared, None)

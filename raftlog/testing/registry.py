@@ -13,11 +13,13 @@ from raftlog.testing.host.running import RunningCluster
 
 
 class ClusterRegistry:
+    """Starts the registry on first use, and closes it with the cluster."""
+
     def __init__(self, cluster: RunningCluster) -> None:
         self._cluster = cluster
         self._stack = AsyncExitStack()
         self._url = ""
-        self._turn = threading.Lock()
+        self._start_lock = threading.Lock()
 
     def url(self) -> str:
         """Start the registry if it does not run yet, and return its address.
@@ -27,7 +29,7 @@ class ClusterRegistry:
         require("the schema registry", extra="registry")
         with needed_for("the schema registry", extra="registry"):
             from raftlog.registry.serving import serving
-        with self._turn:
+        with self._start_lock:
             if not self._url:
                 self._url = self._cluster.call(
                     self._stack.enter_async_context(serving(self._cluster.bootstrap_servers))

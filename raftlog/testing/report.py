@@ -17,25 +17,25 @@ RECORDS_MAX: Final = 5  # Per topic.
 GROUPS_MAX: Final = 5
 PARTITIONS_MAX: Final = 5  # Per group.
 TEXT_CHARACTERS_MAX: Final = 80
-LEADER_WAIT_MS: Final = 200  # The test may have failed because there is none.
+LEADER_WAIT_MS: Final = 200  # Short, because the test may have failed for lack of a leader.
 
 
 async def describe(nodes: Mapping[NodeId, Node]) -> str:
-    """Return the last records of the topics, and how far the groups are."""
+    """Return the last records of the topics, and the lag of the groups."""
     inspector = Inspector(nodes, leader_wait_ms=LEADER_WAIT_MS)
     names = sorted(inspector.image.topics.keys() - BROKERS_TOPICS)
     groups = inspector.group_ids()
     lines = []
     for name in names[:TOPICS_MAX]:
-        lines += await _topic(inspector, name)
+        lines += await _topic_lines(inspector, name)
     lines += _more(len(names) - TOPICS_MAX, "topics")
     for group in groups[:GROUPS_MAX]:
-        lines += await _group(inspector, group)
+        lines += await _group_lines(inspector, group)
     lines += _more(len(groups) - GROUPS_MAX, "groups")
     return "\n".join(lines)
 
 
-async def _topic(inspector: Inspector, name: str) -> list[str]:
+async def _topic_lines(inspector: Inspector, name: str) -> list[str]:
     partitions = [
         TopicPartition(name, number) for number in inspector.image.topics[name].partitions
     ]
@@ -49,20 +49,21 @@ async def _topic(inspector: Inspector, name: str) -> list[str]:
         return [f"topic {name}: {error}"]
     last = sorted(records, key=lambda record: (record.timestamp, record.offset))[-RECORDS_MAX:]
     title = f"topic {name}: {len(partitions)} partition{'s' * (len(partitions) > 1)}, "
-    return [title + ("the last records:" if last else "no records"), *map(_line, last)]
+    return [title + ("the last records:" if last else "no records"), *map(_record_line, last)]
 
 
-def _line(record: Record) -> str:
-    headers = f"  headers {_text(str(dict(record.headers)))}" if record.headers else ""
+def _record_line(record: Record) -> str:
+    headers = f"  headers {_shortened(str(dict(record.headers)))}" if record.headers else ""
     return (
         f"  {record.partition}@{record.offset}  {_shown(record.key)}: "
         f"{_shown(record.value)}{headers}"
     )
 
 
-async def _group(inspector: Inspector, group: str) -> list[str]:
+async def _group_lines(inspector: Inspector, group: str) -> list[str]:
     try:
-        committed, lags = await inspector.committed(group), await inspector.lags(group)
+        committed = await inspector.committed(group)
+        lags = await inspector.lags(group)
     except (ApiError, TimeoutError) as error:
         return [f"group {group}: {error}"]
     behind = [
@@ -85,15 +86,14 @@ def _shown(data: bytes | None) -> str:
     """Return text as text, and other bytes as Python shows them."""
     if data is None:
         return "null"
+    # A UTF-8 character has up to 4 bytes, so the cut may leave up to 3 bytes that don't decode.
     start = data[: 4 * TEXT_CHARACTERS_MAX]
     text = start.decode(errors="ignore")
-    return _text(
-        text if text.isprintable() and len(text.encode()) >= len(start) - 3 else repr(start),
-        size_bytes=len(data),
-    )
+    is_text = text.isprintable() and len(text.encode()) >= len(start) - 3
+    return _shortened(text if is_text else repr(start), size_bytes=len(data))
 
 
-def _text(text: str, *, size_bytes: int = 0) -> str:
+def _shortened(text: str, *, size_bytes: int = 0) -> str:
     if len(text) <= TEXT_CHARACTERS_MAX:
         return text
     return text[:TEXT_CHARACTERS_MAX] + "…" + (f" ({size_bytes} bytes)" if size_bytes else "")

@@ -1,9 +1,11 @@
-"""Takes a running cluster back to the state in which it started, by the same ways as clients and
-the controller.
+"""Returns a running cluster to the state in which it started.
 
-Open transactions are aborted. Then the controller removes everything else in one decision, the
-topic of the groups included. Nodes and connections are left alone, and so is what open connections
-rely on: users, tokens, and the transactional ids, which connected producers do not ask for again.
+A reset has two steps. First the transaction coordinators abort all open transactions. Then the
+controller removes topics, configs, ACLs and quotas in one decision. That includes
+`__consumer_offsets`, and with it all groups.
+
+Nodes and connections are left alone. So is the state that open connections rely on: users,
+delegation tokens, and transactional ids, which connected producers do not initialize again.
 """
 
 from __future__ import annotations
@@ -38,16 +40,16 @@ if TYPE_CHECKING:
 
 METADATA_TIMEOUT_MS: Final = 60_000
 RETRY_PAUSE_MS: Final = 1
-# A program that goes on starting transactions can't hold up the reset for longer.
+# Rounds of aborts. A program that keeps starting transactions must not block the reset forever.
 ABORTS_MAX: Final = 1000
-# By the second, brokers find the remote segments of the removed topics.
+# Brokers need the remote metadata topic to find the archived segments of the removed topics.
 KEPT_TOPICS: Final = (TRANSACTION_STATE_TOPIC, REMOTE_METADATA_TOPIC)
 
 logger = logging.getLogger(__name__)
 
 
 async def reset(nodes: Sequence[Node]) -> None:
-    """Remove what clients have made and changed, and return when every node knows."""
+    """Remove what clients have created or changed, and wait until every node has seen that."""
     for group_id in _groups_with_members(nodes):
         logger.warning(
             "group %s still has members: such a consumer may miss records after the reset; "
@@ -56,20 +58,20 @@ async def reset(nodes: Sequence[Node]) -> None:
         )
     for _ in range(ABORTS_MAX):
         unfinished = [
-            one
-            for one in transactions(nodes)
-            if one.transaction.state is State.ONGOING or one.transaction.state.is_prepared
+            owned
+            for owned in transactions(nodes)
+            if owned.transaction.state is State.ONGOING or owned.transaction.state.is_prepared
         ]
         if not unfinished:
             break
-        for one in unfinished:
-            await _abort(one)
+        for owned in unfinished:
+            await _abort(owned)
         await asyncio.sleep(RETRY_PAUSE_MS / 1000)
-    await change_metadata(nodes, partial(_decide, nodes[0].settings))
+    await change_metadata(nodes, partial(_decide_reset, nodes[0].settings))
 
 
 async def change_metadata(nodes: Sequence[Node], decide: Decide) -> None:
-    """Take a decision of the controller, and return when every node knows the result."""
+    """Run `decide` on the active controller, and wait until every node has applied the result."""
     offset = await _submit(nodes, decide)
     waiting = (
         node.metadata.wait_for(lambda image: image.offset >= offset, timeout_ms=METADATA_TIMEOUT_MS)
@@ -86,9 +88,9 @@ def _groups_with_members(nodes: Sequence[Node]) -> Iterator[str]:
 
 
 async def _abort(owned: OwnedTransaction) -> None:
-    """Abort a transaction as its producer would.
+    """Abort a transaction as its producer would, so that the producer is not fenced.
 
-    So the producer can go on after an abort of its own.
+    The producer can continue after it has called abort itself.
     """
     coordinators, transactional_id, transaction = owned
 
@@ -122,7 +124,8 @@ async def _submit(nodes: Sequence[Node], decide: Decide) -> int:
         await asyncio.sleep(RETRY_PAUSE_MS / 1000)  # Another controller is being elected.
 
 
-def _decide(settings: Settings, image: MetadataImage) -> Decision[r.MetadataRecord, None]:
+def _decide_reset(settings: Settings, image: MetadataImage) -> Decision[r.MetadataRecord, None]:
+    """Return the metadata records that remove topics, configs, ACLs and quotas."""
     records: list[r.MetadataRecord] = [
         r.RemoveTopicRecord(topic_id=topic.topic_id)
         for topic in image.topics.values()
@@ -130,15 +133,14 @@ def _decide(settings: Settings, image: MetadataImage) -> Decision[r.MetadataReco
     ]
     for (kind, name), values in image.configs.items():
         if kind != r.RESOURCE_TOPIC:  # The configs of topics are removed with the topics.
-            first = (
-                {MIN_ISR_CONFIG: str(settings.min_insync_replicas)}
-                if (kind, name) == (r.RESOURCE_BROKER, "")
-                else {}
-            )
+            # A key without an initial value gets None, which deletes it.
+            initial = {}
+            if (kind, name) == (r.RESOURCE_BROKER, ""):
+                initial[MIN_ISR_CONFIG] = str(settings.min_insync_replicas)
             keys = (key for key in values if not key.startswith(CLAIM_CONFIG_PREFIX))
             records += [
                 r.ConfigRecord(
-                    resource_type=kind, resource_name=name, name=key, value=first.get(key)
+                    resource_type=kind, resource_name=name, name=key, value=initial.get(key)
                 )
                 for key in keys
             ]

@@ -1,4 +1,4 @@
-"""Creates topics without a client, also while some nodes do not work."""
+"""Creates topics without a client, also while some nodes are down or unreachable."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ PAUSE_MS: Final = 5
 async def create_topic(
     topic: Mapping[str, Any], reachable_nodes: Callable[[], Sequence[Node]], recorder: Recorder
 ) -> None:
-    """Create a topic, with the fields of CreateTopics, and wait until these nodes know it.
+    """Create a topic, and wait until all reachable nodes know it.
 
-    Raises ApiError.
+    `topic` has the fields of a topic in a CreateTopics request. Raises ApiError.
     """
     name = topic["name"]
     is_new = not any(name in node.image.topics for node in reachable_nodes())
@@ -29,15 +29,14 @@ async def create_topic(
         node = reachable_nodes()[0]
         assert node.broker is not None
         try:
-            result = (
-                await node.broker.channel.request(
-                    ApiKey.CREATE_TOPICS, request, timeout_ms=CREATE_TIMEOUT_MS
-                )
-            ).topics[0]
+            response = await node.broker.channel.request(
+                ApiKey.CREATE_TOPICS, request, timeout_ms=CREATE_TIMEOUT_MS
+            )
         except RequestTimedOut:
             if node in reachable_nodes():
                 raise
             continue  # The node has failed meanwhile.
+        result = response.topics[0]
         if result.error_code != ErrorCode.not_controller:  # The controller can change at any time.
             break
         await asyncio.sleep(PAUSE_MS / 1000)

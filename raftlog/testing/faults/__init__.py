@@ -1,12 +1,11 @@
-"""Faults of a test's cluster.
+"""Fault injection for a test's cluster. Start reading at `faults.py`.
 
-faults.py         what a test controls: the methods of `Cluster` call it
-interception.py   the way of a request to its handler: `requests.py` acts here, and requests are
-                  recorded
-tapping.py        watches requests without taking them off the fast path
-requests.py       requests that fail, are late, or get no response
-links.py          connections of nodes that are paused or cut off
-rebalances.py     a rebalance without a reason
+faults.py         begins and ends faults, for the methods of `Cluster`
+interception.py   intercepts each request before its handler, to record it and to apply faults
+tapping.py        observes produce requests without taking them off the fast path
+requests.py       requests that fail, are delayed, or get no response
+links.py          the connections of nodes that are paused or cut off
+rebalances.py     forces a consumer group to rebalance
 
 Killed nodes and broken disks are in `raftlog.testing.host.crashable_node`.
 """

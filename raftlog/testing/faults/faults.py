@@ -1,5 +1,4 @@
-"""Faults of a test's cluster: requests that fail, nodes that are silent, and disks that do not
-work.
+"""Begins and ends the faults of a test's cluster: failing requests, silent nodes, broken disks.
 
 Each fault ends with its `with` block, or when `end` is called, and at the latest when the cluster
 is reset or closed.
@@ -44,7 +43,7 @@ FAILING_SYNC: Final = DiskFault(
 
 
 class Fault:
-    """Something that does not work until this ends."""
+    """An injected fault. It lasts until `end` is called or its `with` block ends."""
 
     def __init__(self, end: Callable[[], object], hits: Callable[[], int] = lambda: 0) -> None:
         self._end: Callable[[], object] | None = end
@@ -52,7 +51,7 @@ class Fault:
 
     @property
     def hits(self) -> int:
-        """The number of requests that were hit so far."""
+        """The number of requests that the fault has affected so far."""
         return self._hits()
 
     def end(self) -> None:
@@ -75,6 +74,8 @@ class Fault:
 
 
 class Faults:
+    """The active faults of one cluster. `Cluster` documents each kind of fault."""
+
     def __init__(self, cluster: RunningCluster, clock: AdvancedClock) -> None:
         self._cluster = cluster
         self.requests = ClientRequests(
@@ -82,17 +83,18 @@ class Faults:
         )
         self._links = Links(cluster.node_at, on_accepted=self.requests.watch)
         self._disks: dict[NodeId, DiskFault | None] = {}
-        self._lives: dict[NodeId, CrashableEnvironment] = {}
+        self._environments: dict[NodeId, CrashableEnvironment] = {}
         self._unreachable: list[frozenset[NodeId]] = []
         self._background = BackgroundTasks()
 
     def environment_of(self, node_id: NodeId, environment: Environment) -> CrashableEnvironment:
         """Return the environment for a node that starts now."""
-        life = self._lives[node_id] = CrashableEnvironment(
-            replace(environment, network=self._links.network_of(node_id, environment.network))
-        )
-        life.set_disk_fault(self._disks.get(node_id))
-        return life
+        network = self._links.network_of(node_id, environment.network)
+        crashable = CrashableEnvironment(replace(environment, network=network))
+        self._environments[node_id] = crashable
+        # A broken disk stays broken when its node restarts.
+        crashable.set_disk_fault(self._disks.get(node_id))
+        return crashable
 
     def fail(self, api: str, error: str | int, selection: Selection) -> Fault:
         return self._hit_requests(
@@ -129,26 +131,26 @@ class Faults:
         return self._begin(begin, lambda: fault.hits)
 
     def pause(self, node_ids: Iterable[NodeId]) -> Fault:
-        paused = self._known(node_ids)
+        paused = self._checked_ids(node_ids)
         return self._silence(paused, lambda link: link.node_id in paused)
 
     def cut_off(self, node_ids: Iterable[NodeId]) -> Fault:
-        inside = self._known(node_ids)
-        fewer = min(inside, frozenset(self._cluster.node_ids) - inside, key=len)
+        inside = self._checked_ids(node_ids)
+        minority = min(inside, frozenset(self._cluster.node_ids) - inside, key=len)
         return self._silence(
-            fewer,
+            minority,
             lambda link: (
                 link.peer is not None and (link.node_id in inside) != (link.peer in inside)
             ),
         )
 
     def break_disk(self, node_id: NodeId, disk: DiskFault) -> Fault:
-        self._known([node_id])
+        self._checked_ids([node_id])
 
         def set_fault(fault: DiskFault | None) -> None:
             self._disks[node_id] = fault
-            if node_id in self._lives:
-                self._lives[node_id].set_disk_fault(fault)
+            if node_id in self._environments:
+                self._environments[node_id].set_disk_fault(fault)
 
         def begin() -> Callable[[], object]:
             set_fault(disk)
@@ -167,16 +169,14 @@ class Faults:
         self._cluster.call(begin())
 
     def reachable_nodes(self) -> list[Node]:
-        """Return the running nodes without those that are silent, or cut off together with a
-        minority.
-        """
+        """Return the running nodes, except paused ones and the minority of a network cut."""
         return [
             node
             for node in self._cluster.running_nodes
             if not any(node.node_id in unreachable for unreachable in self._unreachable)
         ]
 
-    def _known(self, node_ids: Iterable[NodeId]) -> frozenset[NodeId]:
+    def _checked_ids(self, node_ids: Iterable[NodeId]) -> frozenset[NodeId]:
         for node_id in node_ids:
             if node_id not in self._cluster.node_ids:
                 raise ValueError(
@@ -201,7 +201,7 @@ class Faults:
     def _begin(
         self, begin: Callable[[], Callable[[], object]], hits: Callable[[], int] = lambda: 0
     ) -> Fault:
-        """Call `begin` in the cluster's thread. It returns what ends the fault."""
+        """Call `begin` in the cluster's thread. It returns the function that ends the fault."""
         run = self._cluster.run
         end = run(begin)
         fault = Fault(lambda: run(end), hits)

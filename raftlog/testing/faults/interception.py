@@ -1,10 +1,8 @@
-"""The way of a request from a connection to its handler, in a test's cluster.
-
-Faults act here, and the recorder listens here.
+"""Intercepts each request between its connection and its handler, to record it and apply faults.
 
 Nodes have no code for this: the dispatcher of each connection is replaced when a node accepts it.
-Repeated produce requests take the fast path of production, unless a fault may hit them or the clock
-must date their records.
+Repeated produce requests use the fast path, as they do outside tests. They leave it only if a fault
+may affect them, or if the clock is advanced and their timestamps must be shifted.
 """
 
 from __future__ import annotations
@@ -36,44 +34,43 @@ class ClientRequests:
         self._connections = itertools.count(1)
 
     def watch(self, protocol: asyncio.BaseProtocol, is_of_node: Callable[[], bool]) -> None:
-        """Follow the requests of a new connection.
+        """Intercept the requests of a new connection.
 
-        `is_of_node` tells whether a node has opened it.
+        `is_of_node` returns True if another node, and not a client, has opened it.
         """
         if not isinstance(protocol, ServerConnection):
             return
         handle = protocol.dispatcher
 
         @cache
-        def number() -> int:
-            """Known with the first request. Connections of nodes have 0."""
+        def connection_number() -> int:
+            """Number a client's connection at its first request. Those of nodes get 0."""
             return 0 if is_of_node() else next(self._connections)
 
         def dispatch(context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
-            if number():
-                return self._record(number(), context, body, handle)
-            return (
-                self._with_faults(context, body, handle) if self.faults else handle(context, body)
-            )
+            if connection_number():
+                return self._record(connection_number(), context, body, handle)
+            if self.faults:
+                return self._with_faults(context, body, handle)
+            return handle(context, body)
 
-        def may_take(context: RequestContext) -> bool:
+        def may_use_fast_path(context: RequestContext) -> bool:
             return not self._is_clock_moved() and not any(
-                fault.concerns(context, is_from_broker=not number()) for fault in self.faults
+                fault.concerns(context, is_from_broker=not connection_number())
+                for fault in self.faults
             )
 
-        def record_taken(
+        def record_fast_path(
             context: RequestContext, body: memoryview
         ) -> Callable[[Response], None] | None:
-            if not number():
+            if not connection_number():
                 return None
-            return partial(
-                self.recorder.finish,
-                self.recorder.begin(
-                    number(), context.client_id, context.api_key, context.api_version, body
-                ),
+            exchange = self.recorder.begin(
+                connection_number(), context.client_id, context.api_key, context.api_version, body
             )
+            return partial(self.recorder.finish, exchange)
 
-        tap(protocol, dispatch, on_taken=record_taken, may_take=may_take)
+        tap(protocol, dispatch, on_taken=record_fast_path, may_take=may_use_fast_path)
 
     def _record(
         self, connection: int, context: RequestContext, body: memoryview, handle: Handle
@@ -116,6 +113,7 @@ class ClientRequests:
             return handle(context, body)
         request = Request(context, bytes(body), handle, self._image())
         if context.api_key == ApiKey.FETCH and any(fault.needs_topics for fault in faults):
+            # A fetch within a session leaves out the topics that have not changed.
             found = without_session(request)
             if not isinstance(found, Request):
                 return found

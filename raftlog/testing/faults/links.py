@@ -1,6 +1,4 @@
-"""The connections of the nodes of a test's cluster.
-
-They can fall silent for a while, as if a node or the network did nothing.
+"""The connections of the nodes of a test's cluster, which a fault can silence.
 
 A silent connection stays open. Nothing is read from it, and what the node writes is sent when the
 silence ends. So the other end sees what it would see if the node's process was suspended, or if the
@@ -17,6 +15,7 @@ from typing import Any, Final, TypeAlias
 from raftlog.environment import Buffer, ListeningSocket, Network
 from raftlog.ids import NodeId
 
+# The transport's methods that a silent link replaces, and those that it keeps.
 _REPLACED: Final = ("write", "writelines", "pause_reading", "resume_reading", "close")
 _KEPT: Final = ("abort", "get_extra_info", "is_closing")
 
@@ -35,7 +34,7 @@ class Link:
         self._unsent: list[Buffer] = []
         self._is_reading = True
         self._is_silent = False
-        # Keeps the socket open that was closed while it was silent.
+        # If the node closes a silent link, this duplicate keeps the socket open for the other end.
         self._descriptor: int | None = None
         self._bind(transport, _KEPT + _REPLACED)
 
@@ -43,7 +42,7 @@ class Link:
         return getattr(self._transport, name)
 
     def _bind(self, target: Any, names: Iterable[str]) -> None:
-        """Take over methods of `target`. So a link that is not silent costs nothing."""
+        """Bind methods of `target` directly, so that a link adds no cost to their calls."""
         for name in names:
             setattr(self, name, getattr(target, name))
 
@@ -60,7 +59,7 @@ class Link:
         if is_silent:
             self._is_reading = transport.is_reading()
             transport.pause_reading()
-            self._bind(_Silence(self), _REPLACED)
+            self._bind(_SilentTransport(self), _REPLACED)
             return
         self._bind(transport, _REPLACED)
         if self._descriptor is not None:
@@ -77,8 +76,8 @@ class Link:
         return size + sum(map(len, self._unsent))
 
 
-class _Silence:
-    """What a silent link does instead of its transport."""
+class _SilentTransport:
+    """Replaces the transport's methods while a link is silent."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
@@ -114,8 +113,12 @@ class Links:
         node_at: Callable[[int], NodeId | None],
         on_accepted: Callable[[asyncio.BaseProtocol, Callable[[], bool]], None],
     ) -> None:
-        """`node_at` returns the node that listens on a port. `on_accepted` gets the protocol of
-        each connection that a node accepts, and a function that tells whether a node has opened it.
+        """Begin without any connections.
+
+        Args:
+            node_at: Returns the node that listens on a port.
+            on_accepted: Called for each accepted connection, with its protocol and a function
+                that returns True if a node has opened the connection.
         """
         self._node_at = node_at
         self._on_accepted = on_accepted
@@ -148,7 +151,7 @@ class Links:
     def _is_of_node(self, accepted: Link | None) -> bool:
         """True if a node has opened the connection.
 
-        Two connections to different ports may come from the same port.
+        Both ends are compared: connections to different ports may have the same source port.
         """
         return accepted is not None and any(
             link.peer is not None and link.ends == accepted.ends[::-1] for link in self._open

@@ -1,4 +1,8 @@
-"""Makes a consumer group rebalance although nothing has changed, by decisions of its coordinator."""
+"""Forces a consumer group to rebalance, although its members and topics have not changed.
+
+A classic group only has to be told to rejoin. A group of the consumer protocol (KIP-848) needs two
+steps: `rebalance` revokes all partitions, and `finish` assigns them again.
+"""
 
 from __future__ import annotations
 
@@ -27,30 +31,26 @@ if TYPE_CHECKING:
     from raftlog.server.node import Node
 
 POLL_MS: Final = 10
-# In place of the hash of the group's topics. A new coordinator takes this for a change, and assigns
-# all partitions.
+# Stored instead of the hash of the group's topics. A new coordinator then finds that the hash has
+# changed, and assigns all partitions.
 NO_HASH: Final = 0
 
 
 async def rebalance(nodes: Iterable[Node], group_id: str) -> GroupCoordinators | None:
     """Begin a rebalance.
 
-    Return the coordinators that must `finish` it, None if the members do that alone.
-
+    Return the coordinators to pass to `finish`, or None if the members complete it on their own.
     Raises ValueError if the group has no members.
     """
     for node in nodes:
-        coordinators = None if node.broker is None else node.broker.coordinators
-        try:
-            shard = None if coordinators is None else coordinators.shard(group_id)
-        except ApiError:  # It is the group's coordinator no longer, or not yet.
+        if node.broker is None:
             continue
-        if (
-            coordinators is None
-            or shard is None
-            or group_id not in shard.groups
-            or shard.groups[group_id].is_empty
-        ):
+        coordinators = node.broker.coordinators
+        try:
+            shard = coordinators.shard(group_id)
+        except ApiError:  # This broker is not the group's coordinator, or is still loading.
+            continue
+        if group_id not in shard.groups or shard.groups[group_id].is_empty:
             continue
         must_finish = await coordinators.decide(
             group_id, lambda shard, context: _begin(shard.groups[group_id], context)
@@ -61,7 +61,7 @@ async def rebalance(nodes: Iterable[Node], group_id: str) -> GroupCoordinators |
 
 @functools.singledispatch
 def _begin(group: Any, context: TurnContext) -> Outcome[bool]:
-    """Begin as the group's type does. The reply is whether `finish` is needed."""
+    """Begin a rebalance for this type of group. The reply is True if `finish` is needed."""
     raise ValueError(f"{group.TYPE} groups do not rebalance")
 
 
@@ -76,7 +76,7 @@ def _(group: ClassicGroup, context: TurnContext) -> Outcome[bool]:
 
 @_begin.register
 def _(group: ConsumerGroup, context: TurnContext) -> Outcome[bool]:
-    """Let all members give up all their partitions."""
+    """Give every member an empty target assignment, which revokes all partitions."""
     group.metadata_checked = True  # So this coordinator does not look at the hash.
     update = GroupUpdate(group, context)
     update.raise_epoch(NO_HASH)
@@ -87,7 +87,7 @@ def _(group: ConsumerGroup, context: TurnContext) -> Outcome[bool]:
 
 
 async def finish(coordinators: GroupCoordinators, group_id: str) -> None:
-    """Have the partitions of a consumer group assigned again, when its members have given them up."""
+    """Wait until all members have revoked their partitions, then trigger a new assignment."""
 
     def assign(shard: GroupShard, context: TurnContext) -> Outcome[bool]:
         group = shard.groups.get(group_id)
@@ -99,7 +99,7 @@ async def finish(coordinators: GroupCoordinators, group_id: str) -> None:
         update.raise_epoch(group.compute_metadata_hash(context.image))
         return Outcome(True, update.records)
 
-    # Another broker coordinates the group now. It finishes this because of NO_HASH.
+    # If the group moves to another coordinator, that one finishes the rebalance: see NO_HASH.
     with contextlib.suppress(ApiError):
         while True:
             if await coordinators.decide(group_id, assign):

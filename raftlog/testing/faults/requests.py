@@ -1,9 +1,11 @@
 """Faults of single requests: the node answers with an error, late, or not at all.
 
 A request that gets an error must not take effect, and the response must have the form that clients
-expect. Where errors belong to topics, the handler gets a topic that does not exist in place of each
-one that has to fail. So it answers in the right form, and serves the other topics of the request as
-always. Then the topic's name and the error are put into the response.
+expect. For an API with errors per topic, this takes three steps:
+
+1. Each topic that must fail is replaced in the request by a topic that does not exist.
+2. The normal handler runs. It serves the other topics, and builds a response of the right form.
+3. The real topic and the chosen error are put into the response.
 """
 
 from __future__ import annotations
@@ -84,7 +86,7 @@ _TRANSACTION_FIELDS: Final = frozenset(
 )
 _ERROR_FIELDS: Final = ("error_code", "partition_error_code")
 
-# Logins are handled before a client's other requests, which are the only ones that pass here.
+# SASL requests are left out: they are handled before the point where requests are intercepted.
 _APIS: Final = {
     api_name(key): key
     for key in ApiKey
@@ -96,9 +98,9 @@ Act: TypeAlias = Callable[["RequestFault", "Request"], Awaitable[Response]]
 
 
 class Selection(TypedDict, total=False):
-    """Which requests a fault hits.
+    """Selects the requests that a fault affects.
 
-    Without any of these, it hits all requests of the API that clients send.
+    By default, it affects all requests of the API that clients send.
     """
 
     topic: str
@@ -112,9 +114,7 @@ class Selection(TypedDict, total=False):
     times: int
     """End the fault after this many requests."""
     between_brokers: bool
-    """Hit the requests that brokers send to each other, such as replication, instead of those of
-    clients.
-    """
+    """Select requests between brokers, such as replication, instead of those of clients."""
 
 
 @dataclass(eq=False)
@@ -139,32 +139,36 @@ class RequestFault:
         return self.answers_by_topic or "topic" in self.selection
 
     def concerns(self, context: RequestContext, *, is_from_broker: bool) -> bool:
-        """True unless the request's header shows that the fault does not hit it."""
-        chosen = self.selection
+        """True if the fault may affect a request, judging only by its header."""
+        selection = self.selection
         return (
             context.api_key == self.api_key
             and not self.is_over
-            and is_from_broker == chosen.get("between_brokers", False)
-            and chosen.get("client_id") in (None, context.client_id)
+            and is_from_broker == selection.get("between_brokers", False)
+            and selection.get("client_id") in (None, context.client_id)
         )
 
     def selects(self, request: Request) -> bool:
-        chosen = self.selection
-        return (
-            (
-                "topic" not in chosen
-                or _Hidden(request.image, chosen["topic"]).hide(request.decode())
-            )
-            and ("group" not in chosen or _names(request.decode(), _GROUP_FIELDS, chosen["group"]))
-            and (
-                "transactional_id" not in chosen
-                or _names(request.decode(), _TRANSACTION_FIELDS, chosen["transactional_id"])
-            )
-        )
+        """True if the request's body names the selected topic, group and transactional id."""
+        selection = self.selection
+        if "topic" in selection:
+            # Hiding changes only this decoded copy. It returns True if it has found the topic.
+            hidden = _HiddenTopics(request.image, selection["topic"])
+            if not hidden.hide(request.decode()):
+                return False
+        if "group" in selection and not _has_value(
+            request.decode(), _GROUP_FIELDS, selection["group"]
+        ):
+            return False
+        if "transactional_id" in selection:
+            return _has_value(request.decode(), _TRANSACTION_FIELDS, selection["transactional_id"])
+        return True
 
 
 @dataclass(frozen=True)
 class Request:
+    """An intercepted request, with the handler that would have served it."""
+
     context: RequestContext
     body: bytes
     handle: Handle
@@ -174,7 +178,7 @@ class Request:
         return decode_request(self.context.api_key, self.context.api_version, self.body)
 
     async def proceed(self, fields: Fields | None = None) -> Response:
-        """Handle the request as if there was no fault, or another one with these fields."""
+        """Pass the request to its normal handler. `fields`, if given, replace its body."""
         body = (
             self.body
             if fields is None
@@ -216,7 +220,7 @@ async def refuse(fault: RequestFault, request: Request, *, code: ErrorCode) -> R
     if not fault.answers_by_topic:
         answer = error_fields(api_key, api_version, fields, code=code, message=MESSAGE)
         return [encode_response(api_key, api_version, context.correlation_id, answer)]
-    hidden = _Hidden(request.image, fault.selection.get("topic"))
+    hidden = _HiddenTopics(request.image, fault.selection.get("topic"))
     hidden.hide(fields)
     response = await request.proceed(fields)
     if response is None:
@@ -249,18 +253,18 @@ async def disconnect(fault: RequestFault, request: Request) -> Response:
 # Topics that have to fail
 
 
-class _Hidden:
+class _HiddenTopics:
     """The topics of a request that the handler must not find: all, or only `topic`."""
 
     def __init__(self, image: MetadataImage, topic: str | None) -> None:
         self._image = image
         self._topic = topic
-        self._originals: dict[Any, Any] = {}  # By what takes their place.
+        self._originals: dict[Any, Any] = {}  # The real name or id of each replacement.
 
     def hide(self, request: Fields) -> bool:
-        """Replace the topics' names and ids with some that do not exist.
+        """Replace the topics' names and ids with ones that do not exist.
 
-        Return False if there are none.
+        Return False if the request has no topic to hide.
         """
         # Metadata of all topics: nothing to hide, but the response shows them.
         if vars(request).get("topics", ()) is None:
@@ -276,7 +280,7 @@ class _Hidden:
         return bool(self._originals)
 
     def _hide_item(self, item: Fields) -> bool:
-        """Return False if the item is not a topic."""
+        """Hide the topic that an item names. Return False if the item has no topic field."""
         known = [name for name in _TOPIC_FIELDS if name in vars(item)]
         for name in known:
             setattr(item, name, self._replacement(getattr(item, name)))
@@ -333,33 +337,35 @@ def _items(fields: Fields) -> Iterable[Fields]:
     ]
 
 
-def _names(request: Fields, fields: frozenset[str], wanted: str) -> bool:
+def _has_value(request: Fields, fields: frozenset[str], wanted: str) -> bool:
     """True if one of these fields has the wanted value."""
     for name, value in vars(request).items():
         if name in fields and (value == wanted or (isinstance(value, tuple) and wanted in value)):
             return True
-    return any(_names(item, fields, wanted) for item in _items(request))
+    return any(_has_value(item, fields, wanted) for item in _items(request))
 
 
-# What a test asks for
+# Checking the arguments of a test
 
 
 def new_fault(
     name: str, act: Act, api: str, selection: Selection, *, is_error: bool = False
 ) -> RequestFault:
-    """`is_error`: the fault answers with an error.
+    """Check a test's arguments and return the fault. `is_error`: it answers with an error.
 
-    Raises ValueError for an unknown API, and for what its requests do not name.
+    Raises ValueError for an unknown API, or a selection by a field that its requests do not have.
+    Raises TypeError for an unknown selection.
     """
     api_key = find_api(api)
     for name in selection.keys() - Selection.__annotations__.keys():
-        raise TypeError(f"unknown selection {name!r}{_nearest(name, Selection.__annotations__)}")
+        raise TypeError(f"unknown selection {name!r}{_suggestion(name, Selection.__annotations__)}")
     by_topic = api_key in BY_TOPIC and ("topic" in selection or api_key not in _ALSO_AS_A_WHOLE)
-    plan = api_message(api_key, True).version(API_VERSIONS[api_key][1])
+    _, newest_version = API_VERSIONS[api_key]
+    schema = api_message(api_key, True).version(newest_version)
     for what, is_known in (
         ("topic", api_key in BY_TOPIC),
-        ("group", _has_field(plan, _GROUP_FIELDS)),
-        ("transactional_id", _has_field(plan, _TRANSACTION_FIELDS)),
+        ("group", _has_field(schema, _GROUP_FIELDS)),
+        ("transactional_id", _has_field(schema, _TRANSACTION_FIELDS)),
     ):
         if what in selection and not is_known:
             raise ValueError(f"{api} requests can't be selected by {what}")
@@ -370,30 +376,29 @@ def find_api(name: str) -> ApiKey:
     """Return the API with Kafka's name for it. Raises ValueError."""
     if name in _APIS:
         return _APIS[name]
-    raise ValueError(f"unknown API {name!r}{_nearest(name, _APIS)}")
+    raise ValueError(f"unknown API {name!r}{_suggestion(name, _APIS)}")
 
 
 def find_error(error: str | int) -> ErrorCode:
     """Return the error with Kafka's name or number for it. Raises ValueError."""
     by_name = {code.name.upper(): code for code in ErrorCode if code}
-    found = (
-        by_name.get(error)
-        if isinstance(error, str)
-        else next((code for code in by_name.values() if code == error), None)
-    )
+    if isinstance(error, str):
+        found = by_name.get(error)
+    else:
+        found = next((code for code in by_name.values() if code == error), None)
     if found is None:
-        raise ValueError(f"unknown error {error!r}{_nearest(str(error), by_name)}")
+        raise ValueError(f"unknown error {error!r}{_suggestion(str(error), by_name)}")
     return found
 
 
-def _nearest(name: str, names: Iterable[str]) -> str:
-    """Return the end of an error message."""
+def _suggestion(name: str, names: Iterable[str]) -> str:
+    """Return ": did you mean …?" with the most similar name, or an empty string."""
     by_lower = {each.lower(): each for each in names}
     found = difflib.get_close_matches(name.lower(), by_lower, 1)
     return f": did you mean {by_lower[found[0]]}?" if found else ""
 
 
-def _has_field(plan: MessageSchema, names: frozenset[str]) -> bool:
-    return not names.isdisjoint(plan.specs) or any(
-        spec.struct is not None and _has_field(spec.struct, names) for spec in plan.specs.values()
+def _has_field(schema: MessageSchema, names: frozenset[str]) -> bool:
+    return not names.isdisjoint(schema.specs) or any(
+        spec.struct is not None and _has_field(spec.struct, names) for spec in schema.specs.values()
     )

@@ -1,6 +1,4 @@
-"""Watches the requests of a connection without changing their way: repeated produce requests keep
-the fast path of production.
-"""
+"""Observes the requests of a connection, while repeated produce requests keep the fast path."""
 
 from __future__ import annotations
 
@@ -20,7 +18,7 @@ from raftlog.protocol.frames import FRAME_LENGTH
 from raftlog.protocol.messages import parse_request_header
 
 OnTaken: TypeAlias = Callable[[RequestContext, memoryview], Callable[[Response], object] | None]
-"""Gets a request that the fast path has taken, with its body. The result gets the response."""
+"""Called for a request that the fast path handles. It may return a callback for the response."""
 
 
 def tap(
@@ -30,9 +28,10 @@ def tap(
     on_taken: OnTaken,
     may_take: Callable[[RequestContext], bool] = lambda _: True,
 ) -> None:
-    """Give a new connection another dispatcher.
+    """Replace the dispatcher of a new connection.
 
-    Requests that the fast path takes do not reach it, and are shown to `on_taken`.
+    Requests on the fast path never reach a dispatcher, so they are passed to `on_taken`. A request
+    for which `may_take` returns False skips the fast path.
     """
     connection.intercept(
         dispatcher, lambda fast_path: _Tap(connection, fast_path, on_taken, may_take)
@@ -40,7 +39,7 @@ def tap(
 
 
 class _Tap:
-    """An `FastPath` in front of the node's own."""
+    """A `FastPath` that wraps the node's own."""
 
     def __init__(
         self,
@@ -68,11 +67,13 @@ class _Tap:
             connection.listener_name,
             connection.principal,
         )
-        slot = self._fast_path.take(connection, frame) if self._may_take(context) else None
-        if (
-            slot is not None
-            and (on_response := self._on_taken(context, frame[body_offset:])) is not None
-        ):
+        if not self._may_take(context):
+            return None
+        slot = self._fast_path.take(connection, frame)
+        if slot is None:
+            return None
+        on_response = self._on_taken(context, frame[body_offset:])
+        if on_response is not None:
             self._watched[slot] = on_response
         return slot
 
@@ -81,6 +82,7 @@ class _Tap:
 
     def _answered(self, slot: Slot, response: Response | bytes) -> None:
         if slot in self._watched:
-            self._watched.pop(slot)(
+            on_response = self._watched.pop(slot)
+            on_response(
                 [response[FRAME_LENGTH.size :]] if isinstance(response, bytes) else response
             )

@@ -1,10 +1,14 @@
-"""Runs a cluster inside a foreign process, beside whatever the test does with threads, forks and
-sockets.
+"""Lets a cluster run inside a test's process, whatever the test does with threads and sockets.
 
-loops.py, threads.py               the event loop of the cluster, and its thread
-running.py                         what other modules of the test kit use of a `Cluster`
-ports.py, sockets.py               free ports, and sockets that other test tools do not block
-crashable_node.py                          a node that can be killed
-forks.py, scratch.py, silence.py   child processes, temporary directories, and no log lines about
-                                   the cluster's end
+The modules are independent helpers of `Cluster`.
+
+loops.py            the cluster's event loop
+threads.py          real threads, also under gevent and eventlet
+running.py          the interface of `Cluster` that the other modules of the test kit use
+ports.py            reserves free ports for the nodes
+sockets.py          sockets that keep working under pytest-socket
+crashable_node.py   `kill -9` and broken disks for a node without its own process
+forks.py            releases the cluster's files and sockets in a forked child
+scratch.py          temporary directories, and files without fsync
+silence.py          suppresses log lines while the cluster closes
 """

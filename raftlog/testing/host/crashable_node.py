@@ -55,7 +55,7 @@ KILLED: Final = DiskFault("use", "this node was killed", None)
 
 
 class _Faulty:
-    """Files or a file on a disk that may have a fault."""
+    """A proxy for `Files` or a `File`, whose operations fail while `fault` is set."""
 
     def __init__(self, target: Any, path: str = "", fault: DiskFault | None = None) -> None:
         self._target = target
@@ -171,6 +171,7 @@ class CrashableNetwork:
         transport, protocol = await self._network.connect(
             lambda: self._watched(factory()), host, port
         )
+        # The node may have been killed while it was connecting.
         if self._dead:
             transport.abort()
         return transport, protocol
@@ -180,10 +181,10 @@ class CrashableNetwork:
             raise ConnectionRefusedError("this node was killed")
 
     def _watched(self, protocol: asyncio.BaseProtocol) -> asyncio.BaseProtocol:
-        """Replace two methods of `protocol`, to know its transport while it is open."""
+        """Wrap the callbacks of `protocol` to track its transport, so that `die` can abort it."""
         made = protocol.connection_made
         lost = protocol.connection_lost
-        known: list[asyncio.Transport] = []
+        known: list[asyncio.Transport] = []  # Gets the transport when the connection is made.
 
         def connection_made(transport: Any) -> None:
             known.append(transport)

@@ -25,7 +25,7 @@ def release_copies(directory: str, ports: Container[int], socket_type: type[sock
 
     Otherwise the ports and locks of a killed node would stay in use.
     """
-    nothing = os.open(os.devnull, os.O_RDWR)
+    null_fd = os.open(os.devnull, os.O_RDWR)
     # On macOS, temporary directories are behind a symbolic link.
     directory = os.path.realpath(directory)
     for fd in descriptors.open_descriptors():
@@ -33,19 +33,21 @@ def release_copies(directory: str, ports: Container[int], socket_type: type[sock
             if stat.S_ISSOCK(os.fstat(fd).st_mode):
                 is_ours = _port_of(fd, socket_type) in ports
             else:
-                is_ours = (path := descriptors.path_of(fd)) == directory or path.startswith(
-                    f"{directory}/node-"
-                )
+                path = descriptors.path_of(fd)
+                is_ours = path == directory or path.startswith(f"{directory}/node-")
             if is_ours:
-                # The number stays in use, because Python's objects may still close it.
-                os.dup2(nothing, fd, inheritable=False)
-    os.close(nothing)
+                # Do not just close it: a Python object may close the same number again later.
+                os.dup2(null_fd, fd, inheritable=False)
+    os.close(null_fd)
 
 
 def _port_of(fd: int, socket_type: type[socket.socket]) -> int:
     """Return the port at this end of a socket, 0 if it has none."""
     opened = socket_type(fileno=fd)
     try:
-        return int(opened.getsockname()[1]) if opened.family == socket.AF_INET else 0
+        if opened.family != socket.AF_INET:
+            return 0
+        _, port = opened.getsockname()
+        return int(port)
     finally:
         opened.detach()

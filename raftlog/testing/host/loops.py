@@ -32,6 +32,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 
 
 def _slower_loop() -> asyncio.AbstractEventLoop:
+    """Return an asyncio loop, for installations without uvloop."""
     if "eventlet" in sys.modules and has_greenlets():
         raise RaftlogError(
             "eventlet has replaced what the cluster's event loop needs. Install uvloop, "
@@ -44,5 +45,5 @@ def _slower_loop() -> asyncio.AbstractEventLoop:
 
 
 def _run_in_thread(_: object, function: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
-    """Do what `run_in_executor` does. The threads of executors would be greenlets."""
+    """Replace `run_in_executor`, whose threads would be greenlets."""
     return in_thread(partial(function, *args))

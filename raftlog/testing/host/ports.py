@@ -1,6 +1,4 @@
-"""The network of a test's cluster: the operating system's, on ports that are reserved for its
-nodes.
-"""
+"""The network of a test's cluster: real sockets, on ports that are reserved for its nodes."""
 
 from __future__ import annotations
 
@@ -19,18 +17,20 @@ from raftlog.system.sockets import BOUND_PORT_REFUSES, allow_restart, check_unsh
 from raftlog.testing.host.sockets import socket_type
 
 HOST: Final = "127.0.0.1"
-# Ports. Linux chooses among about 7,000 at first, so most of those stay available.
+# How many recent ports are avoided. Linux chooses among about 7,000 at first, so most stay free.
 REMEMBERED_MAX: Final = 2000
 TRIES_MAX: Final = 50
 
 # The last ports of this process's clusters. A client that a test has left open keeps connecting to
 # its port, and must not reach a later cluster.
-_used: Final[deque[int]] = deque(maxlen=REMEMBERED_MAX)
+_recent_ports: Final[deque[int]] = deque(maxlen=REMEMBERED_MAX)
 
 
 class ReservedPorts(OsNetwork):
-    """Reserves ports before the nodes start, because each must know the ports of the others, and
-    while a node is down.
+    """A network that holds the ports of nodes that are not running.
+
+    Ports are reserved before the nodes start, because each node must know the ports of the others.
+    They are reserved again while a node is down, so that it can restart on them.
     """
 
     def __init__(self) -> None:
@@ -39,44 +39,44 @@ class ReservedPorts(OsNetwork):
         self._held: dict[int, socket.socket] = {}
 
     def hold(self, port: int, *, was_ours: bool = False) -> int:
-        """Reserve a port, or any for 0, and return it.
+        """Reserve a port and return it. 0 chooses a free port.
 
-        A node keeps its port even if a client has got the same number on another address.
+        `was_ours` skips the check for other users of the port number: a node keeps its port even
+        if a client has since got the same number on another address.
         """
-        taken = self._bound(port, was_ours=was_ours) if port else self._bound_to_unused()
-        port = taken.getsockname()[1]
-        self._held[port] = taken
+        reserved = self._bound(port, was_ours=was_ours) if port else self._bound_to_unused()
+        _, port = reserved.getsockname()
+        self._held[port] = reserved
         if not was_ours:
-            _used.append(port)
+            _recent_ports.append(port)
         return port
 
     def _bound_to_unused(self) -> socket.socket:
-        """Return a socket on a port that no recent cluster has had, unless the system offers no
-        such port.
-        """
-        # They stay bound meanwhile, so that the system offers others.
+        """Return a socket on a free port, if possible one that no recent cluster has used."""
+        # Rejected ports stay bound until the end, so that the system offers different ones.
         with contextlib.ExitStack() as rejected:
             for _ in range(TRIES_MAX):
-                taken = self._bound(0)
-                if taken.getsockname()[1] not in _used:
-                    return taken
-                rejected.enter_context(taken)
+                reserved = self._bound(0)
+                _, port = reserved.getsockname()
+                if port not in _recent_ports:
+                    return reserved
+                rejected.enter_context(reserved)
         return self._bound(0)
 
     def _bound(self, port: int, *, was_ours: bool = False) -> socket.socket:
-        taken = self.socket_type(socket.AF_INET, socket.SOCK_STREAM)
-        allow_restart(taken)
+        reserved = self.socket_type(socket.AF_INET, socket.SOCK_STREAM)
+        allow_restart(reserved)
         try:
             if not was_ours:
                 check_unshared(HOST, port)
-            taken.bind((HOST, port))
+            reserved.bind((HOST, port))
             if not BOUND_PORT_REFUSES:
-                taken.listen(ACCEPT_BACKLOG)
+                reserved.listen(ACCEPT_BACKLOG)
         except OSError as error:
-            taken.close()
+            reserved.close()
             raise RaftlogError(f"can't listen on port {port}: {socket_problem(error)}") from None
-        taken.setblocking(False)
-        return taken
+        reserved.setblocking(False)
+        return reserved
 
     def hold_while_down(self, port: int) -> None:
         """Reserve the port of a node that has ended, so that connections to it fail at once.

@@ -1,6 +1,6 @@
-"""What the modules of the test kit use of a `Cluster`.
+"""The interface of `Cluster` that the other modules of the test kit use.
 
-They can't import it, because it imports them.
+They can't import `Cluster` itself, because it imports them.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""The data of test clusters: temporary directories that never stay behind, and files that are never
-flushed to the disk.
+"""The data of test clusters: temporary directories, and files without fsync.
 
-A process locks the directories that it uses. The operating system releases the locks even after
-`kill -9`, so the next process that starts a cluster can tell which directories are left over, and
-deletes them.
+A directory is deleted only by a process that holds its lock, and a process holds the locks of the
+directories that it uses. The operating system releases locks even after `kill -9`. So the next
+process that starts a cluster can tell which directories are left over, and deletes them.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ def new_directory() -> tuple[str, Callable[[], None]]:
     _delete_leftovers(parent)
     while True:
         path = tempfile.mkdtemp(prefix=PREFIX, dir=parent)
-        # Another process may take it for a leftover before it is locked.
+        # Until it is locked, another process may delete it as a leftover. Then try again.
         with contextlib.suppress(FileNotFoundError):
             lock = try_lock_directory(path)
             if lock is not None and os.path.exists(path):
@@ -51,23 +50,21 @@ def _delete(path: str, lock: int) -> None:
 
 
 def _parent() -> str:
-    """Prefer memory: on a busy disk, even deleting an empty directory can take milliseconds."""
+    """Return where to create directories.
+
+    Memory is preferred: on a busy disk, even deleting an empty directory can take milliseconds.
+    """
     memory = memory_directory()
-    if (
-        "TMPDIR" not in os.environ
-        and memory is not None
-        and shutil.disk_usage(memory).free >= MEMORY_BYTES_MIN
-    ):
+    if "TMPDIR" in os.environ or memory is None:
+        return tempfile.gettempdir()
+    if shutil.disk_usage(memory).free >= MEMORY_BYTES_MIN:
         return memory
     return tempfile.gettempdir()
 
 
 @functools.cache
 def _delete_leftovers(parent: str) -> None:
-    """Delete the directories of processes that have ended without doing so.
-
-    Once in each process.
-    """
+    """Delete the directories that dead processes have left. This runs once per process."""
     for entry in os.scandir(parent):
         if not entry.name.startswith(PREFIX):
             continue
@@ -80,7 +77,7 @@ class _ScratchFile(OsFile):
     __slots__ = ()
 
     def read_at_cached(self, offset: int, size_bytes: int) -> Buffer:
-        """Read at once: a file system in memory never waits, but it does not know RWF_NOWAIT."""
+        """Read directly: a file system in memory never blocks, but does not support RWF_NOWAIT."""
         return self.read_at(offset, size_bytes)
 
     def sync(self) -> None:

@@ -1,4 +1,4 @@
-"""Keeps the end of a cluster out of the logs."""
+"""Suppresses log lines while a cluster closes."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from collections.abc import Iterator
 
 @contextlib.contextmanager
 def silence(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
-    """Drop what raftlog and asyncio log on one event loop: nodes that are killed together still
-    report that the others are gone.
+    """Drop what raftlog and asyncio log on one event loop.
+
+    Nodes that are killed together would otherwise report that the others are gone.
     """
 
     def is_wanted(_: logging.LogRecord) -> bool:

@@ -1,6 +1,6 @@
 """The sockets of a test's cluster.
 
-Other tools may replace Python's to watch or to block those of the tests.
+Test tools such as pytest-socket replace `socket.socket`, to watch or block a test's connections.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ BLOCKED: Final = (
 
 
 def socket_type() -> type[socket.socket]:
-    """Return a type that stays as `socket.socket` is now, so that a running cluster goes on when a
-    later test blocks its own sockets.
+    """Return a socket class that later patches of `socket.socket` do not affect.
 
-    Raises RaftlogError if sockets are blocked now.
+    So a running cluster keeps working when a later test blocks its own sockets. Raises RaftlogError
+    if sockets are blocked already.
     """
     kind: Any = original("socket", "socket")
     if kind.__module__ == GUARD:

@@ -1,9 +1,8 @@
-"""Threads of the operating system, also in programs where gevent or eventlet has put greenlets in
-their place.
+"""Operating system threads, also where gevent or eventlet has replaced threads with greenlets.
 
-A cluster needs a thread of its own. After `monkey.patch_all()`, `threading.Thread` starts a
-greenlet instead: it waits for the caller, who waits for the cluster. So this module asks gevent and
-eventlet for the functions that they have replaced.
+A cluster needs its own thread. After `monkey.patch_all()`, `threading.Thread` starts a greenlet
+instead. That deadlocks: the greenlet runs only when the caller yields, and the caller waits for the
+cluster. So this module asks gevent and eventlet for the original functions.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ def original(module: str, name: str) -> Any:
 
 
 class RealThread:
-    """What a cluster needs of `threading.Thread`."""
+    """An operating system thread, with the methods of `threading.Thread` that a cluster uses."""
 
     running: Final[set[int]] = set()  # The ids of all threads of this class that run.
 
@@ -83,8 +82,9 @@ def new_thread(target: Callable[[], object], name: str) -> threading.Thread | Re
 
 
 def in_thread(function: Callable[[], Result]) -> asyncio.Future[Result]:
-    """Call `function` in a thread of its own: calls do not wait for each other, and none keeps the
-    interpreter alive.
+    """Call `function` in a new daemon thread, and return a future for its result.
+
+    Unlike with an executor, calls do not wait for each other, and none keeps the interpreter alive.
     """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[Result] = loop.create_future()
@@ -116,7 +116,7 @@ def call(
 ) -> Result:
     """Run a coroutine on a loop in another thread, and return its result.
 
-    Other greenlets go on. Raises TimeoutError.
+    Other greenlets keep running meanwhile. Raises TimeoutError.
     """
     if not has_greenlets():
         future = asyncio.run_coroutine_threadsafe(work, loop)
@@ -137,16 +137,13 @@ def call(
 
 
 def wait_until(condition: Callable[[], bool], timeout: float) -> None:
-    """Wait for another thread while other greenlets go on: the locks of gevent and eventlet are not
-    made for that.
+    """Poll until another thread makes `condition` true, while other greenlets keep running.
 
-    Raises TimeoutError.
+    The locks of gevent and eventlet are not made for waiting across threads. Raises TimeoutError.
     """
-    sleep = (
-        original("time", "sleep")
-        if original("_thread", "get_ident")() in RealThread.running
-        else time.sleep
-    )
+    is_real_thread = original("_thread", "get_ident")() in RealThread.running
+    # In a greenlet, the patched `time.sleep` lets the other greenlets run.
+    sleep = original("time", "sleep") if is_real_thread else time.sleep
     deadline_s = clocks.monotonic_s() + timeout
     while not condition():
         if clocks.monotonic_s() > deadline_s:

@@ -20,14 +20,14 @@ FRAMES_SHOWN: Final = 4
 def interrupted(loop: ProgramLoop, *, after_s: int = BLOCKED_S_MAX) -> Iterator[None]:
     """Raise Unsupported when one callback or one step of a task takes longer than `after_s`.
 
-    This needs the main thread, because Python can interrupt no other one.
+    This works only in the main thread, because no other thread can be interrupted.
     """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    main = threading.get_ident()
+    main_id = threading.get_ident()
     ended = threading.Event()
-    places: list[str] = []
+    stacks: list[str] = []
 
     def watch() -> None:
         turn = -1
@@ -36,9 +36,8 @@ def interrupted(loop: ProgramLoop, *, after_s: int = BLOCKED_S_MAX) -> Iterator[
             unchanged_s = unchanged_s + 1 if loop.turn_count == turn else 0
             turn = loop.turn_count
             if unchanged_s >= after_s:
-                places.append(
-                    "".join(traceback.format_stack(sys._current_frames()[main])[-FRAMES_SHOWN:])
-                )
+                frames = traceback.format_stack(sys._current_frames()[main_id])
+                stacks.append("".join(frames[-FRAMES_SHOWN:]))
                 _thread.interrupt_main()
                 return
 
@@ -47,11 +46,11 @@ def interrupted(loop: ProgramLoop, *, after_s: int = BLOCKED_S_MAX) -> Iterator[
     try:
         yield
     except KeyboardInterrupt:
-        if not places:
+        if not stacks:  # The user has pressed Ctrl-C.
             raise
         raise Unsupported(
             f"the program blocks the event loop for more than {after_s} s; use `await` instead:\n"
-            f"{places[0]}"
+            f"{stacks[0]}"
         ) from None
     finally:
         ended.set()

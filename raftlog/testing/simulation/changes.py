@@ -1,4 +1,4 @@
-"""Follows what the program changes in the cluster: records, committed offsets and transactions."""
+"""Observes what the program changes in the cluster: records, committed offsets, transactions."""
 
 from __future__ import annotations
 
@@ -31,10 +31,8 @@ class Change:
     @property
     def commits(self) -> dict[str, int]:
         """The committed offset of each partition."""
-        if self.error is not None or self.api_key not in (
-            ApiKey.OFFSET_COMMIT,
-            ApiKey.TXN_OFFSET_COMMIT,
-        ):
+        is_commit = self.api_key in (ApiKey.OFFSET_COMMIT, ApiKey.TXN_OFFSET_COMMIT)
+        if self.error is not None or not is_commit:
             return {}
         return {
             f"{topic.name}-{partition.partition_index}": partition.committed_offset
@@ -53,9 +51,7 @@ class Change:
 
 
 def follow(connection: asyncio.BaseProtocol, on_change: Callable[[Change], None]) -> None:
-    """Call `on_change` when the cluster has handled a request of this connection that changes
-    something.
-    """
+    """Call `on_change` after the cluster has handled a request in CHANGES on this connection."""
     if not isinstance(connection, ServerConnection):
         return
     handle = connection.dispatcher
@@ -77,24 +73,20 @@ def follow(connection: asyncio.BaseProtocol, on_change: Callable[[Change], None]
     def report(context: RequestContext, request: Fields, response: Response) -> Response:
         codes: Iterator[int] = iter(())
         if response is not None:
-            codes = _error_codes(
-                decode_response(context.api_key, context.api_version, joined(response))[1]
-            )
-        on_change(
-            Change(
-                context.api_key,
-                request,
-                next((ErrorCode(code).name.upper() for code in codes if code), None),
-            )
-        )
+            _, fields = decode_response(context.api_key, context.api_version, joined(response))
+            codes = _error_codes(fields)
+        first_error = next((ErrorCode(code).name.upper() for code in codes if code), None)
+        on_change(Change(context.api_key, request, first_error))
         return response
 
-    def report_taken(context: RequestContext, body: memoryview) -> Callable[[Response], Response]:
+    def report_fast_path(
+        context: RequestContext, body: memoryview
+    ) -> Callable[[Response], Response]:
         return partial(
             report, context, decode_request(context.api_key, context.api_version, bytes(body))
         )
 
-    tap(connection, dispatch, on_taken=report_taken)
+    tap(connection, dispatch, on_taken=report_fast_path)
 
 
 def _error_codes(part: Any) -> Iterator[int]:

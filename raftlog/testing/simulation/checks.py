@@ -30,9 +30,9 @@ def at_least_once(run: Run) -> list[str]:
 
 def exactly_once(run: Run) -> list[str]:
     """Check that each event has exactly one effect, and that there are no others."""
-    repeated = Counter(map(comparable, run.effects)) - Counter(
-        _effect_of(run, event) for event in run.events
-    )
+    found = Counter(map(comparable, run.effects))
+    expected = Counter(_effect_of(run, event) for event in run.events)
+    repeated = found - expected
     return at_least_once(run) + [
         f"{effect} has {count} effects too many"
         for effect, count in repeated.most_common(SHOWN_MAX)
@@ -44,19 +44,20 @@ def in_order(run: Run) -> list[str]:
 
     When an event is handled again, only the first time counts.
     """
-    first: dict[str, int] = {}
+    first: dict[str, int] = {}  # The position at which each effect first happened.
     for number, effect in enumerate(map(comparable, run.effects)):
         first.setdefault(effect, number)
+    # For each key, the last event that was handled in order, with the position of its effect.
     newest: dict[str, tuple[int, Event]] = {}
     problems = []
     for event in run.events:
         place = first.get(_effect_of(run, event))
         if event.key is None or place is None:
             continue
-        before = newest.get(event.key)
-        if before is not None and place < before[0]:
+        older_place, older = newest.get(event.key, (place, event))
+        if place < older_place:
             problems.append(
-                f"{event} was handled before {before[1]}, which is older and has the same key"
+                f"{event} was handled before {older}, which is older and has the same key"
             )
         else:
             newest[event.key] = (place, event)

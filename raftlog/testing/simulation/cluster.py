@@ -1,6 +1,4 @@
-"""A whole cluster under a virtual clock: real nodes with a simulated clock, random source, disk and
-network.
-"""
+"""A whole cluster of real nodes, with a simulated clock, random source, disk and network."""
 
 from __future__ import annotations
 
@@ -96,21 +94,23 @@ class SimulatedCluster:
             node_id: (self.network.reserve_port(), self.network.reserve_port())
             for node_id in self.node_ids
         }
+        # A "life" of a node lasts from one start to the next stop or crash.
         self._lives: dict[int, CrashableEnvironment] = {}
         self._store_clients: dict[int, StoreClient] = {}
         self._life_count = dict.fromkeys(self.node_ids, 0)
+        # The main task of each running node. It also exists after the node has become ready.
         self._starting: dict[int, asyncio.Task[None]] = {}
-        # Tasks of a killed node run into errors.
+        # The remaining tasks of a killed node raise errors. These are expected.
         self.loop.set_exception_handler(lambda _loop, _context: None)
 
     def note(self, event: str) -> None:
         """Add a line to the trace."""
         self.events.append((self.loop.time(), event))
 
-    # --- what is there ----------------------------------------------------------------------------
+    # --- state ------------------------------------------------------------------------------------
 
     def bootstrap_ports(self) -> list[int]:
-        return [ports[0] for ports in self._ports.values()]
+        return [broker_port for broker_port, _ in self._ports.values()]
 
     @property
     def running(self) -> list[int]:
@@ -125,8 +125,9 @@ class SimulatedCluster:
         )
 
     def leaders(self) -> list[int]:
-        """Return the running leaders of all partitions according to the newest image, and the
-        active controller.
+        """Return the running partition leaders, by the newest image, and the active controller.
+
+        A node appears once for each partition that it leads.
         """
         found = [
             partition.leader
@@ -149,11 +150,12 @@ class SimulatedCluster:
         self._starting[node_id] = self.loop.create_task(self._start(node_id), context=context)
 
     def _owner(self, node_id: int) -> str:
+        """Return the value of OWNER for the node's tasks. It changes with each start."""
         return f"{node_id}.{self._life_count[node_id]}"
 
     async def _start(self, node_id: int) -> None:
         store = self._store_clients[node_id] = self.store.client()
-        life = CrashableEnvironment(
+        crashable = CrashableEnvironment(
             Environment(
                 clock=self.clocks[node_id],
                 random=random.Random(f"{self.seed} {self._owner(node_id)}"),
@@ -162,8 +164,8 @@ class SimulatedCluster:
                 store=lambda _url: store,
             )
         )
-        self._lives[node_id] = life
-        node = self._new_node(node_id, life.environment)
+        self._lives[node_id] = crashable
+        node = self._new_node(node_id, crashable.environment)
         node.metadata.subscribe(lambda image, _: self._image_seen(node_id, image))
         is_started = False
         try:
@@ -172,7 +174,7 @@ class SimulatedCluster:
             is_started = True
             await node.wait_until_ready()
         except Exception as error:
-            if self._lives.get(node_id) is life:
+            if self._lives.get(node_id) is crashable:
                 await self._ended(node_id, node, str(error), is_started=is_started)
             return
         self.note(f"node {node_id} is ready")
@@ -186,11 +188,12 @@ class SimulatedCluster:
             self.newest = image
 
     async def _ended(self, node_id: int, node: Node, reason: str, *, is_started: bool) -> None:
-        """A node can't continue."""
+        """Note that a node has failed and can't continue."""
         self.note(f"node {node_id} ends: {reason}")
 
     async def wait_until_ready(self) -> None:
-        while not all(map(self.is_ready, self.running)):  # noqa: ASYNC110 - nodes start and stop; there is no single event to wait for
+        # Poll: nodes start and stop, so there is no single event to wait for.
+        while not all(map(self.is_ready, self.running)):  # noqa: ASYNC110
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def kill(self, node_id: int) -> None:
@@ -201,16 +204,17 @@ class SimulatedCluster:
                 await node.kill()
 
     def _cut_off(self, node_id: int, *, silently: bool = False) -> Node | None:
-        """End all that a node does outside. `silently`: its machine has lost power."""
+        """Cut a node off from network, disk and store. `silently`: its machine has lost power."""
         self.note(f"node {node_id} {'loses power' if silently else 'is killed'}")
         starting = self._starting.pop(node_id)
-        life = self._lives.pop(node_id, None)
+        crashable = self._lives.pop(node_id, None)
         node = self.nodes.pop(node_id, None)
         self.network.drop_node(node_id, silently=silently)
-        if life is not None:
-            life.die()
+        if crashable is not None:
+            crashable.die()
             self._store_clients[node_id].die()
         starting.cancel()
+        # The tasks of a frozen node can end only if they run again.
         self.loop.resume(self._owner(node_id))
         return node
 
@@ -241,16 +245,18 @@ class SimulatedCluster:
     def _settings_of(self, node_id: int) -> Settings:
         broker_port, controller_port = self._ports[node_id]
         is_voter = node_id in self.voters
-        listeners = f"PLAINTEXT://127.0.0.1:{broker_port}" + (
-            f",CONTROLLER://127.0.0.1:{controller_port}" if is_voter else ""
-        )
+        listeners = f"PLAINTEXT://127.0.0.1:{broker_port}"
+        if is_voter:
+            listeners += f",CONTROLLER://127.0.0.1:{controller_port}"
+        voter_addresses = []
+        for voter in self.voters:
+            _, voter_port = self._ports[voter]
+            voter_addresses.append(f"{voter}@127.0.0.1:{voter_port}")
         own = {
             "node.id": str(node_id),
             "process.roles": "broker,controller" if is_voter else "broker",
             "listeners": listeners,
-            "controller.quorum.voters": ",".join(
-                f"{voter}@127.0.0.1:{self._ports[voter][1]}" for voter in self.voters
-            ),
+            "controller.quorum.voters": ",".join(voter_addresses),
             "log.dirs": f"/node-{node_id}",
             "broker.rack": rack_of(node_id),
         }

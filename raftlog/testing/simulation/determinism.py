@@ -1,7 +1,7 @@
-"""Gives a program the virtual clock and random numbers from a seed, and stops it when it does what
-can't be simulated.
+"""Makes a program deterministic: gives it the virtual clock, and random numbers from a seed.
 
-Python's own functions are replaced while a simulation runs, and only for its thread.
+Python's own functions are replaced while a simulation runs, and only for its thread. Calls that
+can't be simulated, such as starting a thread, end the run.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ Replace = Callable[[Any, str, Callable[..., Any]], None]
 
 @contextlib.contextmanager
 def controlled(loop: ProgramLoop, seed: int) -> Iterator[None]:
-    """Control time, chance, threads and sockets until the context ends."""
+    """Control time, randomness, threads and sockets until the context ends."""
     thread = threading.get_ident()
     before = random.getstate()
     with contextlib.ExitStack() as stack:
@@ -109,8 +109,9 @@ def _forbid(loop: ProgramLoop, replace: Replace) -> None:
 
 
 def _adapt_aiokafka(replace: Replace) -> None:
-    """Replace what aiokafka takes from elsewhere: its compiled part reads the clock, and the order
-    of its sets depends on PYTHONHASHSEED.
+    """Remove aiokafka's other sources of nondeterminism.
+
+    Its compiled part reads the real clock, and the order of its sets depends on PYTHONHASHSEED.
     """
     append = BatchBuilder.append
 

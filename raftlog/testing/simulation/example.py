@@ -3,8 +3,8 @@
 The service writes an invoice for each order. It worked in all tests, and for months in production.
 Then a customer said that an order never got an invoice.
 
-    python -m raftlog.testing.simulation.example           runs the service until it fails, and shows why
-    python -m raftlog.testing.simulation.example --fixed   runs the service without the bug
+    python -m raftlog.testing.simulation.example           runs it until it fails, and shows why
+    python -m raftlog.testing.simulation.example --fixed   runs it without the bug
 
 In a test this is one line:
 

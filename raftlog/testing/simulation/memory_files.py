@@ -7,8 +7,8 @@ Like a disk, it can lose everything that was not synced before a power loss.
 removed. After `crash`, changed names are kept up to a random point, and each unsynced write is
 kept, lost, or kept in part.
 
-Bytes that were lent count as in flight until the power is lost, as if their peer never read them.
-To change them fails an assertion.
+Bytes that were sent with zero-copy count as in flight until the power is lost, as if the peer never
+read them. Changing them fails an assertion.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class _Inode:
     def __init__(self) -> None:
         self.content = bytearray()
         self.durable = bytearray()
-        self.zero_copy_bytes = 0  # Where the last range ends that was lent.
+        self.zero_copy_bytes = 0  # The highest end of a range that was sent with zero-copy.
         self.modified_ms = 0
         self.reserved_bytes = 0  # May be more than the content.
         # A bad block. As on a disk, it works again when it is written or freed.
@@ -55,11 +55,8 @@ class _Inode:
         self.writes: list[tuple[int, bytes | None]] = []
 
     def read(self, offset: int, size_bytes: int, path: str) -> bytes:
-        if (
-            self.unreadable
-            and self.is_unreadable(offset, size_bytes)
-            and offset < len(self.content)
-        ):
+        hits_bad_block = self.unreadable and self.is_unreadable(offset, size_bytes)
+        if hits_bad_block and offset < len(self.content):
             raise StorageError(f"can't read {path}: input/output error")
         return bytes(self.content[offset : offset + size_bytes])
 
@@ -78,12 +75,12 @@ class _Inode:
         """Keep all, a part or nothing of each unsynced write."""
         content = bytearray(self.durable)
         for offset, data in self.writes:
-            fate = rng.random()
-            if fate < 0.4:
+            draw = rng.random()
+            if draw < 0.4:
                 continue
             if data is None:
                 _resize(content, offset)
-            elif fate < 0.7:
+            elif draw < 0.7:
                 _write(content, offset, data)
             else:
                 for start in range(0, len(data), SECTOR_BYTES):
@@ -136,9 +133,8 @@ class MemoryFile:
         # follows.
         data = b"".join(buffers)
         if offset < inode.zero_copy_bytes:
-            assert data.startswith(
-                inode.content[offset : min(offset + len(data), inode.zero_copy_bytes)]
-            ), f"bytes in flight are changed in {self._path}"
+            in_flight = inode.content[offset : min(offset + len(data), inode.zero_copy_bytes)]
+            assert data.startswith(in_flight), f"bytes in flight are changed in {self._path}"
         if inode.unreadable and inode.is_unreadable(offset, len(data)):
             inode.unreadable = range(0)
         _write(inode.content, offset, data)
@@ -187,6 +183,7 @@ class MemoryFile:
         try:
             inode = self._enter("sync")
         except StorageError:
+            # As on Linux, a failed fsync drops the pending writes: no later one saves them.
             if self._life == self._files.life:
                 self._inode.writes.clear()
             raise
@@ -236,13 +233,13 @@ class MemoryFiles:
     ) -> None:
         self.on_operation = on_operation
         self.wall_ms = wall_ms or SystemClock().wall_ms
-        # Holds up each sync off the event loop. Gets the path.
+        # If set, each asynchronous sync first awaits this, with the path.
         self.sync_delay: Callable[[str], Awaitable[None]] | None = None
         self._waits = DiskWaits()
         self.life = 0  # Counts crashes.
         self._names: dict[str, _Inode] = {}
         self._durable_names: dict[str, _Inode] = {}
-        # Not yet durable, in order; None: removed.
+        # The changes of names that are not durable yet, in order. None means a removed name.
         self._name_changes: list[tuple[str, _Inode | None]] = []
         self._directories: set[str] = set()
         self._locked: set[str] = set()
@@ -398,7 +395,8 @@ class MemoryFiles:
     def replace(self, path: str, content: bytes) -> None:
         self.enter("write", path)
         inode = _Inode()
-        inode.content, inode.modified_ms = bytearray(content), self.wall_ms()
+        inode.content = bytearray(content)
+        inode.modified_ms = self.wall_ms()
         inode.writes.append((0, bytes(content)))
         self.enter("sync", path)
         inode.sync()

@@ -1,4 +1,4 @@
-"""An object store in memory, which can be slow, fail and lie. Its faults follow from a seed."""
+"""An object store in memory, which can be slow, fail or corrupt data. Faults follow from a seed."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ class StoreFault(enum.Enum):
     MISSING = "is missing"  # A missing bucket: every request raises ObjectMissing.
     # A drive that is not mounted: requests succeed, in `MemoryStore.mount_point`.
     EMPTY = "looks empty"
-    DROPS_WRITES = "drops writes"  # This and the next acknowledge `put` and `put_parts`.
-    CUTS_WRITES = "cuts writes"
+    DROPS_WRITES = "drops writes"  # `put` and `put_parts` succeed, but store nothing.
+    CUTS_WRITES = "cuts writes"  # They succeed, but store only the first half.
     DAMAGES_READS = "damages reads"  # One bit of the reply to `get` is wrong.
 
 
@@ -160,9 +160,8 @@ class StoreClient:
         def read(objects: dict[str, bytes], fault: StoreFault | None) -> bytes:
             content = bytearray(_content(objects, key)[start:end])
             if fault is StoreFault.DAMAGES_READS and content:
-                content[self._store.random.randrange(len(content))] ^= (
-                    1 << self._store.random.randrange(8)
-                )
+                position = self._store.random.randrange(len(content))
+                content[position] ^= 1 << self._store.random.randrange(8)
             return bytes(content)
 
         return await self._request("get", key, read)

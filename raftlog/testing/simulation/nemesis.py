@@ -34,7 +34,7 @@ class Nemesis:
         self._cluster = cluster
         self._plan = plan
         self._cut: Counter[Link] = Counter()  # How many faults block each direction.
-        self._is_alone = False  # True during a fault that no other one may join.
+        self._is_alone = False  # True during a fault that must not overlap with new ones.
         self.kinds: Counter[str] = Counter()
         self._acts: dict[str, Callable[[Fault], Awaitable[None]]] = {
             "kill": self._kill,
@@ -74,8 +74,8 @@ class Nemesis:
     def _at_leader(self, fault: Fault) -> Fault:
         """Direct a fault at a leader of a partition or at the active controller."""
         leaders = self._cluster.leaders()
-        struck = leaders[int(fault.measure * len(leaders))] if leaders else fault.nodes[0]
-        return Fault(fault.at_s, fault.kind, fault.for_s, (struck,), fault.measure)
+        target = leaders[int(fault.measure * len(leaders))] if leaders else fault.nodes[0]
+        return Fault(fault.at_s, fault.kind, fault.for_s, (target,), fault.measure)
 
     def _running(self, fault: Fault) -> list[int]:
         return [node_id for node_id in fault.nodes if node_id in self._cluster.running]
@@ -134,19 +134,18 @@ class Nemesis:
         await self._block_links(fault, both_ways([(fault.nodes[0], other) for other in others]))
 
     async def _block_clients(self, fault: Fault) -> None:
-        """Block a broker's requests, its responses, or both.
+        """Block the requests of clients to a broker, its responses, or both.
 
         Blocked requests arrive later, after their clients have retried them.
         """
         links: list[Link] = [(CLIENTS, fault.nodes[0])]
-        await self._block_links(
-            fault,
-            reversed_links(links)
-            if fault.measure < 0.3
-            else links
-            if fault.measure < 0.7
-            else both_ways(links),
-        )
+        if fault.measure < 0.3:
+            blocked = reversed_links(links)
+        elif fault.measure < 0.7:
+            blocked = links
+        else:
+            blocked = both_ways(links)
+        await self._block_links(fault, blocked)
 
     async def _split(self, fault: Fault) -> None:
         await self._block_links(fault, both_ways([fault.nodes]))
@@ -155,11 +154,11 @@ class Nemesis:
         self._begin(fault)
         left, right = fault.nodes
         quality = LinkQuality(10, 20 + 500 * fault.measure)
-        self._cluster.network.quality_of[left, right] = self._cluster.network.quality_of[
-            right, left
-        ] = quality
+        self._cluster.network.quality_of[left, right] = quality
+        self._cluster.network.quality_of[right, left] = quality
         await asyncio.sleep(fault.for_s)
         for link in ((left, right), (right, left)):
+            # A later fault may have replaced the quality. Then that fault restores it.
             if self._cluster.network.quality_of.get(link) is quality:
                 del self._cluster.network.quality_of[link]
 
@@ -177,6 +176,6 @@ class Nemesis:
         Peers that reconnect then send new requests that arrive before the old ones.
         """
         self._begin(fault)
-        go_on = self._cluster.network.stall_connections(fault.nodes[0])
+        resume = self._cluster.network.stall_connections(fault.nodes[0])
         await asyncio.sleep(fault.for_s)
-        go_on()
+        resume()

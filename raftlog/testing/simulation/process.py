@@ -17,13 +17,13 @@ from raftlog.testing.simulation.program_loop import ProgramLoop, Unsupported
 from raftlog.testing.simulation.virtual_time import OWNER
 
 RESTART_S: Final = 1.0  # After the program has ended by itself.
-ATTEMPTS: Final = 3
+ATTEMPTS: Final = 3  # A pending crash happens at the latest after this many changes.
 STOP_S_MAX: Final = 30.0  # A program that takes longer to stop is killed.
 
 
 @dataclass(slots=True)
 class _Crash:
-    """A crash that waits for its moment."""
+    """A pending crash. See `Process.crash_after`."""
 
     commit: bool
     crashed: asyncio.Future[None]
@@ -48,13 +48,13 @@ class Process:
         self._loop = loop
         self._program = program
         self._note = note
-        self._life = 0
+        self._start_count = 0
         self._task: asyncio.Task[Any] | None = None
         self._crash: _Crash | None = None
 
     @property
     def owner(self) -> str:
-        return f"{self.name}, start {self._life}"
+        return f"{self.name}, start {self._start_count}"
 
     def runs_as(self, owner: str) -> bool:
         """True if the process runs and was not started again since it had this name."""
@@ -63,7 +63,7 @@ class Process:
     def start(self) -> None:
         if self._task is not None:
             return
-        self._life += 1
+        self._start_count += 1
         self._note(f"{self.name} starts")
         context = contextvars.copy_context()
         context.run(OWNER.set, self.owner)
@@ -96,7 +96,8 @@ class Process:
             return
         self._note(f"{self.name} {how}")
         self._task = self._crash = None
-        self._loop.pause(self.owner)  # For ever.
+        # Its tasks are never resumed. Cancelling them would run their `finally` blocks.
+        self._loop.pause(self.owner)
         self._loop.network.drop_node(self.owner)
         self._loop.call_later(down_s, self.start, context=contextvars.Context())
 
@@ -130,13 +131,11 @@ class Process:
         return resume
 
     def crash_after(self, *, commit: bool, down_s: float) -> asyncio.Future[None]:
-        """Crash right after the program has committed offsets (`commit`), or has changed something
-        else outside.
+        """Crash right after the program's next external change, before it learns the result.
 
-        It does not know that yet.
-
-        The best moment is while something else is still going on. Wait for it, but not for more
-        than CHANCES changes.
+        With `commit`, the change is an offset commit; without, it is any other change. A crash
+        finds more bugs while a database call is open too, so it waits for such a moment, but for
+        at most ATTEMPTS changes.
         """
         crashed = self._loop.create_future()
         crashed.add_done_callback(lambda _: self.kill(down_s=down_s), context=contextvars.Context())
@@ -144,7 +143,7 @@ class Process:
         return crashed
 
     def changed(self, *, commit: bool, is_busy: bool) -> None:
-        """Note that the program has changed something outside: in its database or in the cluster."""
+        """Note that the program has changed its database or the cluster. This may crash it."""
         crash = self._crash
         if crash is None or crash.commit != commit:
             return

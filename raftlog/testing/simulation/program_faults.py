@@ -1,6 +1,4 @@
-"""The faults in a simulation of a user's program: those of the program, and the faults of the
-cluster that a program can notice.
-"""
+"""The faults in a simulation of a user's program: its own, and those of the cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +17,7 @@ NODES: Final = 3
 FAULTS_S_MAX: Final = 40.0
 CRASH_WAIT_S_MAX: Final = 30.0
 # Programs freeze or are cut off this much longer than nodes, so that their session can time out.
-PATIENCE: Final = 3
+PROGRAM_FAULT_FACTOR: Final = 3
 
 KINDS: Final[tuple[Kind, ...]] = (
     ("program crashes", 14, one),
@@ -64,29 +62,26 @@ class ProgramNemesis(Nemesis):
             "program is cut off": self._cut_off,
         }
 
-    def _struck(self, fault: Fault) -> Process:
+    def _target_of(self, fault: Fault) -> Process:
         return self._processes[fault.nodes[0] % len(self._processes)]
 
     async def _crash(self, fault: Fault) -> None:
-        """Crash right after the program has changed something outside.
-
-        Only then does the moment matter.
-        """
-        process = self._struck(fault)
+        """Crash right after an external change, because only there does the moment matter."""
+        process = self._target_of(fault)
         crashed = process.crash_after(commit=fault.measure < 0.5, down_s=fault.for_s)
         await asyncio.wait([crashed], timeout=CRASH_WAIT_S_MAX)
 
     async def _stop_program(self, fault: Fault) -> None:
-        self._struck(fault).stop()
+        self._target_of(fault).stop()
 
     async def _freeze(self, fault: Fault) -> None:
-        resume = self._struck(fault).pause()
-        await asyncio.sleep(PATIENCE * fault.for_s)
+        resume = self._target_of(fault).pause()
+        await asyncio.sleep(PROGRAM_FAULT_FACTOR * fault.for_s)
         resume()
 
     async def _cut_off(self, fault: Fault) -> None:
-        owner = self._struck(fault).owner
+        owner = self._target_of(fault).owner
         links = both_ways([(owner, node_id) for node_id in self._cluster.node_ids])
         self._cut_links(links)
-        await asyncio.sleep(PATIENCE * fault.for_s)
+        await asyncio.sleep(PROGRAM_FAULT_FACTOR * fault.for_s)
         self._restore_links(links)

@@ -105,14 +105,15 @@ class ProgramLoop(VirtualTimeLoop):
         return self._count
 
     def read_clock(self) -> float:
-        """Return the time, and let some pass: a program that waits for a moment in a busy loop
-        would never reach it.
+        """Return the time, and advance it a little.
+
+        Otherwise a program that polls the clock in a busy loop would never finish.
         """
         self._now_s += CLOCK_READ_S
         return self._now_s
 
     def refuse(self, reason: str) -> NoReturn:
-        """End the simulation, because the program does `reason`. The program also gets an error."""
+        """End the simulation with Unsupported, and raise the same error in the program."""
         if not self.refused.done():
             self.refused.set_exception(Unsupported(reason))
         raise Unsupported(reason)

@@ -1,5 +1,7 @@
-"""One run of a user's program: the cluster, the processes, the events, the faults, and the checks
-at the end.
+"""One run of a user's program, from the start of the cluster to the checks at the end.
+
+The nodes start, then the program's processes. Events are written while faults are injected. After
+the last fault the program gets time to recover, and then the checks run.
 """
 
 from __future__ import annotations
@@ -45,11 +47,11 @@ SETTINGS: Final[Mapping[str, str]] = {
 }
 # Before the first fault. A program that fails in this time has a simpler problem.
 CALM_S: Final = 1.0
-# How long a program may do nothing before the run ends.
-# If it has done all that it should. This is longer than a session timeout: a program that was cut
-# off may do more.
+# The run ends when the program has been idle for one of the next three times.
+# If all checks pass. This exceeds a session timeout: a program that was cut off may still act.
 QUIET_S: Final = 20.0
-SLOW_S: Final = 60.0  # If it has committed all events, but has not handled them.
+# If it has committed the offsets of all events, but a check fails.
+SLOW_S: Final = 60.0
 # In all other cases. Some clients find a new leader only when they refresh their metadata, which
 # they do every 5 minutes.
 STUCK_S: Final = 330.0
@@ -134,15 +136,14 @@ class _ProgramRun:
             timeout=self._scenario.seconds + RECOVERY_S_MAX,
         )
         if loop.refused.done():
-            loop.refused.result()
-        problems = [
-            *(work.result() if work.done() else ["no end: the program still does something"]),
-            *self._check(),
-        ]
+            loop.refused.result()  # Raises Unsupported.
+        problems = work.result() if work.done() else ["no end: the program still does something"]
+        problems += self._check()
         trace = tuple(f"{time_s:9.3f} s  {text}" for time_s, text in self._cluster.events)
         return Outcome(self._plan, tuple(problems), trace, loop.time(), len(self._run.effects))
 
     async def _work(self) -> list[str]:
+        """Run the cluster, the program and the faults. Return the problems of the recovery."""
         loop = self._loop
         cluster = self._cluster
         for node_id in cluster.node_ids:
@@ -249,17 +250,17 @@ class _ProgramRun:
 
         def on_change(change: Change) -> None:
             text = change.describe()
-            news = {
+            changed_offsets = {
                 name: offset
                 for name, offset in change.commits.items()
                 if self._committed.get(name) != offset
             }
             if change.commits:
-                self._committed |= news
-                text = (
-                    "commits "
-                    f"{', '.join(f'{name} up to offset {offset}' for name, offset in news.items()) or 'the same offsets again'}"
+                self._committed |= changed_offsets
+                offsets = ", ".join(
+                    f"{name} up to offset {offset}" for name, offset in changed_offsets.items()
                 )
+                text = f"commits {offsets or 'the same offsets again'}"
             self._cluster.note(f"{process.name} {text}")
             process.changed(
                 commit=bool(change.commits), is_busy=self._run.effects.is_busy(process.owner)

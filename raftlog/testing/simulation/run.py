@@ -1,6 +1,4 @@
-"""What a simulated program gets: the cluster's address, and a place for its effects that survives
-crashes.
-"""
+"""What a simulated program gets: the cluster's address, and a database that survives crashes."""
 
 from __future__ import annotations
 
@@ -16,7 +14,7 @@ from typing import Any, Final
 from raftlog.testing.simulation.virtual_time import OWNER
 from raftlog.text import exact_json
 
-# The way of a call to the database, or back. Some take longer: much can happen meanwhile.
+# The one-way latency of a database call. A share of them is slow, so that faults can overlap them.
 FAST_S_MAX: Final = 0.02
 SLOW_S_MAX: Final = 1.5
 SLOW_SHARE: Final = 0.15
@@ -91,13 +89,13 @@ class Effects:
             is_new = not (is_unique and effect in self._all)
             if is_new:
                 self._happened(effect, program)
-            loop.call_later(self._way_s(), finish, is_new)
+            loop.call_later(self._latency_s(), finish, is_new)
 
         def finish(is_new: bool) -> None:
             if not answer.done():  # The program may have cancelled the call.
                 answer.set_result(is_new)
 
-        loop.call_later(self._way_s(), work, context=contextvars.Context())
+        loop.call_later(self._latency_s(), work, context=contextvars.Context())
         try:
             return await answer
         finally:
@@ -107,7 +105,7 @@ class Effects:
         """True if the program waits for an answer."""
         return self._calls[program] > 0
 
-    def _way_s(self) -> float:
+    def _latency_s(self) -> float:
         return self._rng.uniform(0, SLOW_S_MAX if self._rng.random() < SLOW_SHARE else FAST_S_MAX)
 
     def _happened(self, effect: Any, program: str) -> None:
@@ -140,9 +138,7 @@ def encoded(value: Any) -> bytes:
 
 
 def comparable(value: Any) -> str:
-    """Return a text that is the same for equal values, whether they are bytes, str, or JSON in any
-    form.
-    """
+    """Return a string that is the same for equal values, be they bytes, str or JSON in any form."""
     text = encoded(value).decode(errors="replace")
     try:
         return exact_json.canonical(text).decode()

@@ -1,6 +1,6 @@
 """The faults of one simulated run, as data.
 
-They are drawn from the seed, and become fewer when a failure is reduced.
+They are drawn from the seed. `shrink.py` removes some of them to reduce a failing run.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ STORM_SHARE: Final = 0.7  # Share of seeds with overlapping faults.
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault: its start and duration in virtual seconds, the nodes it affects, and its strength
-    (0 to 1).
+    """One planned fault.
+
+    It starts at `at_s` and lasts `for_s`, in virtual seconds. `measure` is a random number from
+    0 to 1, which sets the fault's strength or chooses its variant.
     """
 
     at_s: float
@@ -68,7 +70,7 @@ def draw_faults(
         if at_s >= until_s:
             return tuple(faults)
         kind, _, draw = rng.choices(kinds, [weight for _, weight, _ in kinds])[0]
-        struck, measure = draw(rng, nodes)
+        targets, measure = draw(rng, nodes)
         for_s = rng.uniform(FAULT_S_MIN, PAUSE_S_MAX if kind.startswith("pause") else FAULT_S_MAX)
-        faults.append(Fault(round(at_s, 3), kind, round(for_s, 3), struck, round(measure, 6)))
+        faults.append(Fault(round(at_s, 3), kind, round(for_s, 3), targets, round(measure, 6)))
         at_s += for_s * (rng.random() * 0.5 if overlapping else 1.0)

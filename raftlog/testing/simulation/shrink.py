@@ -1,8 +1,7 @@
-"""Reduces a failing run: finds the fewest faults and the shortest time that still make the same
-check fail (Zeller's delta debugging).
+"""Reduces a failing run to fewer faults and less time, by Zeller's delta debugging.
 
 It tries each fault alone first, because often one is enough. Removing faults step by step may not
-lead there: each removal also changes when everything after it happens.
+find that one: each removal also changes the timing of everything after it.
 """
 
 from __future__ import annotations
@@ -29,9 +28,7 @@ class Shrunk(NamedTuple):
 def shrink(
     failing: Outcome, rerun: Callable[[Plan], Outcome], *, tries_max: int = TRIES_MAX
 ) -> Shrunk:
-    """Return a run with the same seed, fewer faults and less time that still fails one of the same
-    checks.
-    """
+    """Return a smaller run with the same seed that still fails one of the same checks."""
     wanted = checkers_of(failing)
     best = failing
     tries = 0
@@ -47,7 +44,11 @@ def shrink(
 
     faults = failing.plan.faults
     if 1 < len(faults) <= tries_max // 2:
-        any(fails(dataclasses.replace(failing.plan, faults=(fault,))) for fault in faults)
+        for fault in faults:
+            if fails(dataclasses.replace(failing.plan, faults=(fault,))):
+                break
+
+    # Remove parts of the faults. If no part can be removed, halve the size of the parts.
     parts = 2
     while len(best.plan.faults) >= 1 and tries < tries_max:
         size = max(1, -(-len(best.plan.faults) // parts))
@@ -57,6 +58,8 @@ def shrink(
             break
         else:
             parts = min(2 * parts, len(best.plan.faults))
+
+    # Last, try to end the run soon after its last fault.
     end_s = max((fault.at_s + fault.for_s for fault in best.plan.faults), default=1.0) + 1.0
     if end_s < best.plan.until_s and tries < tries_max:
         fails(dataclasses.replace(best.plan, until_s=end_s))
@@ -71,6 +74,7 @@ def checkers_of(outcome: Outcome) -> frozenset[str]:
 def _drop_a_part(
     plan: Plan, size: int, fails: Callable[[Plan], bool], *, tries_left: Callable[[], int]
 ) -> bool:
+    """Rerun without each slice of `size` faults. Return True at the first run that still fails."""
     faults: Sequence[Fault] = plan.faults
     for begin in range(0, len(faults), size):
         if tries_left() <= 0:

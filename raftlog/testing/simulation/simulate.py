@@ -1,11 +1,11 @@
-"""`simulate`: runs your program with a simulated cluster and faults from a seed, and shows what
-goes wrong.
+"""`simulate`: runs your program against a simulated cluster with faults, and shows what fails.
 
     from raftlog.testing import simulate
 
     async def billing(run):
-        async with AIOKafkaConsumer("orders", bootstrap_servers=run.bootstrap_servers,
-        group_id="billing") as consumer:
+        async with AIOKafkaConsumer(
+            "orders", bootstrap_servers=run.bootstrap_servers, group_id="billing"
+        ) as consumer:
             async for record in consumer:
                 await run.effects.add(record.value)
 
@@ -53,7 +53,7 @@ SECONDS: Final = 20.0
 TRIES_MAX: Final = 25
 TIMELINE_LINES_MAX: Final = 80
 ROUTINE: Final = re.compile(r" s  .* (handles|writes to|commits|is in) ")
-ROUTINE_SHOWN: Final = 4  # Lines before and after anything else.
+ROUTINE_SHOWN: Final = 4  # Routine lines that are shown before and after each other line.
 
 
 class SimulationFailed(AssertionError):
@@ -90,20 +90,22 @@ def simulate(
 
     Stop at the first run that fails.
 
-    program    an `async def` function. It gets a `Run`, and is called again after each crash
-    events     the values that are written to each topic: str, bytes, or anything that JSON can
-               express. (key, value) sets a key, too
-    checks     `at_least_once`, `exactly_once`, `in_order`, or functions of your own that get the
-               `Run`
-    effect_of  returns the effect that an event should have. By default this is the event's value
-    output     a topic that the program writes to. Its records count as effects
-    seed       a single seed, to repeat a run
-    seeds      the seeds to try, for example `range(1000)`
-    instances  how many processes run the program at the same time
-    seconds    the time with events and faults. Afterwards the program can recover
+    Args:
+        program: An `async def` function. It gets a `Run`, and is called again after each crash.
+        events: The values that are written to each topic: str, bytes, or anything that JSON can
+            express. A tuple (key, value) sets a key, too.
+        checks: `at_least_once`, `exactly_once`, `in_order`, or your own functions of the `Run`.
+        effect_of: Returns the effect that an event should have. By default, the event's value.
+        output: A topic that the program writes to. Its records count as effects.
+        seed: A single seed, to repeat a run.
+        seeds: The seeds to try, for example `range(1000)`.
+        instances: How many processes run the program at the same time.
+        seconds: How long events and faults go on. Afterwards the program can recover.
 
-    Raises SimulationFailed if a check fails. Its message has the problem, the few faults that lead
-    to it, and a timeline. Raises Unsupported if the program does what can't be simulated.
+    Raises:
+        SimulationFailed: A check failed. The message has the problem, the few faults that lead to
+            it, and a timeline.
+        Unsupported: The program does something that can't be simulated.
     """
     __tracebackhide__ = True
     scenario = Scenario(
@@ -138,11 +140,14 @@ def _events(topics: Mapping[str, Iterable[Any]]) -> list[Event]:
             'events must be a dict with the values for each topic, such as {"orders": ["order 1", '
             '"order 2"]}'
         )
-    return [
-        Event(topic, item[1], item[0]) if isinstance(item, tuple) else Event(topic, item)
-        for topic, items in topics.items()
-        for item in items
-    ]
+    events = []
+    for topic, items in topics.items():
+        for item in items:
+            if isinstance(item, tuple):
+                events.append(Event(topic, key=item[0], value=item[1]))
+            else:
+                events.append(Event(topic, item))
+    return events
 
 
 def _explain(scenario: Scenario, failing: Outcome) -> str:

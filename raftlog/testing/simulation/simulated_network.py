@@ -66,7 +66,7 @@ class SimulatedNetwork:
         self._cut: set[tuple[NodeName, NodeName]] = set()
         self._connections: dict[int, _Connection] = {}
         self._connection_count = 0
-        # Gets the client and the protocol of the server.
+        # Called for each new connection, with the client's name and the server's protocol.
         self.on_connection: Callable[[NodeName, asyncio.BaseProtocol], None] | None = None
 
     def view(self, node: NodeName) -> _View:
@@ -124,12 +124,12 @@ class SimulatedNetwork:
         for connection in stalled:
             connection.is_stalled = True
 
-        def go_on() -> None:
+        def resume() -> None:
             for connection in stalled:
                 connection.is_stalled = False
                 connection.resume()
 
-        return go_on
+        return resume
 
     def listen(
         self, node: NodeName, factory: Callable[[], asyncio.BaseProtocol], port: int
@@ -142,7 +142,10 @@ class SimulatedNetwork:
 
     def stop_listening(self, port: int, factory: Callable[[], asyncio.BaseProtocol]) -> None:
         """Close a port, unless another process listens there by now."""
-        if port in self._listeners and self._listeners[port][1] is factory:
+        if port not in self._listeners:
+            return
+        _, current_factory, _ = self._listeners[port]
+        if current_factory is factory:
             del self._listeners[port]
 
     async def connect(
@@ -157,18 +160,21 @@ class SimulatedNetwork:
             await asyncio.sleep(SILENCE_MS_MAX / 1000)
             raise TimeoutError(f"no answer from simulated port {port}")
         await asyncio.sleep(self.delay_s(node, target) + self.delay_s(target, node))
-        # The node has stopped. It may have started again.
+        # The node may have stopped during the handshake, and may even have started again.
         if self._listeners.get(port) is not found:
             raise ConnectionRefusedError(f"nobody listens on simulated port {port}")
         self._connection_count += 1
         connection = _Connection(self, self._connection_count, (node, target), port)
         self._connections[self._connection_count] = connection
         # Callbacks run in the context of the receiving node.
-        contexts = (contextvars.copy_context(), context.copy())
-        connection.open((factory(), contexts[1].copy().run(accept)), contexts)
+        client_context = contextvars.copy_context()
+        server_context = context.copy()
+        protocols = (factory(), server_context.copy().run(accept))
+        connection.open(protocols, (client_context, server_context))
+        client_end, server_end = connection.ends
         if self.on_connection is not None:
-            self.on_connection(node, connection.ends[1].get_protocol())
-        return connection.ends[0], connection.ends[0].get_protocol()
+            self.on_connection(node, server_end.get_protocol())
+        return client_end, client_end.get_protocol()
 
     def forget(self, number: int) -> None:
         self._connections.pop(number, None)
@@ -217,7 +223,7 @@ class _Listening:
 
 
 class _Connection:
-    """Two connected transports."""
+    """Two connected transports. Side 0 is the client's, and side 1 the server's."""
 
     def __init__(
         self, network: SimulatedNetwork, number: int, nodes: tuple[NodeName, NodeName], port: int
@@ -234,8 +240,10 @@ class _Connection:
         for end, protocol, context in zip(self.ends, protocols, contexts, strict=True):
             end.set_protocol(protocol)
             end.context = context
-        protocols[0].connection_made(self.ends[0])
-        self.network.loop.call_soon(protocols[1].connection_made, self.ends[1], context=contexts[1])
+        client, server = protocols
+        client_end, server_end = self.ends
+        client.connection_made(client_end)
+        self.network.loop.call_soon(server.connection_made, server_end, context=server_end.context)
 
     def delay_s(self, side: int) -> float:
         return self.network.delay_s(self.nodes[side], self.nodes[1 - side])
@@ -252,6 +260,7 @@ class _Connection:
             end.lose(ConnectionResetError("reset by the simulated network"))
 
     def die_with(self, node: NodeName, *, silently: bool) -> None:
+        """End the side of a killed node. The peer gets a reset, or with `silently` a timeout."""
         for side, end in enumerate(self.ends):
             if self.nodes[side] != node:
                 continue
@@ -379,8 +388,8 @@ class _Transport(asyncio.Transport):
         while data and not self.is_lost:
             buffer = self._protocol.get_buffer(len(data))
             size = min(len(buffer), len(data))
-            piece, data = (data, b"") if size == len(data) else (data[:size], data[size:])
-            buffer[:size] = piece
+            buffer[:size] = data[:size]
+            data = data[size:]
             self._protocol.buffer_updated(size)
 
     def lose(self, error: Exception | None) -> None:

@@ -21,6 +21,10 @@ Result = TypeVar("Result")
 SIMULATION_EPOCH_MS: Final = 1_700_000_000_000  # The wall clock at the start of a simulation.
 CANCEL_ROUNDS_MAX: Final = 100  # At the end of a run. A cancelled task may start another one.
 
+# The indexes in an entry of the timer heap. Entries are plain tuples, for speed.
+_WHEN: Final = 0
+_HANDLE: Final = 2
+
 # The node whose code is running. It is set for a node's first task, and all its tasks and timers
 # inherit it.
 OWNER: Final[contextvars.ContextVar[int | str | None]] = contextvars.ContextVar(
@@ -132,7 +136,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
         when = self._now_s + delay
-        # Calling `call_at` would take as long as all the rest.
+        # This repeats `call_at`, because calling it would double the cost of this method.
         handle = _Handle(when, callback, args, self, context)
         self._timer_count += 1
         heapq.heappush(self._timers, (when, self._timer_count, handle))
@@ -184,14 +188,14 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         ready = self._ready
         paused = self._paused
         while True:
-            while timers and timers[0][2]._cancelled:
+            while timers and timers[0][_HANDLE]._cancelled:
                 heapq.heappop(timers)
             if not ready and not self._stopping:
                 if not timers:
                     raise Deadlock("the simulation waits for something that can never happen")
-                self._now_s = max(self._now_s, timers[0][0])
-            while timers and timers[0][0] <= self._now_s:
-                ready.append(heapq.heappop(timers)[2])
+                self._now_s = max(self._now_s, timers[0][_WHEN])
+            while timers and timers[0][_WHEN] <= self._now_s:
+                ready.append(heapq.heappop(timers)[_HANDLE])
             for _ in range(len(ready)):
                 handle = ready.popleft()
                 if handle._cancelled:

@@ -1,6 +1,6 @@
-"""Copies topics and committed offsets from any Kafka cluster, by Kafka's protocol.
+"""Copies topics and committed offsets from any Kafka cluster, over the Kafka protocol.
 
-Batches are taken over as they are.
+Batches are copied unchanged.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ CLIENT_ID: Final = "raftlog-snapshot"
 TIMEOUT_MS: Final = 30_000  # For each request.
 FETCH_BYTES: Final = 16 * 1024 * 1024
 REQUESTS_AT_ONCE_MAX: Final = 8
-# In a row. A leader that waits for its archive answers without records after half a second.
+# Consecutive empty fetches. A leader that waits for its archive answers empty after half a second.
 EMPTY_FETCHES_MAX: Final = 60
 TIERED: Final = "remote.storage.enable"
 SET_FOR_TOPIC: Final = 1  # The source of a config that is not a default.
@@ -58,11 +58,9 @@ class ClusterCopy(NamedTuple):
 async def copy_cluster(
     servers: str, patterns: Iterable[str], *, newest: int | None = None, login: Login | None = None
 ) -> ClusterCopy:
-    """Copy the topics that match `patterns`, as shells do, with all records of complete
-    transactions.
+    """Copy the topics that match the glob `patterns`, up to their last stable offsets.
 
-    With `newest`, only so many of the last offsets of each partition. Raises RaftlogError, one
-    line.
+    `newest` limits each partition to that many of its last offsets. Raises RaftlogError.
     """
     with contextlib.closing(
         AsyncBrokers(servers, client_id=CLIENT_ID, timeout_ms=TIMEOUT_MS, login=login)
@@ -104,10 +102,10 @@ class _Source:
 
     def __init__(self, brokers: AsyncBrokers) -> None:
         self._brokers = brokers
-        self._turns = asyncio.Semaphore(REQUESTS_AT_ONCE_MAX)
+        self._request_slots = asyncio.Semaphore(REQUESTS_AT_ONCE_MAX)
 
     async def configs(self, topics: Sequence[TopicName]) -> Mapping[TopicName, Mapping[str, str]]:
-        """Return what each topic overrides."""
+        """Return the configs that each topic overrides."""
         found = {}
         for result in await self._brokers.configs(TOPIC_RESOURCE, topics) if topics else ():
             self._brokers.check(
@@ -120,21 +118,18 @@ class _Source:
             )
             found[result.resource_name] = {config.name: config.value for config in overrides}
             if any(config.name == TIERED and config.value == "true" for config in result.configs):
-                # It may be so by the cluster's default.
+                # Also if it is the cluster's default: the caller must know that it is tiered.
                 found[result.resource_name][TIERED] = "true"
         return found
 
     async def partition(
         self, key: TopicPartition, newest: int | None, *, is_tiered: bool
     ) -> PartitionCopy:
-        async with self._turns:
-            start_offset, end_offset = [
-                await self._brokers.offset(key, time_ms, is_committed=True)
-                for time_ms in (EARLIEST, LATEST)
-            ]
-            start_offset = (
-                start_offset if newest is None else max(start_offset, end_offset - newest)
-            )
+        async with self._request_slots:
+            start_offset = await self._brokers.offset(key, EARLIEST, is_committed=True)
+            end_offset = await self._brokers.offset(key, LATEST, is_committed=True)
+            if newest is not None:
+                start_offset = max(start_offset, end_offset - newest)
             return await self._batches(key, start_offset, end_offset, is_tiered=is_tiered)
 
     async def _batches(
@@ -154,8 +149,9 @@ class _Source:
                 batches += fetched[position : position + header.size_bytes]
                 next_offset = header.end_offset
             empty_count = empty_count + 1 if next_offset == before else 0
-            if empty_count and (len(fetched) or not is_tiered):
-                break  # What was there at the end is compacted away.
+            may_wait_for_archive = is_tiered and not len(fetched)
+            if empty_count and not may_wait_for_archive:
+                break  # Compaction has removed the last records before `end_offset`.
             if empty_count > EMPTY_FETCHES_MAX:
                 raise RaftlogError(
                     f"{key}: the leader has not sent offset {next_offset}; its archive may be down"
@@ -176,19 +172,15 @@ class _Source:
             found = await asyncio.gather(
                 *(self._committed(broker, group.group_id, topics) for group in listed.groups)
             )
-            groups.update(
-                {
-                    group.group_id: offsets
-                    for group, offsets in zip(listed.groups, found, strict=True)
-                    if offsets
-                }
-            )
+            for group, offsets in zip(listed.groups, found, strict=True):
+                if offsets:
+                    groups[group.group_id] = offsets
         return groups
 
     async def _committed(
         self, coordinator: NodeId, group_id: str, topics: frozenset[TopicName]
     ) -> Sequence[TopicOffset]:
-        async with self._turns:
+        async with self._request_slots:
             answer = await self._brokers.ask(
                 ApiKey.OFFSET_FETCH,
                 {"group_id": group_id, "topics": None, "require_stable": True},

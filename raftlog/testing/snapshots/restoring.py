@@ -1,5 +1,11 @@
-"""Puts the topics of a snapshot into a running cluster: their logs on each node, then their
-metadata, then the committed offsets.
+"""Loads the topics of a snapshot into a running cluster.
+
+A topic appears in the metadata only when all its replicas hold all its records. The steps are:
+
+1. Plan the topics as the controller would, without committing the plan.
+2. Write the log of each replica directly on its node, and checkpoint its high watermark.
+3. Commit the plan. The nodes then use the logs that they already have.
+4. Commit the offsets of the groups.
 """
 
 from __future__ import annotations
@@ -35,9 +41,9 @@ from raftlog.testing.resetting import change_metadata
 from raftlog.testing.snapshots.copying import ClusterCopy, PartitionCopy
 
 REPLICAS_MAX: Final = 3
-APPENDED_BYTES: Final = 128 * 1024  # In one turn of the event loop, about.
+APPENDED_BYTES: Final = 128 * 1024  # About this much is appended in one turn of the event loop.
 RETRY_PAUSE_MS: Final = 2
-OF_TIERING: Final = ("remote.", "local.retention.")
+TIERED_STORAGE_PREFIXES: Final = ("remote.", "local.retention.")
 MIN_IN_SYNC: Final = "min.insync.replicas"
 
 
@@ -47,72 +53,36 @@ async def restore(nodes: Sequence[Node], copy: ClusterCopy) -> None:
     Raises ApiError if a topic exists already.
     """
     image = max((node.image for node in nodes), key=lambda image: image.offset)
-    replicas = min(REPLICAS_MAX, len(nodes))
-    has_archive = bool(nodes[0].settings.archive_url)
-    request = Fields(
-        topics=[
-            _asked(name, copy, replicas=replicas, has_archive=has_archive) for name in copy.topics
-        ],
-        validate_only=False,
-    )
-    decision = at_once(
-        decide_create_topics(image, request, settings=nodes[0].settings, rng=random.Random())
-    )
-    for result in decision.reply["topics"]:
-        if result["error_code"]:
-            raise error_for(result["error_code"], result["error_message"])
+    records = _plan_topics(nodes, image, copy)
     names = {
-        record.topic_id: record.name
-        for record in decision.records
-        if isinstance(record, r.TopicRecord)
+        record.topic_id: record.name for record in records if isinstance(record, r.TopicRecord)
     }
-    producers: dict[ProducerId, ProducerId] = {}
-    records: list[r.MetadataRecord] = []
-    for record in decision.records:
+
+    producers: dict[ProducerId, ProducerId] = {}  # The new id for each id in the snapshot.
+    for index, record in enumerate(records):
         if isinstance(record, r.PartitionRecord):
-            topic = copy.topics[names[record.topic_id]]
-            partition = topic.partitions[record.partition_id]
-            pieces = list(_pieces(partition.batches, producers, image.next_producer_id))
-            for node in nodes:
-                if node.node_id in record.replicas:
-                    config = TopicConfig.resolve(node.settings, topic.configs)
-                    await _fill(
-                        node,
-                        TopicPartition(names[record.topic_id], record.partition_id),
-                        record,
-                        config,
-                        partition,
-                        pieces,
-                    )
-            last_epoch = max((epoch for epoch, _ in pieces), default=NO_LEADER_EPOCH)
-            record = replace(record, leader_epoch=last_epoch + 1)
-        records.append(record)
+            name = TopicPartition(names[record.topic_id], record.partition_id)
+            records[index] = await _write_replicas(
+                nodes, copy, name, record, producers, image.next_producer_id
+            )
     next_id = image.next_producer_id + len(producers)
 
     def decide(newest: MetadataImage) -> Decision[r.MetadataRecord, None]:
-        """Create the topics.
+        """Create the topics, and reserve the producer ids that their batches use.
 
-        The ids of their producers are taken, and those that a broker has got meanwhile.
+        The next producer id never decreases: a broker may have reserved ids meanwhile.
         """
         if names.keys() <= newest.topic_names.keys():
             # The controller was replaced, but its decision has taken effect.
             return Decision([], None)
-        taken = r.ProducerIdsRecord(
+        reserved_ids = r.ProducerIdsRecord(
             broker_id=NO_NODE,
             broker_epoch=-1,
             next_producer_id=max(next_id, newest.next_producer_id),
         )
-        return Decision([*records, taken], None)
+        return Decision([*records, reserved_ids], None)
 
-    for node in nodes:
-        assert node.logs is not None
-        ends = {
-            name: log.log_end_offset
-            for name, log in node.logs.logs.items()
-            if name.topic in copy.topics
-        }
-        # Consumers can read everything as soon as there is a leader.
-        await node.logs.checkpoint_high_watermarks(ends)
+    await _checkpoint_high_watermarks(nodes, copy)
     await change_metadata(nodes, decide)
     await asyncio.gather(
         *(node.broker.replicas.wait_until_created() for node in nodes if node.broker is not None)
@@ -122,18 +92,74 @@ async def restore(nodes: Sequence[Node], copy: ClusterCopy) -> None:
     )
 
 
-def _asked(name: str, copy: ClusterCopy, *, replicas: int, has_archive: bool) -> Fields:
+def _plan_topics(
+    nodes: Sequence[Node], image: MetadataImage, copy: ClusterCopy
+) -> list[r.MetadataRecord]:
+    """Return the metadata records that would create the topics. Raises ApiError."""
+    replicas = min(REPLICAS_MAX, len(nodes))
+    has_archive = bool(nodes[0].settings.archive_url)
+    request = Fields(
+        topics=[
+            _creatable_topic(name, copy, replicas=replicas, has_archive=has_archive)
+            for name in copy.topics
+        ],
+        validate_only=False,
+    )
+    decision = at_once(
+        decide_create_topics(image, request, settings=nodes[0].settings, rng=random.Random())
+    )
+    for result in decision.reply["topics"]:
+        if result["error_code"]:
+            raise error_for(result["error_code"], result["error_message"])
+    return list(decision.records)
+
+
+async def _write_replicas(
+    nodes: Sequence[Node],
+    copy: ClusterCopy,
+    name: TopicPartition,
+    record: r.PartitionRecord,
+    producers: dict[ProducerId, ProducerId],
+    first_id: ProducerId,
+) -> r.PartitionRecord:
+    """Write a partition's log on each of its replicas.
+
+    Return `record` with a leader epoch above those of the written batches.
+    """
+    topic = copy.topics[name.topic]
+    partition = topic.partitions[name.partition]
+    chunks = list(_chunks(partition.batches, producers, first_id))
+    for node in nodes:
+        if node.node_id in record.replicas:
+            config = TopicConfig.resolve(node.settings, topic.configs)
+            await _write_log(node, name, record, config, partition, chunks)
+    last_epoch = max((epoch for epoch, _ in chunks), default=NO_LEADER_EPOCH)
+    return replace(record, leader_epoch=last_epoch + 1)
+
+
+async def _checkpoint_high_watermarks(nodes: Sequence[Node], copy: ClusterCopy) -> None:
+    """Mark all written records as committed, so that they are readable once there is a leader."""
+    for node in nodes:
+        assert node.logs is not None
+        ends = {
+            name: log.log_end_offset
+            for name, log in node.logs.logs.items()
+            if name.topic in copy.topics
+        }
+        await node.logs.checkpoint_high_watermarks(ends)
+
+
+def _creatable_topic(name: str, copy: ClusterCopy, *, replicas: int, has_archive: bool) -> Fields:
     """Return a topic of a CreateTopics request.
 
-    Configs that only other releases or vendors know are left out.
-
-    So are those of tiered storage, unless the cluster has an archive.
+    Configs that only other releases or vendors know are left out. So are those of tiered storage,
+    unless the cluster has an archive.
     """
     topic = copy.topics[name]
     configs = {
         key: value
         for key, value in topic.configs.items()
-        if key in KEYS and (has_archive or not key.startswith(OF_TIERING))
+        if key in KEYS and (has_archive or not key.startswith(TIERED_STORAGE_PREFIXES))
     }
     if int(configs.get(MIN_IN_SYNC, 1)) > replicas:
         configs[MIN_IN_SYNC] = str(replicas)
@@ -147,45 +173,46 @@ def _asked(name: str, copy: ClusterCopy, *, replicas: int, has_archive: bool) ->
     )
 
 
-def _pieces(
+def _chunks(
     batches: bytes, producers: dict[ProducerId, ProducerId], first_id: ProducerId
 ) -> Iterator[tuple[int, bytes]]:
-    """Yield the batches in pieces, each with its last leader epoch.
+    """Yield the batches in chunks, each with its last leader epoch.
 
-    Idempotent producers get new ids. A producer of this cluster may have the same id and sequence
-    numbers: its records would be taken for repeated ones.
+    Idempotent producers get new ids from `first_id` on, which are added to `producers`. Otherwise a
+    producer of this cluster could have the same id and sequence numbers, and its records would be
+    dropped as duplicates.
     """
-    piece = bytearray()
+    chunk = bytearray()
     epoch = NO_LEADER_EPOCH
     for header, batch in iterate_batches(batches):
         epoch = header.leader_epoch
         if header.producer_id >= 0:
             new_id = producers.setdefault(header.producer_id, first_id + len(producers))
-            piece += build_batch(
+            chunk += build_batch(
                 header._replace(producer_id=new_id),
                 bytes(batch[HEADER_BYTES:]),
                 compression=Compression(header.compression),
             )
         else:
-            piece += batch
-        if len(piece) >= APPENDED_BYTES:
-            yield epoch, bytes(piece)
-            piece.clear()
-    if piece:
-        yield epoch, bytes(piece)
+            chunk += batch
+        if len(chunk) >= APPENDED_BYTES:
+            yield epoch, bytes(chunk)
+            chunk.clear()
+    if chunk:
+        yield epoch, bytes(chunk)
 
 
-async def _fill(
+async def _write_log(
     node: Node,
     name: TopicPartition,
     record: r.PartitionRecord,
     config: TopicConfig,
     partition: PartitionCopy,
-    pieces: Sequence[tuple[int, bytes]],
+    chunks: Sequence[tuple[int, bytes]],
 ) -> None:
     """Create the log of a replica. The node will use it when it learns of the topic."""
     assert node.logs is not None
-    # The topic may have been deleted a moment ago.
+    # A topic of the same name may have just been deleted. Wait until its log is gone.
     await locked_files.retry(partial(node.logs.is_vacant, name))
     log = node.logs.create(name, record.topic_id, config)
     first_offset = next(
@@ -194,8 +221,8 @@ async def _fill(
     )
     if first_offset:
         log.truncate_fully_and_start_at(first_offset)
-    for _, piece in pieces:
-        log.append_as_follower(piece)
+    for _, chunk in chunks:
+        log.append_as_follower(chunk)
         await asyncio.sleep(0)
     log.advance_log_start(partition.start_offset)
 

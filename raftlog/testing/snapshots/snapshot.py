@@ -1,17 +1,16 @@
-"""Prepared topics for tests: fill a cluster once, and begin each test with the same records, in
-milliseconds.
+"""Prepared topics for tests: fill a cluster once, and begin each test with the same records.
 
-with Cluster() as cluster:
-    fill(cluster)
-    prepared = cluster.snapshot()
+    with Cluster() as cluster:
+        fill(cluster)
+        prepared = cluster.snapshot()
 
-with Cluster.restore(prepared) as cluster:
-    ...
+    with Cluster.restore(prepared) as cluster:
+        ...
 
-A snapshot can also be made from topics of any Kafka cluster, and be kept in a file:
+A snapshot can also be taken from any Kafka cluster, and be saved in a file:
 
-Snapshot.of("staging:9092", topics=["orders", "audit-*"],
-newest=10_000).save("tests/orders.snapshot")
+    snapshot = Snapshot.of("staging:9092", topics=["orders", "audit-*"], newest=10_000)
+    snapshot.save("tests/orders.snapshot")
 """
 
 from __future__ import annotations
@@ -65,24 +64,24 @@ class Snapshot:
         newest: int | None = None,
         client_settings: Mapping[str, Any] | None = None,
     ) -> Self:
-        """Copy topics from a Kafka cluster. `topics` are names or patterns like `audit-*`.
+        """Copy topics from a Kafka cluster.
 
-        With `newest`, copy only so many of the last records of each partition. `client_settings`
-        say how to log in, with the names of Kafka's Java client or of librdkafka. Raises
-        RaftlogError.
+        Args:
+            bootstrap_servers: The address of the cluster.
+            topics: Names, or patterns like `audit-*`.
+            newest: Copy at most this many of the last records of each partition.
+            client_settings: How to log in, with the names of Kafka's Java client or of librdkafka.
+
+        Raises:
+            RaftlogError: The cluster can't be read, or a name or pattern matches no topic.
         """
         patterns = [topics] if isinstance(topics, str) else topics
-        login = ClientLogin(
-            {name: str(value) for name, value in (client_settings or {}).items()}
-        ).for_peers()
-        # The caller's thread may have an event loop, as in a notebook.
+        settings = {name: str(value) for name, value in (client_settings or {}).items()}
+        login = ClientLogin(settings).for_peers()
+        # Use another thread: the caller's may already run an event loop, as in a notebook.
         with ThreadPoolExecutor(1) as thread:
-            return cls(
-                thread.submit(
-                    asyncio.run,
-                    copy_cluster(bootstrap_servers, patterns, newest=newest, login=login),
-                ).result()
-            )
+            copying = copy_cluster(bootstrap_servers, patterns, newest=newest, login=login)
+            return cls(thread.submit(asyncio.run, copying).result())
 
     @classmethod
     def of_running(cls, cluster: RunningCluster, topics: Iterable[str], time: datetime) -> Self:
@@ -92,9 +91,7 @@ class Snapshot:
         return cls(cluster.call(copy_cluster(cluster.bootstrap_servers, topics, login=login)), time)
 
     def save(self, path: str | os.PathLike[str]) -> None:
-        """Write the snapshot to a file: a zip archive with a segment file for each partition, as in
-        Kafka's data directory.
-        """
+        """Write the snapshot to a zip file, with one Kafka segment file for each partition."""
         topics, offsets = self.content
         contents = {
             "format": FORMAT,
@@ -119,7 +116,8 @@ class Snapshot:
     def load(cls, path: str | os.PathLike[str]) -> Self:
         """Read a snapshot from a file.
 
-        Raises RaftlogError if the file is damaged or has an unknown version.
+        Raises:
+            RaftlogError: The file can't be read, is damaged, or has an unknown version.
         """
         try:
             with zipfile.ZipFile(path) as archive:
@@ -159,6 +157,7 @@ def _file_name(topic: str, partition: int) -> str:
 
 
 def _read_topic(archive: zipfile.ZipFile, name: str, topic: Mapping[str, Any]) -> TopicCopy:
+    """Read a topic's partitions from the zip file, and verify every batch."""
     check_topic_name(name)
     partitions = []
     for index, start_offset in enumerate(topic["start_offsets"]):

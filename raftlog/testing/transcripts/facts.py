@@ -1,7 +1,7 @@
-"""What matters in a request or a response: its topics and partitions, offsets, records, groups and
-errors.
+"""Extracts the facts of a request or response: topics, partitions, offsets, groups and errors.
 
-Sizes, timeouts and addresses do not. Transcripts show the facts, and a replay compares them.
+Transcripts show the facts, and a replay compares them. Records are only counted. Sizes, timeouts
+and addresses are left out.
 """
 
 from __future__ import annotations
@@ -54,14 +54,14 @@ _LABELS: Final[Mapping[str, str]] = {
     "transactional_ids": "transactional ids",
     "v3_and_below_transactional_id": "transactional id",
 }
-# These depend on the moment, or are given out by the server.
+# A replay does not compare these labels: their values depend on timing, or the server assigns them.
 PASSING: Final = frozenset({"epoch", "generation", "producer", "producer epoch", "time"})
 
 _NAMES: Final = ("name", "topic", "topic_name", "resource_name")
 _INDEXES: Final = ("index", "partition", "partition_index", "partition_id")
-# Arrays of partitions without more about them.
+# Arrays that hold only partition numbers.
 _NUMBERS: Final = ("partitions", "partition_indexes")
-# -1: none.
+# Fields in which -1 means "none", which is not shown.
 _IDS: Final = frozenset(
     {
         "generation_id",
@@ -82,9 +82,16 @@ _IGNORED: Final = frozenset(
         "forgotten_topics_data",
         "node_endpoints",
         "protocols",
+        "aborted_transactions",
+        "active_producers",
+        "nodes",
+        "record_errors",
+        "supported_features",
+        "current_leader",
+        "diverging_epoch",
+        "replica_state",
+        "snapshot_id",
     }
-    | {"aborted_transactions", "active_producers", "nodes", "record_errors", "supported_features"}
-    | {"current_leader", "diverging_epoch", "replica_state", "snapshot_id"}
 )
 _TIMES: Final[Mapping[int, str]] = {
     -1: "latest",
@@ -96,7 +103,11 @@ _TIMES: Final[Mapping[int, str]] = {
 
 
 class Fact(NamedTuple):
-    """`subject` is a partition, a topic or a group, or empty if this is about the whole message."""
+    """One field of a message.
+
+    `subject` is a partition, a topic or a group. It is empty for a field of the whole message.
+    An error has an empty `label`. A fact without label and value only names its subject.
+    """
 
     subject: str
     label: str
@@ -108,7 +119,7 @@ def facts_of(
 ) -> Iterator[Fact]:
     """Yield the facts of a decoded message.
 
-    `topic_names` has the names of topics that the message may only have the ids of.
+    `topic_names` maps topic ids to names, for messages that have only ids.
     """
     for name, value in vars(message).items():
         if name in _IGNORED or (name == "group_id" and subject):
@@ -134,6 +145,7 @@ def facts_of(
 
 
 def _subject(item: Fields, topic_names: Mapping[uuid.UUID, str], outer: str) -> str:
+    """Return the partition, topic or group that an array item is about, otherwise `outer`."""
     fields = vars(item)
     for name in _INDEXES:
         if isinstance(fields.get(name), int):
@@ -146,7 +158,7 @@ def _subject(item: Fields, topic_names: Mapping[uuid.UUID, str], outer: str) -> 
 
 
 def _text(name: str, value: Any, message: Fields) -> str:
-    """Return the value as it is shown, empty if it says nothing."""
+    """Return a field's value as it is shown, or an empty string to leave it out."""
     if name not in _LABELS or value is None or value == "" or value == ():
         return ""
     if name == "key" and "host" in vars(message):  # The response of FindCoordinator repeats it.
@@ -155,7 +167,7 @@ def _text(name: str, value: Any, message: Fields) -> str:
         return str(_count(value)) if value else ""
     if name in _COUNTED:
         return str(len(value))
-    # This is the field of a ListOffsets request. The one in the response belongs to the offset.
+    # Show the timestamp of a ListOffsets request. In the response, the offset is enough.
     if name == "timestamp":
         return "" if "offset" in vars(message) else _TIMES.get(value, str(value))
     if isinstance(value, ErrorCode):
@@ -188,9 +200,9 @@ def text_of(facts: Iterable[Fact]) -> str:
     """Return the facts in one line, by subject."""
     by_subject: dict[str, list[str]] = {}
     for subject, label, value in facts:
-        said = by_subject.setdefault(subject, [])
+        texts = by_subject.setdefault(subject, [])
         if value:
-            said.append(
+            texts.append(
                 _counted(value, label)
                 if label in ("records", "members")
                 else f"{label} {value}".strip()
@@ -198,8 +210,8 @@ def text_of(facts: Iterable[Fact]) -> str:
     # A topic is left out if its partitions follow.
     shown = [
         subject
-        for subject, said in by_subject.items()
-        if said or not any(f"{subject}-" in other for other in by_subject)
+        for subject, texts in by_subject.items()
+        if texts or not any(f"{subject}-" in other for other in by_subject)
     ]
     parts = [
         " ".join((subject, *by_subject[subject])).strip() for subject in shown[:SUBJECTS_SHOWN_MAX]

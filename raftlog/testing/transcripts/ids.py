@@ -1,6 +1,6 @@
-"""The ids that a cluster gives out.
+"""Translates the ids that a cluster assigns: those of producers, members, generations and topics.
 
-In a replay they differ from the recorded ones, and later requests must have the new ones.
+In a replay they differ from the recorded ones, so later requests must be rewritten.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ _LEADER_EPOCHS: Final = ("current_leader_epoch", "committed_leader_epoch")
 
 
 class ReplayedIds:
-    """The new ids by the recorded ones."""
+    """Maps each recorded id to the id that the replay has got instead."""
 
     def __init__(self, topic_names: Mapping[uuid.UUID, str]) -> None:
-        """`topic_names` has the names by the recorded ids."""
+        """`topic_names` maps the recorded topic ids to names."""
         self._topic_names = topic_names
         self._producers: dict[tuple[int, int], tuple[int, int]] = {}
         self._members: dict[str, str] = {}
         self._generations: dict[tuple[str, int], int] = {}
 
     def learn(self, recorded: Fields, answer: Fields, group_id: str) -> None:
-        """Compare a recorded response with the new one."""
+        """Learn the new ids by comparing a recorded response with the replayed one."""
         old = vars(recorded)
         new = vars(answer)
         if "producer_id" in old:
@@ -53,13 +53,14 @@ class ReplayedIds:
     def put_into(
         self, fields: Fields, topic_id_of: Callable[[str], uuid.UUID | None], group_id: str
     ) -> None:
-        """Replace the recorded ids in a request. Leader epochs are left out."""
+        """Replace the recorded ids in a request, in place. Leader epochs become -1 (unknown)."""
         found = vars(fields)
         for prefix in ("", "v3_and_below_"):
-            names = f"{prefix}producer_id", f"{prefix}producer_epoch"
-            if names[0] in found:
-                pair = found[names[0]], found[names[1]]
-                found.update(zip(names, self._producers.get(pair, pair), strict=True))
+            id_field = f"{prefix}producer_id"
+            epoch_field = f"{prefix}producer_epoch"
+            if id_field in found:
+                recorded = found[id_field], found[epoch_field]
+                found[id_field], found[epoch_field] = self._producers.get(recorded, recorded)
         for name, value in found.items():
             if name == "member_id":
                 found[name] = self._members.get(value, value)

@@ -48,7 +48,7 @@ class Exchange:
     api_key: int
     api_version: int
     request: bytes | None  # Without its header. None if it is secret.
-    sent: int  # The place among all requests and responses.
+    sent: int  # A sequence number. Requests and responses (`answered`) share one counter.
     fault: str = ""
     response: bytes | None = None  # Includes the header. None if there was no response.
     answered: int | None = None
@@ -62,11 +62,10 @@ class Exchange:
         return decode_request(self.api_key, self.api_version, self.request or b"")
 
     def decoded_response(self) -> Fields | None:
-        return (
-            None
-            if self.response is None
-            else decode_response(self.api_key, self.api_version, self.response)[1]
-        )
+        if self.response is None:
+            return None
+        _, fields = decode_response(self.api_key, self.api_version, self.response)
+        return fields
 
 
 class Recorder:
@@ -103,15 +102,15 @@ class Recorder:
         exchange.took_ms = round((time.time() - exchange.at_s) * 1000)
         if response is not None and exchange.request is not None:
             exchange.response = joined(response)
-            # Otherwise it is forgotten already.
+            # Count the response's size only if the exchange has not been dropped meanwhile.
             if self._exchanges and exchange.sent >= self._exchanges[0].sent:
                 self._add(len(exchange.response))
 
     def add_own(
         self, api_key: ApiKey, request: Mapping[str, Any], response: Mapping[str, Any]
     ) -> None:
-        """Record what the test did without a client, so that a replay does it, too."""
-        version = API_VERSIONS[api_key][1]
+        """Record what the test did without a client, so that a replay repeats it."""
+        _, version = API_VERSIONS[api_key]
         exchange = self.begin(
             0, OWN_CLIENT_ID, api_key, version, encode_request_body(api_key, version, request)
         )
@@ -130,7 +129,7 @@ class Recorder:
 
 def _is_recorded(api_key: int, api_version: int, request: Buffer) -> bool:
     """False for requests with secrets, and for versions that raftlog does not know."""
-    low, high = API_VERSIONS.get(api_key, (1, 0))
+    low, high = API_VERSIONS.get(api_key, (1, 0))  # An unknown API has an empty range.
     if api_key in SECRET_APIS or not low <= api_version <= high:
         return False
     is_change = api_key in (ApiKey.ALTER_CONFIGS, ApiKey.INCREMENTAL_ALTER_CONFIGS)

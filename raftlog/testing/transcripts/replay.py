@@ -1,15 +1,15 @@
-"""Replays a transcript: another cluster gets the same requests, and the answers that differ are
-found.
+"""Replays a transcript: sends its requests to another cluster, and reports responses that differ.
 
-A request is sent when all requests are answered whose responses the client had when it sent this
-one. The replay does not wait for the time that has passed between them. Ids that the cluster gives
-out are put into later requests: producers, members, topics. Each request goes to the node that has
-to answer it in this cluster. Some requests are not sent:
+The replay keeps the recorded order, but not the pauses. A request waits for all responses that had
+arrived before it was sent in the recording. The producer, member and topic ids that the cluster
+assigns are put into later requests. Each request goes to its leader or coordinator in this cluster.
 
-- logins, telemetry, questions about leader epochs, and requests with passwords or tokens
-- those that had no effect, because of a fault or because a node was not ready; clients have
-  repeated them
-- fetches without records
+Some requests are not sent:
+
+- logins, telemetry, OffsetForLeaderEpoch, and requests with passwords or tokens
+- requests that had no effect, because of a fault or because a node was not ready: the recording
+  also has the client's retry
+- fetches that returned no records
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from raftlog.testing.transcripts.ids import ReplayedIds
 from raftlog.testing.transcripts.recording import Exchange
 from raftlog.testing.transcripts.target import Target, group_of
 
-# A different answer to a question may become the expected one within this time.
+# A read-only request is retried for this long, because its response may become the expected one.
 DIFFERENT_S_MAX: Final = 5
-NOT_READY_S_MAX: Final = 30  # A node may not be ready for a request within this time.
-# After a request has waited that long in vain, the next ones wait no longer than this.
+NOT_READY_S_MAX: Final = 30  # A request is retried for this long while its node is not ready.
+# Once one request has used up its time, later requests are retried only for this long.
 NEXT_WAIT_S_MAX: Final = 0.2
 PAUSE_S: Final = 0.05
 DIFFERENCES_MAX: Final = 20  # Later ones mostly follow from the first.
@@ -57,7 +57,7 @@ _NOT_SENT: Final = frozenset(
         ApiKey.DESCRIBE_LOG_DIRS,
     }
 )
-_QUESTIONS: Final = frozenset(
+_READ_ONLY: Final = frozenset(
     {
         ApiKey.METADATA,
         ApiKey.LIST_OFFSETS,
@@ -113,12 +113,10 @@ async def replay(
     bootstrap_servers: str,
     login: Login | None = None,
 ) -> list[Difference]:
-    """Send the requests of a transcript to another cluster.
+    """Send the requests of a transcript to another cluster, and return the differences.
 
-    Return the differences, up to DIFFERENCES_MAX.
-
-    `topic_names` has the names by the recorded ids. Raises RaftlogError if there is no cluster at
-    this address.
+    The replay stops after DIFFERENCES_MAX of them. `topic_names` maps the recorded topic ids to
+    names. Raises RaftlogError if there is no cluster at this address.
     """
     target = Target(bootstrap_servers, login)
     run = _Replay(exchanges, topic_names, target)
@@ -135,7 +133,7 @@ class _Replay:
         self, exchanges: Sequence[Exchange], topic_names: Mapping[uuid.UUID, str], target: Target
     ) -> None:
         self.differences: list[Difference] = []
-        self._has_waited_in_vain = False
+        self._has_timed_out = False
         self._exchanges = exchanges
         self._topic_names = topic_names  # By the recorded ids.
         self._ids = ReplayedIds(self._topic_names)
@@ -144,30 +142,32 @@ class _Replay:
         self._last: dict[int, asyncio.Task[None]] = {}
 
     async def run(self) -> None:
-        # When the response was recorded, and the same request now.
-        open_: list[tuple[int, asyncio.Task[None]]] = []
+        # The sequence number of the recorded response, and the task that replays its request.
+        in_flight: list[tuple[int, asyncio.Task[None]]] = []
         try:
             for exchange in self._exchanges:
-                due = [task for answered, task in open_ if answered < exchange.sent]
+                due = [task for answered, task in in_flight if answered < exchange.sent]
                 await asyncio.gather(*due)
-                open_ = [(answered, task) for answered, task in open_ if answered >= exchange.sent]
+                in_flight = [
+                    (answered, task) for answered, task in in_flight if answered >= exchange.sent
+                ]
                 if len(self.differences) >= DIFFERENCES_MAX:
                     return
                 if self._is_sent(exchange):
-                    task = asyncio.create_task(
-                        self._take_turn(exchange, self._last.get(exchange.connection))
-                    )
+                    previous = self._last.get(exchange.connection)
+                    task = asyncio.create_task(self._replay_after(exchange, previous))
                     self._last[exchange.connection] = task
-                    open_.append(
-                        (sys.maxsize if exchange.answered is None else exchange.answered, task)
-                    )
-            await asyncio.gather(*(task for answered, task in open_ if answered < sys.maxsize))
+                    # Nothing waits for a request that the recording has no response for.
+                    answered = sys.maxsize if exchange.answered is None else exchange.answered
+                    in_flight.append((answered, task))
+            await asyncio.gather(*(task for answered, task in in_flight if answered < sys.maxsize))
         finally:
-            for _, task in open_:
+            for _, task in in_flight:
                 task.cancel()
-            await asyncio.gather(*(task for _, task in open_), return_exceptions=True)
+            await asyncio.gather(*(task for _, task in in_flight), return_exceptions=True)
 
     def _is_sent(self, exchange: Exchange) -> bool:
+        """True if the request is replayed. The module's docstring lists the exceptions."""
         if (
             exchange.request is None
             or exchange.api_key in _NOT_SENT
@@ -179,53 +179,45 @@ class _Replay:
         response = exchange.decoded_response()
         if exchange.api_key == ApiKey.FETCH:
             return response is not None and any(True for _ in _fetched(response))
-        errors = (
-            []
-            if response is None
-            else [fact.value for fact in facts_of(response, {}) if not fact.label and fact.value]
-        )
-        return (
-            exchange.api_key == ApiKey.METADATA or not errors or not _NOT_READY.issuperset(errors)
-        )
+        facts = () if response is None else facts_of(response, {})
+        errors = [fact.value for fact in facts if not fact.label and fact.value]
+        was_not_ready = bool(errors) and _NOT_READY.issuperset(errors)
+        return exchange.api_key == ApiKey.METADATA or not was_not_ready
 
-    async def _take_turn(self, exchange: Exchange, former: asyncio.Task[None] | None) -> None:
-        """Kafka handles the requests of a connection one after the other."""
-        if former is not None:
-            await asyncio.wait([former])
+    async def _replay_after(self, exchange: Exchange, previous: asyncio.Task[None] | None) -> None:
+        """Replay a request after the previous one of its connection, as Kafka orders them."""
+        if previous is not None:
+            await asyncio.wait([previous])
         try:
-            await (
-                self._fetch(exchange)
-                if exchange.api_key == ApiKey.FETCH
-                else self._repeat(exchange)
-            )
+            if exchange.api_key == ApiKey.FETCH:
+                await self._fetch(exchange)
+            else:
+                await self._repeat(exchange)
         except (PeerUnreachable, UnsupportedVersion) as error:
-            self._note(exchange, "a response", str(error))
+            self._add_difference(exchange, "a response", str(error))
 
     async def _repeat(self, exchange: Exchange) -> None:
-        """Send a request, again if the cluster is not ready for it.
-
-        Note the difference to the recorded answer.
-        """
+        """Send a request, retry while the cluster is not ready, and compare the response."""
         recorded = exchange.decoded_response()
         if recorded is not None and exchange.fault == "refused":
             recorded.responses = _served(exchange)
         expected = None if recorded is None else _comparable([recorded], self._topic_names)
         if expected is not None and not _NOT_READY.isdisjoint(fact.value for fact in expected):
-            expected = None  # Such as the first answer about a topic that it has just created.
+            # Do not compare a transient state, such as that of a topic that was just created.
+            expected = None
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         while True:
             answers, found = await self._ask(exchange)
-            if (
-                expected is None
-                or found == expected
-                or (exchange.api_key == ApiKey.METADATA and expected < found)
-            ):
+            if expected is None or found == expected:
                 break
-            patience_s = self._patience_s(exchange, found)
-            if loop.time() - began_s >= patience_s:
-                self._has_waited_in_vain |= patience_s > 0
-                self._note(
+            # The target may have more topics than the recorded cluster.
+            if exchange.api_key == ApiKey.METADATA and expected < found:
+                break
+            retry_time_s = self._retry_time_s(exchange, found)
+            if loop.time() - began_s >= retry_time_s:
+                self._has_timed_out |= retry_time_s > 0
+                self._add_difference(
                     exchange, text_of(sorted(expected - found)), text_of(sorted(found - expected))
                 )
                 break
@@ -236,18 +228,14 @@ class _Replay:
         if recorded is not None and len(answers) == 1:
             self._ids.learn(recorded, answers[0], group_of(exchange.decoded_request()))
 
-    def _patience_s(self, exchange: Exchange, found: set[Fact]) -> float:
-        """Return for how long a request with this answer is repeated."""
+    def _retry_time_s(self, exchange: Exchange, found: set[Fact]) -> float:
+        """Return how long to retry a request that has got this unexpected response."""
         is_ready = _NOT_READY.isdisjoint(fact.value for fact in found)
-        if is_ready and exchange.api_key not in _QUESTIONS:
+        if is_ready and exchange.api_key not in _READ_ONLY:
             return 0
-        return (
-            NEXT_WAIT_S_MAX
-            if self._has_waited_in_vain
-            else DIFFERENT_S_MAX
-            if is_ready
-            else NOT_READY_S_MAX
-        )
+        if self._has_timed_out:
+            return NEXT_WAIT_S_MAX
+        return DIFFERENT_S_MAX if is_ready else NOT_READY_S_MAX
 
     async def _ask(self, exchange: Exchange) -> tuple[list[Fields], set[Fact]]:
         """Return the answers of the nodes, and the facts in them."""
@@ -260,8 +248,9 @@ class _Replay:
         self._ids.put_into(request, self._target.topic_id_of, group_of(request))
         if exchange.api_key == ApiKey.PRODUCE:
             request.acks = request.acks or 1  # With 0 there is no response to wait for.
-        for topic in request.topics if exchange.api_key == ApiKey.CREATE_TOPICS else ():
-            topic.replication_factor = min(topic.replication_factor, self._target.size)
+        if exchange.api_key == ApiKey.CREATE_TOPICS:
+            for topic in request.topics:
+                topic.replication_factor = min(topic.replication_factor, self._target.size)
         answers = await self._target.ask(
             exchange.connection, exchange.client_id, exchange.api_key, exchange.api_version, request
         )
@@ -282,7 +271,7 @@ class _Replay:
             )
             if different is not None:
                 where = f"{name}-{partition.partition_index} offset {different}: "
-                self._note(
+                self._add_difference(
                     exchange,
                     where + _shown(expected[different]),
                     where + _shown(found.get(different)),
@@ -296,7 +285,7 @@ class _Replay:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         version = exchange.api_version
-        limit_s = NEXT_WAIT_S_MAX if self._has_waited_in_vain else DIFFERENT_S_MAX
+        limit_s = NEXT_WAIT_S_MAX if self._has_timed_out else DIFFERENT_S_MAX
         while max(expected) not in found and loop.time() - began_s < limit_s:
             partition = {
                 "partition": index,
@@ -320,16 +309,16 @@ class _Replay:
             answers = await self._target.ask(
                 exchange.connection, exchange.client_id, ApiKey.FETCH, version, request
             )
-            news = [records for answer in answers for _, _, records in _fetched(answer)]
-            if not news:
-                await asyncio.sleep(PAUSE_S)  # An error comes at once.
+            fetched = [records for answer in answers for _, _, records in _fetched(answer)]
+            if not fetched:
+                await asyncio.sleep(PAUSE_S)  # A failed fetch returns at once: do not spin.
                 await self._target.look()  # The leader may have changed.
-            for records in news:
+            for records in fetched:
                 found.update(records)
-        self._has_waited_in_vain |= max(expected) not in found
+        self._has_timed_out |= max(expected) not in found
         return found
 
-    def _note(self, exchange: Exchange, recorded: str, answer: str) -> None:
+    def _add_difference(self, exchange: Exchange, recorded: str, answer: str) -> None:
         request = (
             f"{api_name(exchange.api_key)} "
             f"{text_of(facts_of(exchange.decoded_request(), self._topic_names))}"
@@ -340,9 +329,9 @@ class _Replay:
 
 
 def _served(exchange: Exchange) -> tuple[Fields, ...]:
-    """Return the topics in the response to a Produce request that a fault has not refused.
+    """Return the topics of a refused Produce request that were written nevertheless.
 
-    They were written.
+    A fault that selects one topic lets the other topics of the request through.
     """
     response = exchange.decoded_response()
     topics = () if response is None else response.responses
@@ -358,9 +347,9 @@ def _identity(topic: Fields) -> object:
 
 
 def _comparable(answers: Iterable[Fields], topic_names: Mapping[uuid.UUID, str]) -> set[Fact]:
-    """Return the facts that must be equal.
+    """Return the facts that must be equal in the recording and the replay.
 
-    Internal topics may have been created at another moment.
+    Internal topics are left out, because they may be created at another moment.
     """
     facts = (fact for answer in answers for fact in facts_of(answer, topic_names))
     return {
@@ -373,14 +362,10 @@ def _fetched(response: Fields) -> Iterator[tuple[Fields, Fields, Records]]:
     for topic in response.responses:
         for partition in topic.partitions:
             if records := decode_records(partition.records or b""):
-                yield (
-                    topic,
-                    partition,
-                    {
-                        record.offset: (record.key, record.value, record.headers)
-                        for record in records
-                    },
-                )
+                by_offset = {
+                    record.offset: (record.key, record.value, record.headers) for record in records
+                }
+                yield topic, partition, by_offset
 
 
 def _shown(record: tuple[Any, ...] | None) -> str:

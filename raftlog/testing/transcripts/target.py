@@ -1,6 +1,4 @@
-"""The cluster that gets the requests of a replay: its nodes, leaders and coordinators, and the
-connections to them.
-"""
+"""The target cluster of a replay: routes requests to its leaders and coordinators."""
 
 from __future__ import annotations
 
@@ -71,7 +69,10 @@ class Target:
         return len(self._brokers.addresses)
 
     async def look(self) -> None:
-        """Ask for nodes, topics and leaders. Raises RaftlogError."""
+        """Refresh the nodes, topics and leaders, and forget the coordinators.
+
+        Raises RaftlogError.
+        """
         answer = await self._brokers.metadata()
         self._topic_ids = {topic.name: topic.topic_id for topic in answer.topics}
         self.topic_names = {topic_id: name for name, topic_id in self._topic_ids.items()}
@@ -101,16 +102,16 @@ class Target:
         answers = []
         for node_id, part in parts.items():
             nodes = self._brokers.addresses
-            opened = await self._brokers.connection(
+            peer = await self._brokers.connection(
                 node_id if node_id in nodes else min(nodes),
                 lane=connection,
                 client_id=client_id or "",
             )
-            low, high = opened.versions.get(api_key, (1, 0))
+            low, high = peer.versions.get(api_key, (1, 0))
             if not low <= api_version <= high:
                 raise UnsupportedVersion(f"{api_name(api_key)} v{api_version} is not supported")
             answers.append(
-                await opened.request(api_key, part, version=api_version, timeout_ms=ANSWER_MS_MAX)
+                await peer.request(api_key, part, version=api_version, timeout_ms=ANSWER_MS_MAX)
             )
         return answers
 
@@ -119,16 +120,18 @@ class Target:
 
     def _by_leader(self, request: Fields) -> Mapping[NodeId, Fields]:
         """Split a request by the leaders of its partitions."""
-        array = "topic_data" if "topic_data" in vars(request) else "topics"
+        topics_field = "topic_data" if "topic_data" in vars(request) else "topics"
         parts: dict[NodeId, list[Fields]] = defaultdict(list)
-        for topic in getattr(request, array):
-            inner = next(name for name, value in vars(topic).items() if isinstance(value, tuple))
+        for topic in getattr(request, topics_field):
+            partitions_field = next(
+                name for name, value in vars(topic).items() if isinstance(value, tuple)
+            )
             by_leader: dict[NodeId, list[Any]] = defaultdict(list)
-            for partition in getattr(topic, inner):
+            for partition in getattr(topic, partitions_field):
                 by_leader[self._leader_of(topic, partition)].append(partition)
             for node_id, partitions in by_leader.items():
-                parts[node_id].append(_with(topic, inner, partitions))
-        return {node_id: _with(request, array, topics) for node_id, topics in parts.items()}
+                parts[node_id].append(_with(topic, partitions_field, partitions))
+        return {node_id: _with(request, topics_field, topics) for node_id, topics in parts.items()}
 
     def _leader_of(self, topic: Fields, partition: Any) -> NodeId:
         fields = vars(topic)
@@ -145,9 +148,7 @@ class Target:
         return self._leaders.get(TopicPartition(topic_name, index), NO_NODE)
 
     async def _coordinator_for(self, api_key: int, request: Fields) -> NodeId:
-        """Return the coordinator of the request's group or transactional id, NO_NODE if any node
-        can answer.
-        """
+        """Return the request's group or transaction coordinator, or NO_NODE for any node."""
         is_of_transaction = api_key in _TO_TRANSACTION_COORDINATOR
         key = first_of(request, _TRANSACTION_FIELDS if is_of_transaction else _GROUP_FIELDS)
         if not key:
@@ -180,6 +181,7 @@ def group_of(request: Fields) -> str:
 
 
 def _with(fields: Fields, name: str, items: Iterable[Any]) -> Fields:
+    """Return a copy of `fields` in which the array `name` has these items."""
     changed = copy.copy(fields)
     setattr(changed, name, tuple(items))
     return changed

@@ -12,8 +12,8 @@ The same in a shell, without an address to print it:
 
     python -m raftlog.testing.transcripts failed.jsonl localhost:9092
 
-Passwords and tokens are never recorded. Records are: the file has all keys and values, but the text
-shows only their number.
+Passwords and tokens are never recorded. The saved file does contain the keys and values of all
+records; the printed text shows only the number of records.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ import uuid
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -43,6 +44,26 @@ END_EXCHANGES: Final = 300
 END_LINES: Final = 50
 END_CHARACTERS: Final = 200  # The part of each line that `end` shows.
 FORMAT: Final = "raftlog transcript 1"
+
+
+@dataclass(slots=True)
+class _Line:
+    """A line of a transcript: `count` equal exchanges in a row on one connection."""
+
+    first: Exchange
+    text: str
+    count: int = 1
+
+    def __str__(self) -> str:
+        exchange = self.first
+        at = datetime.datetime.fromtimestamp(exchange.at_s).strftime("%H:%M:%S.%f")[:-3]
+        if self.count > 1:
+            suffix = f" ({self.count} times)"
+        elif exchange.took_ms:
+            suffix = f" ({exchange.took_ms} ms)"
+        else:
+            suffix = ""
+        return f"{at}  {exchange.client_id or ''}#{exchange.connection}  {self.text}{suffix}"
 
 
 class Transcript:
@@ -76,39 +97,33 @@ class Transcript:
 
     def _lines(self, exchanges: Sequence[Exchange]) -> Iterator[str]:
         names = self.topic_names()
-        folded: list[tuple[Exchange, str, int]] = []
-        places: dict[int, int] = {}  # The place of the last line of each connection.
+        lines: list[_Line] = []
+        last_lines: dict[int, _Line] = {}  # By connection.
         for exchange in exchanges:
             text = _describe(exchange, names)
-            place = places.get(exchange.connection)
-            if place is not None and folded[place][1] == text:
-                folded[place] = (folded[place][0], text, folded[place][2] + 1)
+            last = last_lines.get(exchange.connection)
+            if last is not None and last.text == text:
+                last.count += 1
             else:
-                places[exchange.connection] = len(folded)
-                folded.append((exchange, text, 1))
-        for exchange, text, count in folded:
-            at = datetime.datetime.fromtimestamp(exchange.at_s).strftime("%H:%M:%S.%f")[:-3]
-            times = (
-                f" ({count} times)"
-                if count > 1
-                else f" ({exchange.took_ms} ms)"
-                if exchange.took_ms
-                else ""
-            )
-            yield f"{at}  {exchange.client_id or ''}#{exchange.connection}  {text}{times}"
+                line = _Line(exchange, text)
+                last_lines[exchange.connection] = line
+                lines.append(line)
+        yield from map(str, lines)
 
     def replay(
         self, bootstrap_servers: str, *, client_settings: Mapping[str, Any] | None = None
     ) -> list[Difference]:
-        """Send the same requests to another cluster, and return the answers that differ; see
-        `replay.py`.
+        """Send the same requests to another cluster, and return the responses that differ.
 
-        The cluster should have no topics and groups with the same names. `client_settings` say how
-        to log in, with the names of Kafka's Java client or of librdkafka. Raises RaftlogError.
+        Args:
+            bootstrap_servers: The cluster. It should have no topics or groups with the same names.
+            client_settings: How to log in, with the names of Kafka's Java client or of librdkafka.
+
+        Raises:
+            RaftlogError: The cluster can't be reached.
         """
-        login = ClientLogin(
-            {name: str(value) for name, value in (client_settings or {}).items()}
-        ).for_peers()
+        settings = {name: str(value) for name, value in (client_settings or {}).items()}
+        login = ClientLogin(settings).for_peers()
         with ThreadPoolExecutor(1) as thread:  # The caller's thread may have an event loop.
             return thread.submit(
                 asyncio.run, replay(self.exchanges, self.topic_names(), bootstrap_servers, login)
@@ -139,7 +154,12 @@ class Transcript:
 
     @classmethod
     def load(cls, path: str | Path) -> Self:
-        """Read a transcript that was saved. Raises RaftlogError if the file is not one."""
+        """Read a saved transcript.
+
+        Raises:
+            RaftlogError: The file is not a transcript of this version of raftlog.
+            OSError: The file can't be read.
+        """
         try:
             with open(path, "rb") as file:
                 lines = lines_of(file)
