@@ -1,13 +1,28 @@
 """Chaos runs: real clients use a real cluster with faults, and their history is checked.
 
-Start with run.py, one run from start to verdict.
+Start with `run.py`, which has one run from its start to its verdict.
 
-options.py                 the options of a run                 scenario.py, scenarios/     its steps, as data
-faults.py, moves.py        carry out the steps                  watch.py                    asks for the state of the cluster
-cluster.py                 the nodes and their disks            links.py, namespaces.py     the links between nodes: proxies, or namespaces
-fleet.py                   starts and stops the clients         client_process.py           the entry point of each client
-client_base.py             what the clients share               librdkafka_*, aiokafka_*    the clients
-history.py, timeline.py    record what happened                 history_file.py, checking/  find anomalies in a history
-corruption.py              damages committed records
-report.py                  the report in HTML
+The plan:
+    options.py          the options of a run
+    scenario.py         reads the scenarios in `scenarios/`, which are lists of steps
+The cluster and its faults:
+    cluster.py          the node processes and their disks
+    faults.py           carries out the steps of a scenario
+    moves.py            reassigns partitions
+    corruption.py       damages committed records
+    links.py            network faults by TCP proxies
+    namespaces.py       network faults by network namespaces
+    watch.py            polls the leaders and ISRs
+The clients:
+    fleet.py            starts and stops the client processes
+    client_process.py   the entry point of each client process
+    client_base.py      what all clients share
+    *_clients.py        the producers and consumers of librdkafka and aiokafka
+    *_copier.py         the clients that mirror the topic in transactions
+The results:
+    history.py          records the operations of the clients
+    history_file.py     reads a history file and checks it
+    checking/           finds anomalies in a history
+    timeline.py         records faults, write rates, leaders and ISRs
+    report.py           the report in HTML
 """

@@ -49,7 +49,7 @@ async def _produce(spec: Spec, stop: Stop) -> int:
             note(spec, f"start: {error!r}")
             await asyncio.sleep(RESTART_PAUSE_S)
             continue
-        await _Producing(spec, recorder, producer).run(stop, values)
+        await _ProducerLoop(spec, recorder, producer).run(stop, values)
         with contextlib.suppress(Exception):
             await asyncio.wait_for(producer.stop(), CLOSE_TIMEOUT_S)
     return 0
@@ -77,7 +77,7 @@ async def started_producer(spec: Spec, *, timeout_s: float = CLOSE_TIMEOUT_S, **
     return producer
 
 
-class _Producing:
+class _ProducerLoop:
     """One aiokafka producer, until its first failure."""
 
     def __init__(self, spec: Spec, recorder: Recorder, producer: Any) -> None:
@@ -94,6 +94,7 @@ class _Producing:
             await asyncio.sleep(max(0.001, due_s - time.monotonic()))
             if len(self.waiting) >= OUTSTANDING_MAX:
                 continue
+            # After a stall, catch up on at most one second of writes.
             due_s = max(due_s + 1 / self.spec.rate_per_s, time.monotonic() - 1.0)
             await self._send(turn % self.spec.partitions, next(values))
             turn += 1
@@ -102,7 +103,7 @@ class _Producing:
 
     async def _send(self, partition: int, value: int) -> None:
         spec = self.spec
-        identity = self.recorder.invoke(
+        operation_id = self.recorder.invoke(
             "send",
             partition=spec.partition_name(partition),
             value=value,
@@ -115,35 +116,30 @@ class _Producing:
                 spec.topic, str(value).encode(), partition=partition
             )
         except Exception as error:
-            self._failed(identity, error)
+            self._record_failure(operation_id, error)
             return
-        task = asyncio.ensure_future(self._end(identity, delivery))
+        task = asyncio.ensure_future(self._record_delivery(operation_id, delivery))
         self.waiting.add(task)
         task.add_done_callback(self.waiting.discard)
 
-    async def _end(self, identity: int, delivery: Any) -> None:
+    async def _record_delivery(self, operation_id: int, delivery: Any) -> None:
         try:
             metadata = await delivery
         except Exception as error:
-            self._failed(identity, error)
+            self._record_failure(operation_id, error)
         else:
-            self.recorder.end(
-                identity,
-                "ok",
-                **(
-                    {"offset": metadata.offset}
-                    if metadata.offset is not None and metadata.offset >= 0
-                    else {}
-                ),
-            )
+            has_offset = metadata.offset is not None and metadata.offset >= 0
+            result = {"offset": metadata.offset} if has_offset else {}
+            self.recorder.end(operation_id, "ok", **result)
 
-    def _failed(self, identity: int, error: Exception) -> None:
-        self.recorder.end(identity, "info", error=type(error).__name__)
+    def _record_failure(self, operation_id: int, error: Exception) -> None:
+        # The record may have been stored in spite of the error.
+        self.recorder.end(operation_id, "info", error=type(error).__name__)
         self.has_failed = True
 
 
 def new_consumer(spec: Spec, **more: Any) -> Any:
-    """A consumer that does not return to the beginning if its offset is out of range.
+    """Return a consumer that does not reset its offset when that is out of range.
 
     aiokafka sends no leader epochs, so it may fetch from a previous leader that does not have the
     offset. librdkafka compares epochs, and can use "earliest".
@@ -189,17 +185,19 @@ async def _poll_until(stop: Stop, spec: Spec, recorder: Recorder, consumer: Any)
     while not stop:
         began_ns = time.monotonic_ns()
         try:
-            got = await consumer.getmany(timeout_ms=POLL_TIMEOUT_MS, max_records=POLL_RECORDS_MAX)
+            fetched = await consumer.getmany(
+                timeout_ms=POLL_TIMEOUT_MS, max_records=POLL_RECORDS_MAX
+            )
         except OffsetOutOfRangeError as error:
             note(spec, f"poll: {error!r}")
             # Repeat the fetch: the records before this offset were read, so they must exist.
-            for place, offset in error.args[0].items():
-                consumer.seek(place, offset)
+            for topic_partition, offset in error.args[0].items():
+                consumer.seek(topic_partition, offset)
             await asyncio.sleep(RESTART_PAUSE_S)
             continue
         records = [
             [spec.partition_name(item.partition), item.offset, int(item.value)]
-            for items in got.values()
+            for items in fetched.values()
             for item in items
         ]
         if records:
@@ -241,16 +239,16 @@ async def _read_finally(spec: Spec, stop: Stop) -> int:
 async def _read_whole(spec: Spec, consumer: Any, partition: int) -> list[list[Any]]:
     from aiokafka import TopicPartition
 
-    place = TopicPartition(spec.topic, partition)
-    consumer.assign([place])
-    consumer.seek(place, 0)
-    end = (await consumer.end_offsets([place]))[place]
+    topic_partition = TopicPartition(spec.topic, partition)
+    consumer.assign([topic_partition])
+    consumer.seek(topic_partition, 0)
+    end = (await consumer.end_offsets([topic_partition]))[topic_partition]
     records: list[list[Any]] = []
-    while await consumer.position(place) < end:
-        got = await consumer.getmany(place, timeout_ms=POLL_TIMEOUT_MS)
+    while await consumer.position(topic_partition) < end:
+        fetched = await consumer.getmany(topic_partition, timeout_ms=POLL_TIMEOUT_MS)
         records += [
             [spec.partition_name(partition), item.offset, int(item.value)]
-            for items in got.values()
+            for items in fetched.values()
             for item in items
         ]
     return records

@@ -1,9 +1,9 @@
-"""The aiokafka client of a chaos run that copies the topic in transactions, together with the
-offsets of its group.
+"""The aiokafka client of a chaos run that mirrors the topic in transactions.
 
-aiokafka does not send the generation of a member with these offsets, so this client has all
-partitions for itself. Its transactional id protects the copy from former clients. After any error,
-it continues with a new consumer and a new producer.
+Each transaction has the mirrored records and the offsets of the client's group. aiokafka does not
+send the member's generation with these offsets, so one client reads all partitions, and its
+transactional id fences earlier clients. After any error, the client continues with a new consumer
+and a new producer.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from .history import IDS_PER_PROCESS, Recorder
 
 
 def copy(spec: Spec, stop: Stop) -> int:
-    """Copy until the client is stopped, or as the last copier until everything is copied."""
+    """Mirror the topic until SIGTERM. The last copier ends when everything is mirrored."""
     asyncio.run(_copy(spec, stop))
     return 0
 
@@ -83,28 +83,29 @@ class _Copier:
         """Return True if everything is copied."""
         from aiokafka import TopicPartition
 
-        places = [
+        partitions = [
             TopicPartition(self.spec.topic, partition) for partition in range(self.spec.partitions)
         ]
-        self.consumer.assign(places)
-        for place in places:
-            self.consumer.seek(place, await self.consumer.committed(place) or 0)
+        self.consumer.assign(partitions)
+        for topic_partition in partitions:
+            self.consumer.seek(topic_partition, await self.consumer.committed(topic_partition) or 0)
         while not stop:
-            found = await self.consumer.getmany(
+            fetched = await self.consumer.getmany(
                 timeout_ms=POLL_TIMEOUT_MS, max_records=POLL_RECORDS_MAX
             )
-            if found:
-                await asyncio.wait_for(self._copy(found, values), COPY_TIMEOUT_S)
+            if fetched:
+                await asyncio.wait_for(self._copy(fetched, values), COPY_TIMEOUT_S)
             elif self.spec.role == LAST_COPIER:
-                ends = await self.consumer.end_offsets(places)
-                if all([await self.consumer.position(place) >= end for place, end in ends.items()]):
+                ends = await self.consumer.end_offsets(partitions)
+                positions = {key: await self.consumer.position(key) for key in ends}
+                if all(positions[key] >= end for key, end in ends.items()):
                     return True
         return False
 
-    async def _copy(self, found: Mapping[Any, Sequence[Any]], values: Iterator[int]) -> None:
-        """Copy the messages in one transaction.
+    async def _copy(self, fetched: Mapping[Any, Sequence[Any]], values: Iterator[int]) -> None:
+        """Mirror the messages in one transaction.
 
-        Give up some transactions, and go back to the first message.
+        Some transactions are aborted on purpose. The consumer then seeks back to the first message.
         """
         producer = self.producer
         transaction = self.recorder.invoke("transaction")
@@ -113,19 +114,23 @@ class _Copier:
             await producer.begin_transaction()
             copies = [
                 await self._send(message, transaction, next(values))
-                for messages in found.values()
+                for messages in fetched.values()
                 for message in messages
             ]
             await asyncio.gather(*copies)
             await producer.send_offsets_to_transaction(
-                {place: messages[-1].offset + 1 for place, messages in found.items()},
+                {
+                    topic_partition: messages[-1].offset + 1
+                    for topic_partition, messages in fetched.items()
+                },
                 self.spec.group,
             )
             if random.random() < GIVEN_UP_SHARE:
                 await producer.abort_transaction()
-                for place, messages in found.items():
-                    self.consumer.seek(place, messages[0].offset)
+                for topic_partition, messages in fetched.items():
+                    self.consumer.seek(topic_partition, messages[0].offset)
             else:
+                # If the commit raises, it may still have succeeded.
                 outcome = "info"
                 await producer.commit_transaction()
                 outcome = "ok"
@@ -133,16 +138,16 @@ class _Copier:
             self.recorder.end(transaction, outcome)
 
     async def _send(self, message: Any, transaction: int, value: int) -> Awaitable[None]:
-        """Return what is done when the copy is acknowledged."""
+        """Send one record. The result is an awaitable that records the acknowledgement."""
         fields = copy_fields(
             self.spec, message.partition, message.offset, value=value, transaction=transaction
         )
-        identity = self.recorder.invoke("send", **fields)
+        operation_id = self.recorder.invoke("send", **fields)
         delivery = await self.producer.send(
             self.spec.copy_topic, str(value).encode(), partition=message.partition
         )
 
         async def end() -> None:
-            self.recorder.end(identity, "ok", offset=(await delivery).offset)
+            self.recorder.end(operation_id, "ok", offset=(await delivery).offset)
 
         return end()

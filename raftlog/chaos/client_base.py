@@ -12,15 +12,19 @@ import time
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
-DELIVERY_TIMEOUT_MS: Final = 8000  # After this time without an answer, a write counts as unsure.
-METADATA_REFRESH_MS: Final = 400  # A client that waits for a vanished leader finds the new one so.
+# After this time without a response, the outcome of a write is unknown.
+DELIVERY_TIMEOUT_MS: Final = 8000
+# Short, so that a client soon finds the successor of a leader that does not respond.
+METADATA_REFRESH_MS: Final = 400
 OUTSTANDING_MAX: Final = 400  # Writes of one producer that wait for an answer.
 FLUSH_TIMEOUT_S: Final = 12.0
 POLL_RECORDS_MAX: Final = 500
 FINAL_TIMEOUT_S: Final = 90.0
 EXIT_INCOMPLETE: Final = 1
+# A copier mirrors the topic in transactions.
 COPIER: Final = "copier"
-LAST_COPIER: Final = "last-copier"  # It ends when everything is copied.
+# This role runs after the faults, and ends when the whole topic is mirrored.
+LAST_COPIER: Final = "last-copier"
 TRANSACTION_TIMEOUT_MS: Final = 10_000
 COPY_TIMEOUT_S: Final = 30.0  # The limit for one step of a transaction.
 COPY_PAUSE_S: Final = 0.3  # After an error.
@@ -58,12 +62,12 @@ class Spec:
 
     @property
     def copy_topic(self) -> str:
-        """The topic to which a copier copies."""
+        """The topic to which a copier mirrors the records."""
         return copy_topic(self.topic, self.library)
 
     @property
     def transactional_id(self) -> str:
-        """The same for a client and those that replace it."""
+        """The id that a client shares with its replacements, so that they fence it."""
         return f"{self.topic}-{self.name.partition('.')[0]}"
 
 
@@ -74,9 +78,9 @@ def copy_topic(topic: str, library: str) -> str:
 def copy_fields(
     spec: Spec, partition: int, offset: int, *, value: int, transaction: int
 ) -> dict[str, Any]:
-    """Return the history's fields for the copy of a record.
+    """Return the history's fields for the send of a mirrored record.
 
-    Each copy has a value of its own, because a record may be copied again after an abort.
+    Each send has a value of its own, because a record may be mirrored again after an abort.
     """
     return {
         "partition": f"{spec.copy_topic}-{partition}",
@@ -89,7 +93,7 @@ def copy_fields(
 
 
 class Stop:
-    """True after SIGTERM."""
+    """A flag that is true after SIGTERM. Creating it installs the signal handlers."""
 
     def __init__(self) -> None:
         self._is_set = False

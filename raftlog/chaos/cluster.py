@@ -1,7 +1,7 @@
-"""The cluster of a chaos run: node processes that can be killed and paused, and whose disks can be
-filled and damaged.
+"""The cluster of a chaos run: node processes, and the faults of processes and disks.
 
-Every node is a broker and a controller. It reaches the other nodes through proxies (links.py) or
+Nodes can be killed and paused, and their disks can be filled and damaged. Every node but the spare
+brokers is a broker and a controller. A node reaches the others through proxies (links.py) or
 network namespaces (namespaces.py).
 """
 
@@ -84,11 +84,11 @@ class ChaosCluster:
         former_python: str | None = None,
         spare: int = 0,
     ) -> None:
-        """With `in_racks`, each node is in a rack of its own, and consumers read from the replica
-        in their rack.
+        """Create the network and the files of the nodes, without starting them.
 
-        `former_python` is the Python of another release's environment. The nodes start with it
-        until `set_release`. Raises ClientError.
+        With `in_racks`, each node is in a rack of its own, and consumers read from the replica in
+        their rack. `former_python` is the Python of another release's environment. The nodes start
+        with it until `set_release`. Raises ClientError.
         """
         self.directory = directory
         self.rng = random.Random(seed)
@@ -121,10 +121,9 @@ class ChaosCluster:
         shutil.rmtree(self.data(node_id))
 
     def renew(self, node_id: int) -> None:
-        """Delete the data of a stopped node, prepare it as on a new machine, and accept the loss of
-        its logs.
+        """Prepare a stopped node as on a new machine with two empty disks.
 
-        It now has a second disk.
+        This deletes the node's data, and accepts the loss of its logs.
         """
         from raftlog.datadir import disks
 
@@ -155,23 +154,26 @@ class ChaosCluster:
         return lost
 
     def _make_proxies(self, numbers: Sequence[int], seed: int) -> Links:
-        """Give each node its own ports on the loopback interface, and a proxy for each link between
-        nodes.
-        """
+        """Give each node its own loopback ports, and each link between nodes a proxy."""
         links = Links(seed=seed)
         count = len(numbers)
+        # Each node has three listeners and one replication proxy. Each controller has one more
+        # proxy for every other node.
         ports = iter(free_ports(4 * count + len(self._controllers) * (count - 1)))
-        self._own = {i: Listeners(HOST, next(ports), next(ports), next(ports)) for i in numbers}
+        self._listeners = {
+            i: Listeners(HOST, next(ports), next(ports), next(ports)) for i in numbers
+        }
         self._advertised = {i: f"{HOST}:{next(ports)}" for i in numbers}
+        # The address at which node i reaches controller j: a proxy, unless it is the node itself.
         self._voters = {
-            (i, j): f"{HOST}:{next(ports) if i != j else self._own[i].controller}"
+            (i, j): f"{HOST}:{next(ports) if i != j else self._listeners[i].controller}"
             for i in numbers
             for j in self._controllers
         }
         for i, address in self._advertised.items():
             links.listen(
                 port=port_of(address),
-                target_port=self._own[i].internal,
+                target_port=self._listeners[i].internal,
                 target=i,
                 kind=REPLICATION,
                 source=None,
@@ -180,7 +182,7 @@ class ChaosCluster:
             if i != j:
                 links.listen(
                     port=port_of(address),
-                    target_port=self._own[j].controller,
+                    target_port=self._listeners[j].controller,
                     target=j,
                     kind=CONTROLLER,
                     source=i,
@@ -189,23 +191,27 @@ class ChaosCluster:
 
     def _make_namespaces(self, numbers: Sequence[int], seed: int) -> Namespaces:
         """Give each node its own address."""
-        self._own = {i: Listeners(address_of(i), *NAMESPACE_PORTS) for i in numbers}
-        self._advertised = {i: f"{own.host}:{own.internal}" for i, own in self._own.items()}
+        self._listeners = {i: Listeners(address_of(i), *NAMESPACE_PORTS) for i in numbers}
+        self._advertised = {
+            i: f"{listeners.host}:{listeners.internal}" for i, listeners in self._listeners.items()
+        }
         self._voters = {
-            (i, j): f"{own.host}:{own.controller}"
+            (i, j): f"{listeners.host}:{listeners.controller}"
             for i in numbers
-            for j, own in self._own.items()
+            for j, listeners in self._listeners.items()
             if j in self._controllers
         }
         return Namespaces(numbers, controller_port=NAMESPACE_PORTS[-1], seed=seed)
 
     def _prepare(self, node_id: int) -> NodeProcess:
+        """Write the configuration of a node, and format its data directory."""
         node = self.directory / f"node-{node_id}"
-        own = self._own[node_id]
-        client = f"{own.host}:{own.client}"
-        controller = (
-            f",CONTROLLER://{own.host}:{own.controller}" if node_id in self._controllers else ""
-        )
+        listeners = self._listeners[node_id]
+        client = f"{listeners.host}:{listeners.client}"
+        internal = f"{listeners.host}:{listeners.internal}"
+        controller = ""
+        if node_id in self._controllers:
+            controller = f",CONTROLLER://{listeners.host}:{listeners.controller}"
         more = {
             **SETTINGS,
             **cluster_settings(len(self._controllers)),
@@ -215,7 +221,7 @@ class ChaosCluster:
                 if self._in_racks
                 else {}
             ),
-            "listeners": f"PLAINTEXT://{client},INTERNAL://{own.host}:{own.internal}{controller}",
+            "listeners": f"PLAINTEXT://{client},INTERNAL://{internal}{controller}",
             "advertised.listeners": f"PLAINTEXT://{client},INTERNAL://{self._advertised[node_id]}",
             "listener.security.protocol.map": (
                 "PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT"
@@ -246,7 +252,10 @@ class ChaosCluster:
 
     @property
     def addresses(self) -> dict[int, tuple[str, int]]:
-        return {node_id: (own.host, own.client) for node_id, own in self._own.items()}
+        return {
+            node_id: (listeners.host, listeners.client)
+            for node_id, listeners in self._listeners.items()
+        }
 
     @property
     def bootstrap_servers(self) -> str:
@@ -288,49 +297,47 @@ class ChaosCluster:
 
     def kill(self, node_ids: Iterable[int]) -> None:
         """Send SIGKILL to all of them, then wait until they have ended."""
-        kill_processes(self._processes(node_ids := list(node_ids)))
+        node_ids = list(node_ids)
+        kill_processes(self._processes(node_ids))
         self.paused -= set(node_ids)
 
     def stop(self, node_ids: Iterable[int]) -> None:
         """Send SIGTERM, then wait. Raises ClientError if one does not end."""
-        wait_for_end(
-            tell_running(self._processes(node_ids := list(node_ids)), terminate),
-            timeout_s=STOP_TIMEOUT_S,
-        )
+        node_ids = list(node_ids)
+        signalled = tell_running(self._processes(node_ids), terminate)
+        wait_for_end(signalled, timeout_s=STOP_TIMEOUT_S)
         self.paused -= set(node_ids) & self.down
         if left := [node_id for node_id in node_ids if self.is_running(node_id)]:
             raise ClientError(f"node {left[0]} did not end within {STOP_TIMEOUT_S:.0f} s")
 
     def pause(self, node_ids: Iterable[int]) -> None:
-        self.paused |= set(node_ids := list(node_ids))
+        node_ids = list(node_ids)
+        self.paused |= set(node_ids)
         tell_running(self._processes(node_ids), lambda process: set_paused(process, True))
 
     def resume(self, node_ids: Iterable[int]) -> None:
-        tell_running(
-            self._processes(node_ids := list(node_ids)), lambda process: set_paused(process, False)
-        )
+        node_ids = list(node_ids)
+        tell_running(self._processes(node_ids), lambda process: set_paused(process, False))
         self.paused -= set(node_ids)
 
     def fill_disk(self, node_id: int, *, spare_bytes: int) -> int:
-        """Limit the size of the node's files to the size of the largest log plus `spare_bytes`,
-        until it restarts.
+        """Simulate a full disk by limiting the size of the node's files until it restarts.
 
-        Returns the limit.
+        Returns the limit, which is the size of the largest segment plus `spare_bytes`.
         """
         process = self.nodes[node_id].process
         if not is_running(process):
             raise ClientError(f"node {node_id} is not running")
-        # Index files have their full size from the start.
-        limit = (
-            max((path.stat().st_size for path in self.data(node_id).rglob("*.log")), default=0)
-            + spare_bytes
-        )
+        # Only segments count, because index files have their full size from the start.
+        log_sizes = (path.stat().st_size for path in self.data(node_id).rglob("*.log"))
+        limit = max(log_sizes, default=0) + spare_bytes
         limit_files(process, limit)
         return limit
 
     def tear_writes(self, node_id: int) -> None:
-        """Add a part of an unfinished write to each log of a stopped node, as a power cut does if
-        all finished writes are flushed.
+        """Append a torn write to each log of a stopped node.
+
+        A power cut leaves the logs like this if all finished writes were flushed.
         """
         for directory in sorted(
             (*self.data(node_id).glob("*-*/"), *self.second_disk(node_id).glob("*-*/"))
@@ -356,6 +363,7 @@ class ChaosCluster:
                 # All its entries were fsynced, so only a partial entry at the end is possible.
                 _append_garbage(newest, self.rng)
                 done.append(f"{directory.name}: garbage after the end")
+            # Damage the last segment only if the checkpoint covers none of its records.
             elif synced.get(directory.name, 0) <= int(newest.stem):
                 done.append(f"{directory.name}: {_damage_end(newest, self.rng)}")
         return done
@@ -375,15 +383,14 @@ def rack_of(node_id: int) -> str:
 
 
 def recovery_points(data: Path) -> dict[str, int]:
-    """The offset up to which each log was fsynced, by partition directory, from the node's
-    checkpoint.
-    """
+    """Return the offset up to which each log was fsynced, by partition directory."""
     return stored_offsets(data / "recovery-point-offset-checkpoint")
 
 
 def stored_offsets(checkpoint: Path) -> dict[str, int]:
     """The offsets in a checkpoint, by partition directory. There are none if it is missing."""
     try:
+        # The first two lines are the version and the number of entries.
         lines = checkpoint.read_text(encoding="utf-8").splitlines()[2:]
     except OSError:
         return {}
@@ -414,4 +421,5 @@ def _damage_end(path: Path, rng: random.Random) -> str:
 
 
 def port_of(address: str) -> int:
-    return int(address.rpartition(":")[2])
+    _, _, port = address.rpartition(":")
+    return int(port)

@@ -55,7 +55,7 @@ def _target(path: Path, high_watermark: int, *, is_closed: bool) -> Target:
 
 
 def corrupt(segments: Mapping[str, list[Target]], rng: random.Random) -> list[str]:
-    """Damage one segment of each partition, each in another way. Return a line for each."""
+    """Damage one segment of each partition, in varying ways. Return a line for each."""
     lines = []
     kinds = cycle(rng.sample(KINDS, len(KINDS)))
     for (name, targets), kind in zip(sorted(segments.items()), kinds, strict=False):
@@ -74,7 +74,7 @@ def _flip_in_records(file: BinaryIO, target: Target, rng: random.Random) -> str:
 
 
 def _flip_in_header(file: BinaryIO, target: Target, rng: random.Random) -> str:
-    """Choose among the fields that the CRC does not cover."""
+    """Flip a bit in one of the header fields that the CRC does not cover."""
     position = rng.choice(rng.choice(target.batches)[:CRC_START])
     _flip(file, position, rng)
     return f"flipped a bit in a header, at byte {position}"

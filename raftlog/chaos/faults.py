@@ -1,6 +1,4 @@
-"""Carries out the steps of a scenario on the cluster of a chaos run, and records them in the
-timeline.
-"""
+"""Carries out the steps of a scenario on the cluster, and records them in the timeline."""
 
 from __future__ import annotations
 
@@ -24,7 +22,8 @@ from .watch import TopicView, TopicWatch
 IN_SYNC_TIMEOUT_S: Final = 60.0
 MOVED_TIMEOUT_S: Final = 90.0
 REPLACED_AFTER_S: Final = 3.0
-COMMAND_TIMEOUT_S: Final = 30.0  # Nodes may be down, the active controller too.
+# Long, because nodes may be down, including the active controller.
+COMMAND_TIMEOUT_S: Final = 30.0
 # How long to wait until the cluster has the leader or controller that a step names.
 KNOWN_TIMEOUT_S: Final = 20.0
 NETWORK_LANE: Final = "network"
@@ -32,10 +31,12 @@ MOVES_LANE: Final = "partitions"
 
 
 class Faults:
-    """`sleep` waits while the run continues.
+    """The actions that the steps of a scenario can name.
 
-    `replace_clients` kills all clients and starts new ones.
+    The action NAME is the method `do_NAME`, and its parameters are the keys that a step may have.
+    An action raises ClientError if it is not possible.
 
+    `sleep` waits while the run continues. `replace_clients` kills all clients and starts new ones.
     `read_followers` returns the nodes from which consumers read as followers, with the number of
     partitions of each.
     """
@@ -65,7 +66,8 @@ class Faults:
         self._moves = moves
         self._read_followers = read_followers
         self._chosen: list[int] = []
-        self._corrupted: set[int] = set()  # Since the last scrub.
+        # The nodes that were corrupted since the last scrub.
+        self._corrupted: set[int] = set()
 
     def heal_all(self) -> None:
         """Heal all links, resume and start all nodes, and repair their disks."""
@@ -76,7 +78,7 @@ class Faults:
         self.timeline.finish()
 
     def check_nodes(self) -> list[str]:
-        """Record nodes that ended by themselves.
+        """Record the nodes that exited unexpectedly.
 
         Returns a problem for each, unless its disk was full.
         """
@@ -104,7 +106,7 @@ class Faults:
     # --- choosing ---
 
     def choose(self, wanted: str | int) -> list[int]:
-        """The nodes that a step names. Raises ClientError if there are none in time."""
+        """Return the nodes that a step names. Raises ClientError if there are none in time."""
         deadline_s = time.monotonic() + KNOWN_TIMEOUT_S
         while True:
             found = self._choose(wanted, self.watch.newest())
@@ -134,8 +136,8 @@ class Faults:
             case "controller":
                 return known_controller
             case "leader":
-                led = [node_id for node_id in running if view.leads(node_id)]
-                return [max(led, key=view.leads)] if led else []
+                leaders = [node_id for node_id in running if view.leads(node_id)]
+                return [max(leaders, key=view.leads)] if leaders else []
             case "coordinator":
                 known = [node_id for node_id in view.coordinators if node_id in running]
                 return [max(sorted(known), key=known.count)] if known else []
@@ -152,35 +154,33 @@ class Faults:
             case "random":
                 return [self._rng.choice(running)] if running else []
             case "majority":
-                return (
-                    sorted(self._rng.sample(running, majority)) if len(running) >= majority else []
-                )
+                if len(running) < majority:
+                    return []
+                return sorted(self._rng.sample(running, majority))
             case "majority-with-controller":
                 others = [node_id for node_id in running if node_id not in known_controller]
-                return (
-                    sorted(known_controller + self._rng.sample(others, majority - 1))
-                    if known_controller and len(others) >= majority - 1
-                    else []
-                )
+                if not known_controller or len(others) < majority - 1:
+                    return []
+                return sorted(known_controller + self._rng.sample(others, majority - 1))
         kind, _, number = str(wanted).partition(":")
         if kind == "leader" and number.isdigit() and int(number) < len(view.partitions):
             leader = view.partitions[int(number)].leader
             return [leader] if leader in running else []
         return []
 
-    # --- the actions of scenarios: do_NAME takes the arguments that a step may have, and raises ClientError if it is not possible ---
+    # --- the actions of scenarios ---
 
     def do_kill(self, nodes: str | int) -> None:
         chosen = self.choose(nodes)
         self.cluster.kill(chosen)
-        self._went_down(chosen, "killed", f"killed {named(chosen)} ({nodes})")
+        self._record_down(chosen, "killed", f"killed {named(chosen)} ({nodes})")
 
     def do_stop(self, nodes: str | int) -> None:
         chosen = self.choose(nodes)
         self.cluster.stop(chosen)
-        self._went_down(chosen, "stopped", f"stopped {named(chosen)} ({nodes})")
+        self._record_down(chosen, "stopped", f"stopped {named(chosen)} ({nodes})")
 
-    def _went_down(self, chosen: Sequence[int], label: str, text: str) -> None:
+    def _record_down(self, chosen: Sequence[int], label: str, text: str) -> None:
         for node_id in chosen:
             self.timeline.finish(lane=f"node {node_id}")
             self.timeline.begin(f"node {node_id}", "down", label)
@@ -215,7 +215,7 @@ class Faults:
     def _restart(self, node_id: int) -> None:
         self.do_wait()
         self.cluster.stop([node_id])
-        self._went_down([node_id], "restarted", f"stopped node {node_id}")
+        self._record_down([node_id], "restarted", f"stopped node {node_id}")
         self._sleep(0.5)
         self.do_start()
 
@@ -250,7 +250,7 @@ class Faults:
         """Put new nodes without data in the place of killed ones."""
         chosen = self.choose(nodes)
         self.cluster.kill(chosen)
-        self._went_down(
+        self._record_down(
             chosen, "replaced", f"killed {named(chosen)} ({nodes}) and deleted its data"
         )
         for node_id in chosen:
@@ -275,7 +275,7 @@ class Faults:
         """Put the log directories back, and restart their nodes."""
         for node_id in self.cluster.bring_disks_back():
             self.cluster.stop([node_id])
-            self._went_down(
+            self._record_down(
                 [node_id], "restarted", f"put the second log directory of node {node_id} back"
             )
             self.do_start()
@@ -295,7 +295,7 @@ class Faults:
             self._command("cluster", "decommission", str(node_id), "--only-empty")
             self.watch.members.discard(node_id)
             self.cluster.stop([node_id])
-            self._went_down([node_id], "removed", f"stopped node {node_id}")
+            self._record_down([node_id], "removed", f"stopped node {node_id}")
             self._command("cluster", "decommission", str(node_id))
             self.cluster.remove(node_id)
             self.timeline.finish(lane=f"node {node_id}")
@@ -321,7 +321,7 @@ class Faults:
             while process.poll() is None:
                 self._sleep(0.1)
             output = process.stdout.read().strip() if process.stdout is not None else ""
-        last_line = output.rpartition("\n")[2]
+        _, _, last_line = output.rpartition("\n")
         if process.returncode:
             raise ClientError(last_line)
         return last_line
@@ -342,10 +342,12 @@ class Faults:
         links: str = "all",
         direction: str = "both",
     ) -> None:
+        """Cut the links between `nodes` and `to`, which is all other nodes by default."""
         chosen = self.choose(nodes)
         others = [node_id for node_id in self.cluster.nodes if node_id not in chosen]
         if to is not None:
             others = [node_id for node_id in self.choose(to) if node_id not in chosen]
+            # `choose(to)` has overwritten this, but "chosen" in the next step means `nodes`.
             self._chosen = chosen
         if links == CLIENTS:
             others = [self._clients_node()]
@@ -357,21 +359,18 @@ class Faults:
             "replication": (REPLICATION,),
             CLIENTS: (CLIENTS,),
         }[links]
-        self.cluster.links.cut(
-            {"both": outward + inward, "out": outward, "in": inward}[direction], kinds=kinds
-        )
+        pairs = {"both": outward + inward, "out": outward, "in": inward}[direction]
+        self.cluster.links.cut(pairs, kinds=kinds)
+
         ways = {
             "both": "in both directions",
             "out": "for outgoing data",
             "in": "for incoming data",
         }[direction]
         peers = "all clients" if links == CLIENTS else named(others)
-        self._on_network(
-            "cut",
-            (
-                f"cut {'client' if links == CLIENTS else links} links between {named(chosen)} "
-                f"and {peers} {ways}"
-            ),
+        link_name = "client" if links == CLIENTS else links
+        self._record_network_fault(
+            "cut", f"cut {link_name} links between {named(chosen)} and {peers} {ways}"
         )
 
     def do_slow(
@@ -391,7 +390,7 @@ class Faults:
             kinds=(*KINDS, CLIENTS),
         )
         links = f"the links of {named(chosen)}{' and clients' if clients else ''}"
-        self._on_network(
+        self._record_network_fault(
             "slow",
             (
                 f"slowed {links} by {delay_ms:.0f} ms +- {jitter_ms:.0f} ms, "
@@ -399,12 +398,12 @@ class Faults:
             ),
         )
 
-    def _on_network(self, kind: str, text: str) -> None:
+    def _record_network_fault(self, kind: str, text: str) -> None:
         self.timeline.begin(NETWORK_LANE, kind, text)
         self._log(text)
 
     def _clients_node(self) -> int:
-        """Raises ClientError if the network has no links of clients."""
+        """Return the node id that stands for all clients. Raises ClientError without namespaces."""
         if not isinstance(self.cluster.links, Namespaces):
             raise ClientError("faults on the links of clients need --network namespaces")
         return CLIENTS_NODE
@@ -429,7 +428,7 @@ class Faults:
     def do_corrupt(self, nodes: str | int) -> None:
         """Damage committed records on one node.
 
-        Another node can follow only after a scrub, so that a copy is left.
+        Another node may be damaged only after a scrub, so that an intact replica is always left.
         """
         chosen = self.choose(nodes)
         if len(self._corrupted | set(chosen)) > 1:

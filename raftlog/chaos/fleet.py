@@ -17,7 +17,7 @@ from .client_base import COPIER, FINAL_TIMEOUT_S, FLUSH_TIMEOUT_S, LAST_COPIER, 
 
 LIBRDKAFKA: Final = "librdkafka"
 AIOKAFKA: Final = "aiokafka"
-# A process that replaces its producer uses the next of its numbers.
+# Each client process gets a range of numbers. Each new producer in it uses the next one.
 NUMBERS_PER_CLIENT: Final = 1000
 CONSUMER_GROUP: Final = "chaos-readers-consumer"  # Its members use the consumer protocol.
 STOP_TIMEOUT_S: Final = FLUSH_TIMEOUT_S + 15.0
@@ -61,10 +61,8 @@ def has_aiokafka() -> bool:
 class Fleet:
     """All clients of a run.
 
-    `observes` has committed offsets read during the faults too. Each of the `racks` gets a
-    consumer.
-
-    With `copies` there are clients that copy the topic in transactions.
+    With `observes`, committed offsets are also read during the faults. Each of the `racks` gets a
+    consumer. With `copies`, some clients mirror the topic in transactions.
     """
 
     def __init__(
@@ -113,19 +111,16 @@ class Fleet:
         self.start()
 
     def restart_ended(self) -> list[str]:
-        """Restart clients that ended by themselves.
-
-        Returns a problem for each, because none should.
-        """
-        lines = []
+        """Restart the clients that exited unexpectedly. Returns a problem for each."""
+        problems = []
         for kind, client in list(self._running.items()):
             if client.process is not None and (code := client.process.poll()) is not None:
-                lines.append(
+                problems.append(
                     f"client {client.address} ended unexpectedly with status {code}: "
                     f"{client.last_log_line()}"
                 )
                 self._running[kind] = self._start(kind)
-        return lines
+        return problems
 
     def stop(self, sleep: Callable[[float], None]) -> list[str]:
         """Stop all clients, and kill those that do not end in time.
@@ -138,15 +133,15 @@ class Fleet:
         return self._wait(clients, timeout_s=STOP_TIMEOUT_S, sleep=sleep)
 
     def read_finally(self, sleep: Callable[[float], None]) -> list[str]:
-        """Read all partitions with each library, after the rest is copied.
+        """Finish mirroring the topic, and then read all partitions with each library.
 
-        Returns a problem for each client that could not.
+        Returns a problem for each client that failed.
         """
-        lines: list[str] = []
+        problems: list[str] = []
         finals = [kind for kind in FINAL_KINDS if kind.library in self.libraries]
         if self._copies:
             copiers = [kind for kind in LAST_COPIERS if kind.library in self.libraries]
-            lines = self._run(copiers, sleep)
+            problems = self._run(copiers, sleep)
             finals += [
                 Spec(
                     "final",
@@ -156,7 +151,7 @@ class Fleet:
                 )
                 for kind in copiers
             ]
-        return lines + self._run(finals, sleep)
+        return problems + self._run(finals, sleep)
 
     def _run(self, kinds: Sequence[Spec], sleep: Callable[[float], None]) -> list[str]:
         """Run clients until they end. Returns a problem for each that failed."""
@@ -184,21 +179,22 @@ class Fleet:
     def _wait(
         self, clients: Sequence[NodeProcess], *, timeout_s: float, sleep: Callable[[float], None]
     ) -> list[str]:
+        """Wait for the clients to end, and kill those that do not. Returns the problems."""
         processes = [client.process for client in clients]
         try:
             wait_for_end(processes, timeout_s=timeout_s, sleep=sleep)
         finally:
             killed = tell_running(processes, lambda process: process.kill())
             wait_for_end(killed, timeout_s=KILLED_WAIT_S)
-        lines = []
+        problems = []
         for client in clients:
             if client.process in killed:
-                lines.append(
+                problems.append(
                     f"client {client.address} did not end in {timeout_s:.0f} s and was killed"
                 )
             elif client.process is not None and client.process.returncode:
-                lines.append(
+                problems.append(
                     f"client {client.address} ended with status {client.process.returncode}; "
                     f"its log is {self._log}"
                 )
-        return lines
+        return problems

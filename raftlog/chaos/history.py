@@ -1,4 +1,4 @@
-"""Writing the history of a chaos run, and reading it while it grows.
+"""Writes the history of a chaos run, and reads it while it grows.
 
 raftlog.chaos.checking.histories describes the format. Many processes append to the same file, each
 line with one write, so that lines are never mixed. All of them use the machine's monotonic clock.
@@ -31,15 +31,16 @@ class Recorder:
 
     def invoke(self, f: str, **fields: Any) -> int:
         """Record the start of an operation. Returns its id."""
-        identity = self._take_id()
-        self._write([self._invocation(identity, f, time.monotonic_ns(), fields)])
-        return identity
+        operation_id = self._take_id()
+        self._write([self._invocation(operation_id, f, time.monotonic_ns(), fields)])
+        return operation_id
 
-    def end(self, identity: int, kind: str, **fields: Any) -> None:
-        """Record the end of an operation: ok, fail (it did not happen) or info (it may have
-        happened).
+    def end(self, operation_id: int, kind: str, **fields: Any) -> None:
+        """Record the end of an operation.
+
+        `kind` is "ok", "fail" (it did not happen) or "info" (it may have happened).
         """
-        self._write([{"id": identity, "type": kind, "time_ns": time.monotonic_ns(), **fields}])
+        self._write([{"id": operation_id, "type": kind, "time_ns": time.monotonic_ns(), **fields}])
 
     def whole(
         self,
@@ -51,23 +52,23 @@ class Recorder:
         **result: Any,
     ) -> None:
         """Record an operation that has already ended."""
-        identity = self._take_id()
-        ended = {"id": identity, "type": kind, "time_ns": time.monotonic_ns(), **result}
-        self._write([self._invocation(identity, f, began_ns, fields or {}), ended])
+        operation_id = self._take_id()
+        ended = {"id": operation_id, "type": kind, "time_ns": time.monotonic_ns(), **result}
+        self._write([self._invocation(operation_id, f, began_ns, fields or {}), ended])
 
     def reposition(self) -> None:
         self.whole("reposition", began_ns=time.monotonic_ns())
 
     def _take_id(self) -> int:
-        identity = self._next_id
+        operation_id = self._next_id
         self._next_id = self._next_id + 1
-        return identity
+        return operation_id
 
     def _invocation(
-        self, identity: int, f: str, time_ns: int, fields: dict[str, Any]
+        self, operation_id: int, f: str, time_ns: int, fields: dict[str, Any]
     ) -> dict[str, Any]:
         return {
-            "id": identity,
+            "id": operation_id,
             "type": "invoke",
             "f": f,
             "process": self.process,
@@ -96,7 +97,7 @@ class RackReads:
         self._followed: dict[tuple[str, str], tuple[int, int]] = {}
 
     def take(self, event: dict[str, Any]) -> None:
-        """Take in the end of a poll."""
+        """Record the end event of a poll."""
         rack = event["rack"]
         time_ns = event["time_ns"]
         for partition in {partition for partition, _, _ in event["records"]}:
@@ -106,9 +107,7 @@ class RackReads:
             self._followed[rack, partition] = (node_id, time_ns)
 
     def followers(self, *, since_ns: int) -> Counter[int]:
-        """The nodes from which consumers have read as followers, with the number of partitions of
-        each.
-        """
+        """Return for each follower the number of partitions that consumers have read from it."""
         return Counter(
             node_id for node_id, time_ns in self._followed.values() if time_ns >= since_ns
         )
@@ -136,21 +135,20 @@ class RackReads:
 
 
 class HistoryReader:
-    """Reads the growing history: acknowledged writes per second, and the times of writes to each
-    partition.
-    """
+    """Reads the growing history, and keeps the rates and times of acknowledged writes."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._position = 0
-        self._rest = b""
+        self._partial_line = b""
+        # The open sends by operation id: partition, start time, and whether acks=all.
         self._sends: dict[int, tuple[str, int, bool]] = {}
         self.unsure = 0
         self.rack_reads = RackReads()
         # Acknowledged writes in each second of the monotonic clock.
         self.per_second: dict[int, int] = defaultdict(int)
         # By partition: start and end (ns) of each write with acks=all.
-        self._of_all: dict[str, list[tuple[int, int]]] = defaultdict(list)
+        self._acks_all_writes: dict[str, list[tuple[int, int]]] = defaultdict(list)
 
     def read_new(self) -> None:
         for event in self._events():
@@ -165,21 +163,24 @@ class HistoryReader:
             elif kind != "invoke" and (send := self._sends.pop(event["id"], None)) is not None:
                 if kind == "ok":
                     self.per_second[event["time_ns"] // 10**9] += 1
-                    if send[2]:
-                        self._of_all[send[0]].append((send[1], event["time_ns"]))
+                    partition, began_ns, is_acks_all = send
+                    if is_acks_all:
+                        self._acks_all_writes[partition].append((began_ns, event["time_ns"]))
                 elif kind == "info":
                     self.unsure += 1
             elif "rack" in event:
                 self.rack_reads.take(event)
 
     def resumed_ns(self, partition: str, *, after_ns: int) -> int | None:
-        """When the first write with acks=all that began after this time was acknowledged.
+        """Return the first acknowledgement time of the acks=all writes begun after `after_ns`.
 
-        None if there is none yet.
+        Returns None if there is none yet.
         """
         # The list is almost in the order of time, so its last part is enough.
         times = [
-            ended for began, ended in reversed(self._of_all[partition][-5000:]) if began >= after_ns
+            ended
+            for began, ended in reversed(self._acks_all_writes[partition][-5000:])
+            if began >= after_ns
         ]
         return min(times, default=None)
 
@@ -188,7 +189,9 @@ class HistoryReader:
         end_ns = time.monotonic_ns()
         return max(
             _longest_gap_s(
-                (ended for _, ended in self._of_all[partition]), since_ns=since_ns, end_ns=end_ns
+                (ended for _, ended in self._acks_all_writes[partition]),
+                since_ns=since_ns,
+                end_ns=end_ns,
             )
             for partition in partitions
         )
@@ -202,7 +205,7 @@ class HistoryReader:
             file.seek(self._position)
             while block := file.read(READ_BYTES_MAX):
                 self._position += len(block)
-                *lines, self._rest = (self._rest + block).split(b"\n")
+                *lines, self._partial_line = (self._partial_line + block).split(b"\n")
                 yield from map(json.loads, lines)
 
 

@@ -1,7 +1,7 @@
-"""The librdkafka clients of a chaos run: producers, consumers with and without a group, and readers
-of followers.
+"""The librdkafka clients of a chaos run.
 
-They record each operation in the history and repeat none themselves. librdkafka may repeat
+There are producers, consumers with and without a group, and consumers that read from followers.
+They record each operation in the history, and never retry one themselves. librdkafka may retry
 requests.
 """
 
@@ -35,8 +35,8 @@ IDEMPOTENT_DELIVERY_TIMEOUT_MS: Final = 120_000
 # which refuses the earlier one as out of order (raftlog/docs/reference/client-pitfalls.md).
 IDEMPOTENT_REQUEST_TIMEOUT_MS: Final = 60_000
 REQUEST_TIMEOUT_MS: Final = 4000
-# A machine that hangs keeps its connections open. This producer gives up soon, and asks another
-# node who the new leader is.
+# A machine that hangs keeps its connections open. So the producers without idempotence time out
+# soon, and ask another node for the new leader.
 IMPATIENT_REQUEST_TIMEOUT_MS: Final = 500
 POLL_TIMEOUT_S: Final = 0.2
 COMMIT_PAUSE_S: Final = 0.5
@@ -80,11 +80,11 @@ def produce(spec: Spec, stop: Stop) -> int:
         recorder = Recorder(
             spec.history, process=f"{spec.name}/{generation}", number=spec.number + generation - 1
         )
-        _Producing(spec, recorder).run(stop, lambda: next(values))
+        _ProducerLoop(spec, recorder).run(stop, lambda: next(values))
     return 0
 
 
-class _Producing:
+class _ProducerLoop:
     def __init__(self, spec: Spec, recorder: Recorder) -> None:
         from confluent_kafka import Producer
 
@@ -95,19 +95,22 @@ class _Producing:
         request_timeout_ms = (
             IDEMPOTENT_REQUEST_TIMEOUT_MS if spec.idempotent else IMPATIENT_REQUEST_TIMEOUT_MS
         )
-        own: dict[str, Any] = {} if spec.idempotent else {"retries": 0}
+        delivery_timeout_ms = (
+            IDEMPOTENT_DELIVERY_TIMEOUT_MS if spec.idempotent else DELIVERY_TIMEOUT_MS
+        )
+        # Without idempotence, a retry could store a record twice.
+        extra_settings: dict[str, Any] = {} if spec.idempotent else {"retries": 0}
         self.producer = Producer(
             client_settings(spec, error_cb=self._on_error)
             | {
                 "enable.idempotence": spec.idempotent,
                 "acks": spec.acks,
                 "linger.ms": 5,
-                "message.timeout.ms": IDEMPOTENT_DELIVERY_TIMEOUT_MS
-                if spec.idempotent
-                else DELIVERY_TIMEOUT_MS,
+                "message.timeout.ms": delivery_timeout_ms,
                 "request.timeout.ms": request_timeout_ms,
-                "socket.timeout.ms": request_timeout_ms + 100,  # Also for questions about leaders.
-                **own,
+                # This also limits metadata requests.
+                "socket.timeout.ms": request_timeout_ms + 100,
+                **extra_settings,
             }
         )
 
@@ -119,6 +122,7 @@ class _Producing:
             if time.monotonic() < due_s or self.outstanding >= OUTSTANDING_MAX:
                 self.producer.poll(0.005)
                 continue
+            # After a stall, catch up on at most one second of writes.
             due_s = max(due_s + 1 / self.spec.rate_per_s, time.monotonic() - 1.0)
             self._send(turn % self.spec.partitions, next_value())
             turn += 1
@@ -127,7 +131,7 @@ class _Producing:
 
     def _send(self, partition: int, value: int) -> None:
         spec = self.spec
-        identity = self.recorder.invoke(
+        operation_id = self.recorder.invoke(
             "send",
             partition=spec.partition_name(partition),
             value=value,
@@ -141,22 +145,23 @@ class _Producing:
                 spec.topic,
                 str(value).encode(),
                 partition=partition,
-                on_delivery=lambda error, message: self._end(identity, error, message),
+                on_delivery=lambda error, message: self._record_delivery(
+                    operation_id, error, message
+                ),
             )
         except BufferError as error:
-            self.recorder.end(identity, "fail", error=str(error))
+            self.recorder.end(operation_id, "fail", error=str(error))
             return
         self.outstanding += 1
 
-    def _end(self, identity: int, error: Any, message: Any) -> None:
+    def _record_delivery(self, operation_id: int, error: Any, message: Any) -> None:
         self.outstanding -= 1
         if error is None:
             offset = message.offset()
-            self.recorder.end(
-                identity, "ok", **({"offset": offset} if offset is not None and offset >= 0 else {})
-            )
+            result = {"offset": offset} if offset is not None and offset >= 0 else {}
+            self.recorder.end(operation_id, "ok", **result)
         else:
-            self.recorder.end(identity, "info", error=error.name())
+            self.recorder.end(operation_id, "info", error=error.name())
 
     def _on_error(self, error: Any) -> None:
         note(self.spec, str(error))
@@ -166,13 +171,13 @@ class _Producing:
 def poll(
     spec: Spec,
     stop: Stop,
-    own: Mapping[str, Any] = {},
+    extra_settings: Mapping[str, Any] = {},
     *,
     details: Callable[[], dict[str, Any]] = dict,
 ) -> int:
     """Read all partitions from the beginning, without a group.
 
-    `own` are more settings of the consumer.
+    `details` returns more fields for each recorded poll.
     """
     from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
@@ -182,7 +187,7 @@ def poll(
         "enable.auto.commit": False,
         "auto.offset.reset": "earliest",
     }
-    consumer = Consumer({**client_settings(spec), **group, **own})
+    consumer = Consumer({**client_settings(spec), **group, **extra_settings})
     consumer.assign(
         [
             TopicPartition(spec.topic, partition, OFFSET_BEGINNING)
@@ -225,11 +230,11 @@ def join(spec: Spec, stop: Stop) -> int:
     recorder = Recorder(spec.history, process=spec.name, number=spec.number)
     positions: dict[int, int] = {}
 
-    def moved(_consumer: Any, _partitions: Any) -> None:
+    def on_rebalance(_consumer: Any, _partitions: Any) -> None:
         positions.clear()
         recorder.reposition()
 
-    own: dict[str, Any] = (
+    extra_settings: dict[str, Any] = (
         {"group.protocol": "consumer"}
         if spec.protocol == "consumer"
         else {"session.timeout.ms": 6000}
@@ -237,9 +242,11 @@ def join(spec: Spec, stop: Stop) -> int:
     consumer = Consumer(
         client_settings(spec)
         | {"group.id": spec.group, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
-        | own
+        | extra_settings
     )
-    consumer.subscribe([spec.topic], on_assign=moved, on_revoke=moved, on_lost=moved)
+    consumer.subscribe(
+        [spec.topic], on_assign=on_rebalance, on_revoke=on_rebalance, on_lost=on_rebalance
+    )
     due_s = time.monotonic()
     while not stop:
         for message in record_poll(spec, recorder, consumer):
@@ -262,7 +269,7 @@ def commit(spec: Spec, recorder: Recorder, consumer: Any, positions: Mapping[int
     offsets = [
         TopicPartition(spec.topic, partition, offset) for partition, offset in positions.items()
     ]
-    identity = recorder.invoke(
+    operation_id = recorder.invoke(
         "commit",
         group=spec.group,
         offsets={spec.partition_name(partition): offset for partition, offset in positions.items()},
@@ -270,13 +277,13 @@ def commit(spec: Spec, recorder: Recorder, consumer: Any, positions: Mapping[int
     try:
         answers = consumer.commit(offsets=offsets, asynchronous=False)
     except KafkaException as error:
-        recorder.end(identity, "info", error=error.args[0].name())
+        recorder.end(operation_id, "info", error=error.args[0].name())
         return
     refused = next((answer.error for answer in answers or () if answer.error is not None), None)
     if refused is None:
-        recorder.end(identity, "ok")
+        recorder.end(operation_id, "ok")
     else:
-        recorder.end(identity, "info", error=refused.name())
+        recorder.end(operation_id, "info", error=refused.name())
 
 
 def observe(spec: Spec, stop: Stop) -> int:
@@ -322,13 +329,13 @@ def read_finally(spec: Spec, stop: Stop) -> int:
     from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, TopicPartition
 
     recorder = Recorder(spec.history, process=spec.name, number=spec.number)
-    own: dict[str, Any] = {
+    extra_settings: dict[str, Any] = {
         "group.id": spec.group,
         "enable.auto.commit": False,
         "auto.offset.reset": "earliest",
         "enable.partition.eof": True,
     }
-    consumer = Consumer(client_settings(spec) | own)
+    consumer = Consumer(client_settings(spec) | extra_settings)
     deadline_s = time.monotonic() + FINAL_TIMEOUT_S
     left = set(range(spec.partitions))
     commits_left = True
@@ -392,7 +399,7 @@ class FollowerReads:
         self._from_followers: dict[str, tuple[int, int]] = {}
 
     def update(self, statistics: str) -> None:
-        """librdkafka's callback.
+        """Count the reads in new statistics. This is librdkafka's `stats_cb`.
 
         Records count as read from a follower if two statistics in a row name that follower.
         """
@@ -400,19 +407,16 @@ class FollowerReads:
             json.loads(statistics).get("topics", {}).get(self._topic, {}).get("partitions", {})
         )
         for number, found in partitions.items():
-            now = _Source(
-                found["broker"],
-                found["broker"] >= 0 and found["broker"] != found["leader"],
-                found["rxmsgs"],
-            )
-            before, self._sources[number] = self._sources.get(number), now
-            if (
-                before is None
-                or not (now.is_follower and before.is_follower)
-                or before.node_id != now.node_id
-                or now.records == before.records
-            ):
+            broker = found["broker"]
+            is_follower = broker >= 0 and broker != found["leader"]
+            now = _Source(broker, is_follower, found["rxmsgs"])
+            before = self._sources.get(number)
+            self._sources[number] = now
+            if before is None or not (now.is_follower and before.is_follower):
                 continue
+            if before.node_id != now.node_id or now.records == before.records:
+                continue
+
             name = f"{self._topic}-{number}"
             node_id, count = self._from_followers.get(name, (now.node_id, 0))
             self._from_followers[name] = (
@@ -421,8 +425,9 @@ class FollowerReads:
             )
 
     def take(self) -> dict[str, Any]:
-        """The follower of each partition and the number of records from it since the last call, for
-        the history.
+        """Return the history's fields for the reads since the last call.
+
+        For each partition, they have the follower and the number of records read from it.
         """
         taken = self._from_followers
         self._from_followers = {}
@@ -430,11 +435,11 @@ class FollowerReads:
 
 
 def read_followers(spec: Spec, stop: Stop) -> int:
-    """Read all partitions from the beginning, each from the replica in the client's rack (KIP-392)."""
+    """Read all partitions from the beginning, from the replicas in the client's rack (KIP-392)."""
     reads = FollowerReads(spec.topic, spec.rack)
-    own = {
+    extra_settings = {
         "client.rack": spec.rack,
         "statistics.interval.ms": STATISTICS_MS,
         "stats_cb": reads.update,
     }
-    return poll(spec, stop, own, details=reads.take)
+    return poll(spec, stop, extra_settings, details=reads.take)

@@ -1,8 +1,8 @@
-"""The librdkafka client of a chaos run that copies the topic in transactions, together with the
-offsets of its group.
+"""The librdkafka client of a chaos run that mirrors the topic in transactions.
 
-The group's generation protects the copy from former members (KIP-447). After any error, the client
-continues with a new consumer and a new producer.
+Each transaction has the mirrored records and the offsets of the client's group. The group's
+generation fences former members (KIP-447). After any error, the client continues with a new
+consumer and a new producer.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ SESSION_TIMEOUT_MS: Final = 6000
 
 
 def copy(spec: Spec, stop: Stop) -> int:
-    """Copy until the client is stopped, or as the last copier until everything is copied."""
+    """Mirror the topic until SIGTERM. The last copier ends when everything is mirrored."""
     from confluent_kafka import KafkaException
 
     values = iter(range(spec.number * IDS_PER_PROCESS, (spec.number + 1) * IDS_PER_PROCESS))
@@ -78,11 +78,13 @@ class _Copier:
     def run(self, stop: Stop, values: Iterator[int]) -> bool:
         """Return True if everything is copied. Raises KafkaException."""
 
-        def moved(_consumer: Any, _partitions: Any) -> None:
+        def on_rebalance(_consumer: Any, _partitions: Any) -> None:
             self.recorder.reposition()
 
         self.producer.init_transactions(COPY_TIMEOUT_S)
-        self.consumer.subscribe([self.spec.topic], on_assign=moved, on_revoke=moved, on_lost=moved)
+        self.consumer.subscribe(
+            [self.spec.topic], on_assign=on_rebalance, on_revoke=on_rebalance, on_lost=on_rebalance
+        )
         while not stop:
             if messages := record_poll(self.spec, self.recorder, self.consumer):
                 self._copy(messages, values)
@@ -91,16 +93,16 @@ class _Copier:
         return False
 
     def _copy(self, messages: Sequence[Any], values: Iterator[int]) -> None:
-        """Copy the messages in one transaction.
+        """Mirror the messages in one transaction.
 
-        Give up some transactions, and go back to the first message.
+        Some transactions are aborted on purpose. The consumer then seeks back to the first message.
         """
         from confluent_kafka import TopicPartition
 
         spec = self.spec
         producer = self.producer
-        firsts = {message.partition(): message.offset() for message in reversed(messages)}
-        nexts = {message.partition(): message.offset() + 1 for message in messages}
+        first_offsets = {message.partition(): message.offset() for message in reversed(messages)}
+        next_offsets = {message.partition(): message.offset() + 1 for message in messages}
         transaction = self.recorder.invoke("transaction")
         outcome = "fail"
         try:
@@ -108,17 +110,19 @@ class _Copier:
             for message in messages:
                 self._send(message, transaction, next(values))
             offsets = [
-                TopicPartition(spec.topic, partition, offset) for partition, offset in nexts.items()
+                TopicPartition(spec.topic, partition, offset)
+                for partition, offset in next_offsets.items()
             ]
             producer.send_offsets_to_transaction(
                 offsets, self.consumer.consumer_group_metadata(), COPY_TIMEOUT_S
             )
             if random.random() < GIVEN_UP_SHARE:
                 producer.abort_transaction(COPY_TIMEOUT_S)
-                for partition, offset in firsts.items():
+                for partition, offset in first_offsets.items():
                     self.consumer.seek(TopicPartition(spec.topic, partition, offset))
                 self.recorder.reposition()
             else:
+                # If the commit raises, it may still have succeeded.
                 outcome = "info"
                 producer.commit_transaction(COPY_TIMEOUT_S)
                 outcome = "ok"
@@ -127,7 +131,7 @@ class _Copier:
 
     def _send(self, message: Any, transaction: int, value: int) -> None:
         partition = message.partition()
-        identity = self.recorder.invoke(
+        operation_id = self.recorder.invoke(
             "send",
             **copy_fields(
                 self.spec, partition, message.offset(), value=value, transaction=transaction
@@ -136,7 +140,7 @@ class _Copier:
 
         def end(error: Any, copied: Any) -> None:
             if error is None:
-                self.recorder.end(identity, "ok", offset=copied.offset())
+                self.recorder.end(operation_id, "ok", offset=copied.offset())
 
         self.producer.produce(
             self.spec.copy_topic, str(value).encode(), partition=partition, on_delivery=end
@@ -146,12 +150,12 @@ class _Copier:
         """True if the group has copied all partitions to their end. Raises KafkaException."""
         from confluent_kafka import TopicPartition
 
-        places = [
+        partitions = [
             TopicPartition(self.spec.topic, partition) for partition in range(self.spec.partitions)
         ]
-        found = self.consumer.committed(places, timeout=ADMIN_TIMEOUT_S)
-        return all(
-            max(place.offset, 0)
-            >= self.consumer.get_watermark_offsets(place, timeout=ADMIN_TIMEOUT_S)[1]
-            for place in found
-        )
+        for committed in self.consumer.committed(partitions, timeout=ADMIN_TIMEOUT_S):
+            _, end = self.consumer.get_watermark_offsets(committed, timeout=ADMIN_TIMEOUT_S)
+            # The offset is negative if the group has not committed one.
+            if max(committed.offset, 0) < end:
+                return False
+        return True

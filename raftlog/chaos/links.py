@@ -34,8 +34,9 @@ REPLICATION: Final = "replication"
 KINDS: Final = (CONTROLLER, REPLICATION)
 HOST: Final = "127.0.0.1"
 CHUNK_BYTES: Final = 65536
-# Per direction of a connection. Then the proxy stops reading, and TCP slows down the sender.
-CHUNKS_UNDER_WAY_MAX: Final = 64
+# The chunks queued in one direction of a connection. At this limit the proxy stops reading, and TCP
+# slows down the sender.
+CHUNKS_QUEUED_MAX: Final = 64
 FIRST_FRAME_BYTES_MAX: Final = 65536
 LOSS_DELAY_S: Final = 0.2  # The shortest retransmission time-out of TCP on Linux.
 CALL_TIMEOUT_S: Final = 30.0
@@ -143,7 +144,7 @@ class Links(Network):
     ) -> None:
         """Forward connections at `port` to `target_port` of node `target`.
 
-        If `source` is None, the first request tells the node.
+        If `source` is None, the client id in the first request identifies the source node.
         """
 
         async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -177,22 +178,23 @@ class Links(Network):
         kind: str,
         source: int | None,
     ) -> None:
+        """Connect to the target, and forward data in both directions until one side closes."""
         first = b""
         if source is None:
             first, source = await _read_source(reader)
-        there = self._direction(source, target, kind)
-        back = self._direction(target, source, kind)
-        await there.open.wait()  # The TCP handshake needs both directions.
-        await back.open.wait()
+        outbound = self._direction(source, target, kind)
+        inbound = self._direction(target, source, kind)
+        await outbound.open.wait()  # The TCP handshake needs both directions.
+        await inbound.open.wait()
         try:
-            far_reader, far_writer = await asyncio.open_connection(HOST, target_port)
+            target_reader, target_writer = await asyncio.open_connection(HOST, target_port)
         except OSError:
             return
         if first:
-            far_writer.write(first)
+            target_writer.write(first)
         pipes = [
-            asyncio.create_task(self._pipe(reader, far_writer, there, back)),
-            asyncio.create_task(self._pipe(far_reader, writer, back, there)),
+            asyncio.create_task(self._pipe(reader, target_writer, outbound, inbound)),
+            asyncio.create_task(self._pipe(target_reader, writer, inbound, outbound)),
         ]
         try:
             await asyncio.wait(pipes, return_when=asyncio.FIRST_COMPLETED)
@@ -200,7 +202,7 @@ class Links(Network):
             for pipe in pipes:
                 pipe.cancel()
             await asyncio.gather(*pipes, return_exceptions=True)
-            far_writer.transport.abort()
+            target_writer.transport.abort()
 
     async def _pipe(
         self,
@@ -213,23 +215,23 @@ class Links(Network):
 
         If the receiver is gone, wait until the sender can notice it.
         """
-        queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(CHUNKS_UNDER_WAY_MAX)
+        queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(CHUNKS_QUEUED_MAX)
         loop = asyncio.get_running_loop()
 
-        async def take() -> None:
+        async def receive() -> None:
             due_s = 0.0
             while True:
                 try:
                     chunk = await reader.read(CHUNK_BYTES)
                 except OSError:
                     chunk = b""
-                # TCP keeps the order.
+                # Jitter must not reorder the data of a TCP connection.
                 due_s = max(due_s, loop.time() + direction.slowness.sample_s(self._rng))
                 await queue.put((due_s, chunk))
                 if not chunk:
                     return
 
-        taking = asyncio.create_task(take())
+        receiving = asyncio.create_task(receive())
         try:
             while True:
                 due_s, chunk = await queue.get()
@@ -243,7 +245,7 @@ class Links(Network):
         except OSError:
             await reverse.open.wait()
         finally:
-            taking.cancel()
+            receiving.cancel()
 
 
 async def _read_source(reader: asyncio.StreamReader) -> tuple[bytes, int]:

@@ -23,7 +23,7 @@ PAUSE_S: Final = 0.2
 
 
 class Moves:
-    """The moves of one topic. `sleep` waits while the run continues."""
+    """Reassigns the partitions of one topic. `sleep` waits while the run continues."""
 
     def __init__(
         self,
@@ -80,8 +80,9 @@ class Moves:
             if time.monotonic() > deadline_s:
                 raise ClientError(f"partitions were still moving after {timeout_s:.0f} s")
             self._sleep(PAUSE_S)
+        # Retry, because the node that answers may have stale metadata.
         while wrong := self._misplaced():
-            if time.monotonic() > deadline_s:  # The node that answered may have old metadata.
+            if time.monotonic() > deadline_s:
                 raise ClientError(
                     f"all moves have ended, but replicas are on the wrong nodes: {wrong}"
                 )

@@ -34,6 +34,9 @@ PACKETS_AT_ONCE_MAX: Final = 64  # Read from one device before the next one.
 
 _IP_VERSION: Final = 4
 _TCP: Final = 6
+# Positions in an IPv4 header.
+_PROTOCOL_BYTE: Final = 9
+_DESTINATION_BYTES: Final = slice(16, 20)
 
 T = TypeVar("T")
 
@@ -59,7 +62,7 @@ class Namespaces(Network):
     """
 
     def __init__(self, node_ids: Iterable[int], *, controller_port: int, seed: int) -> None:
-        """Raises ClientError if the system does not allow it."""
+        """Create and enter the namespaces. Raises ClientError if the system does not allow it."""
         if (missing := namespaces.what_is_missing()) is not None:
             raise ClientError(missing)
         super().__init__(seed=seed)
@@ -69,6 +72,7 @@ class Namespaces(Network):
         self._ports: dict[int, _Port] = {}
         self._home = namespaces.open_current()
         try:
+            # Creating a namespace moves the calling thread into it, so each gets a new thread.
             for node_id in (CLIENTS_NODE, *node_ids):
                 self._ports[node_id] = _in_thread(lambda node_id=node_id: _make_port(node_id))  # type: ignore[misc]
         except (OSError, subprocess.CalledProcessError) as error:
@@ -119,7 +123,10 @@ class Namespaces(Network):
             self._forward(source, packet)
 
     def _forward(self, source: int, packet: bytes) -> None:
-        target = self._by_address.get(packet[16:20]) if packet[0] >> 4 == _IP_VERSION else None
+        """Drop, delay or deliver a packet, according to the faults of its link."""
+        if packet[0] >> 4 != _IP_VERSION:
+            return
+        target = self._by_address.get(packet[_DESTINATION_BYTES])
         if target is None:
             return
         key = (source, target, self._kind_of(source, target, packet))
@@ -138,8 +145,9 @@ class Namespaces(Network):
         """The kind of the link, by the port of the listener."""
         if CLIENTS_NODE in (source, target):
             return CLIENTS
+        # The low four bits are the length of the IP header in words. The TCP ports follow it.
         header_end = 4 * (packet[0] & 0xF)
-        if packet[9] != _TCP or len(packet) < header_end + 4:
+        if packet[_PROTOCOL_BYTE] != _TCP or len(packet) < header_end + 4:
             return REPLICATION
         ports = struct.unpack_from(">HH", packet, header_end)
         return CONTROLLER if self._controller_port in ports else REPLICATION

@@ -61,21 +61,20 @@ def make_options(
     history: Path | None = None,
     keep: Path | None = None,
 ) -> Options:
-    """Return the options for the scenario with this name or path, for random scenarios, or for an
-    existing cluster.
+    """Return the options for one scenario, for random scenarios, or for an existing cluster.
 
-    Raises InvalidArgument.
+    `name` is the name or the path of a scenario. Raises InvalidArgument.
     """
     if nodes not in NODE_COUNTS:
         raise InvalidArgument(f"--nodes is 3 or 5, not {nodes}")
     seed = secrets.randbelow(10**6) if seed is None else seed
     common = Options(
-        "",
-        iter(()),
-        seconds,
-        seed,
-        nodes,
-        rate_per_s,
+        title="",
+        rounds=iter(()),
+        seconds=seconds,
+        seed=seed,
+        nodes=nodes,
+        rate_per_s=rate_per_s,
         in_namespaces=in_namespaces,
         history=history,
         keep=keep,
@@ -102,26 +101,9 @@ def make_options(
             list(load_all().values()), random.Random(seed), nodes=nodes, in_namespaces=in_namespaces
         )
         return replace(common, title=f"Random faults, {nodes} nodes", rounds=rounds)
+
     scenario = load(name)
-    if nodes < scenario.nodes_min:
-        raise InvalidArgument(f"scenario {scenario.name} needs {scenario.nodes_min} nodes")
-    if scenario.why_impossible is not None:
-        raise InvalidArgument(f"scenario {scenario.name} {scenario.why_impossible}")
-    if scenario.needs_namespaces and not in_namespaces:
-        raise InvalidArgument(f"scenario {scenario.name} needs --network namespaces")
-    if (scenario.changes_release and upgrade_from is None) or (
-        upgrade_from is not None and not scenario.may_change_release
-    ):
-        if upgrade_from is None:
-            raise InvalidArgument(
-                f"scenario {scenario.name} needs --upgrade-from, "
-                "the Python of another release's environment"
-            )
-        raise InvalidArgument(
-            f"scenario {scenario.name} does not upgrade nodes, so it can't have --upgrade-from"
-        )
-    if upgrade_from is not None and not os.access(upgrade_from, os.X_OK):
-        raise InvalidArgument(f"--upgrade-from {upgrade_from} is not a program")
+    _check_scenario(scenario, nodes=nodes, in_namespaces=in_namespaces, upgrade_from=upgrade_from)
     return replace(
         common,
         title=f"{scenario.title}, {nodes} nodes",
@@ -133,3 +115,26 @@ def make_options(
         spare_nodes=scenario.spare_nodes,
         former_python=None if upgrade_from is None else str(upgrade_from.absolute()),
     )
+
+
+def _check_scenario(
+    scenario: Scenario, *, nodes: int, in_namespaces: bool, upgrade_from: Path | None
+) -> None:
+    """Raise InvalidArgument if the scenario can't run with these options on this system."""
+    if nodes < scenario.nodes_min:
+        raise InvalidArgument(f"scenario {scenario.name} needs {scenario.nodes_min} nodes")
+    if scenario.why_impossible is not None:
+        raise InvalidArgument(f"scenario {scenario.name} {scenario.why_impossible}")
+    if scenario.needs_namespaces and not in_namespaces:
+        raise InvalidArgument(f"scenario {scenario.name} needs --network namespaces")
+    if upgrade_from is None and scenario.changes_release:
+        raise InvalidArgument(
+            f"scenario {scenario.name} needs --upgrade-from, "
+            "the Python of another release's environment"
+        )
+    if upgrade_from is not None and not scenario.may_change_release:
+        raise InvalidArgument(
+            f"scenario {scenario.name} does not upgrade nodes, so it can't have --upgrade-from"
+        )
+    if upgrade_from is not None and not os.access(upgrade_from, os.X_OK):
+        raise InvalidArgument(f"--upgrade-from {upgrade_from} is not a program")

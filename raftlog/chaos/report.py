@@ -19,6 +19,8 @@ LANE_HEIGHT: Final = 20
 RATE_HEIGHT: Final = 120
 GAP: Final = 18
 TICKS: Final = 10
+TICK_STEPS_S: Final = (1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1800, 3600)
+TICK_STEP_MAX_S: Final = 7200
 ANOMALIES_SHOWN_MAX: Final = 200
 BAND_COLOURS: Final = {
     "down": "#c0392b",
@@ -31,11 +33,13 @@ BAND_COLOURS: Final = {
 NODE_COLOURS: Final = ("#4e79a7", "#59a14f", "#edc948", "#b07aa1", "#76b7b2")
 NO_LEADER: Final = "#222222"
 STYLE: Final = """
-body{font:15px/1.45 system-ui,sans-serif;margin:2em auto;max-width:1140px;color:#222;background:#fff}
+body{font:15px/1.45 system-ui,sans-serif;margin:2em auto;max-width:1140px;\
+color:#222;background:#fff}
 h1{font-size:1.5em;margin-bottom:.2em}h2{font-size:1.1em;margin-top:1.8em}
 .verdict{display:inline-block;padding:.25em .8em;border-radius:4px;color:#fff;font-weight:600}
 .passed{background:#2e7d32}.failed{background:#b71c1c}
-table{border-collapse:collapse}td,th{padding:.25em .9em .25em 0;text-align:left;vertical-align:top;border-bottom:1px solid #ddd}
+table{border-collapse:collapse}\
+td,th{padding:.25em .9em .25em 0;text-align:left;vertical-align:top;border-bottom:1px solid #ddd}
 td.n,th.n{text-align:right}code{font-size:.85em}svg text{font:11px system-ui,sans-serif;fill:#333}
 .key span{display:inline-block;width:.9em;height:.9em;margin:0 .3em 0 1em;vertical-align:-1px}
 """
@@ -65,7 +69,7 @@ def page(outcome: Outcome, *, title: str, seed: int) -> str:
             f"{verdict}'>{verdict}</span></h1><p>{html.escape(facts)}</p>"
         ),
         picture(outcome.timeline),
-        _key(outcome.timeline),
+        _legend(outcome.timeline),
         *_problems(outcome),
         *_resumptions(outcome.timeline),
         *_anomalies(outcome),
@@ -167,10 +171,9 @@ def _rates(rates: list[int], *, top: float, scale: float) -> Iterator[str]:
 def _leaders(
     samples: list[Sample], number: int, *, top: float, scale: float, seconds: float
 ) -> Iterator[str]:
-    """Draw the leader of a partition as a bar, and below it each member of the ISR as a thin line."""
-    for sample, end_s in zip(
-        samples, [*(sample.at_s for sample in samples[1:]), seconds], strict=True
-    ):
+    """Draw the leader of a partition as a bar, and below it a thin line for each ISR member."""
+    ends_s = [*(sample.at_s for sample in samples[1:]), seconds]
+    for sample, end_s in zip(samples, ends_s, strict=True):
         if number >= len(sample.view.partitions):
             continue
         partition = sample.view.partitions[number]
@@ -202,14 +205,7 @@ def _node_colour(node_id: int) -> str:
 
 
 def _axis(seconds: float, *, top: float, scale: float) -> Iterator[str]:
-    step = next(
-        (
-            size
-            for size in (1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1800, 3600)
-            if seconds / size <= TICKS
-        ),
-        7200,
-    )
+    step = next((size for size in TICK_STEPS_S if seconds / size <= TICKS), TICK_STEP_MAX_S)
     for tick in range(0, int(seconds) + 1, step):
         x = LEFT + tick * scale
         yield (
@@ -220,7 +216,7 @@ def _axis(seconds: float, *, top: float, scale: float) -> Iterator[str]:
         yield f"<text x='{x:.1f}' y='{top + 14:.0f}' text-anchor='{anchor}'>{tick} s</text>"
 
 
-def _key(timeline: Timeline) -> str:
+def _legend(timeline: Timeline) -> str:
     kinds = sorted({band.kind for band in timeline.bands} & set(BAND_COLOURS))
     nodes = sorted(
         {
@@ -257,14 +253,14 @@ def _resumptions(timeline: Timeline) -> Iterator[str]:
         "class='n'>took s</th><th class='n'>limit s</th>"
     )
     yield "<th class='n'>all in sync after s</th></tr>"
-    for one in timeline.resumptions:
-        took = "never" if one.took_s is None else f"{one.took_s:.2f}"
-        in_sync = "never" if one.in_sync_s is None else f"{one.in_sync_s:.1f}"
+    for resumption in timeline.resumptions:
+        took = "never" if resumption.took_s is None else f"{resumption.took_s:.2f}"
+        in_sync = "never" if resumption.in_sync_s is None else f"{resumption.in_sync_s:.1f}"
         yield (
-            f"<tr><td>{html.escape(one.scenario)}</td><td class='n'>{one.at_s:.1f}</td><td "
-            f"class='n'>{took}</td>"
+            f"<tr><td>{html.escape(resumption.scenario)}</td>"
+            f"<td class='n'>{resumption.at_s:.1f}</td><td class='n'>{took}</td>"
         )
-        yield f"<td class='n'>{one.limit_s:.0f}</td><td class='n'>{in_sync}</td></tr>"
+        yield f"<td class='n'>{resumption.limit_s:.0f}</td><td class='n'>{in_sync}</td></tr>"
     yield "</table>"
 
 
@@ -279,7 +275,8 @@ def _anomalies(outcome: Outcome) -> Iterator[str]:
             f"<code>{html.escape(operation.describe())}</code>" for operation in anomaly.proof
         )
         yield (
-            f"<tr><td>{anomaly.kind}</td><td>{html.escape(anomaly.message)}</td><td>{proof}</td></tr>"
+            f"<tr><td>{anomaly.kind}</td><td>{html.escape(anomaly.message)}</td>"
+            f"<td>{proof}</td></tr>"
         )
     yield "</table>"
     if len(found) > ANOMALIES_SHOWN_MAX:

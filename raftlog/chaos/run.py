@@ -1,9 +1,12 @@
-"""A chaos run: start a cluster and clients, repeat rounds of faults, read everything at the end,
-and check the history.
+"""One chaos run, from its start to its verdict.
 
-run = ChaosRun(make_options("kill-leader", seconds=60), on_event=print)
-if run.run().passed:
-    run.clean_up()
+A run starts a cluster and clients, and repeats rounds of faults. After each round it heals all
+faults, and measures how long writes had stopped. At the end it reads all partitions from the
+beginning, and checks the history.
+
+    run = ChaosRun(make_options("kill-leader", seconds=60), on_event=print)
+    if run.run().passed:
+        run.clean_up()
 """
 
 from __future__ import annotations
@@ -49,10 +52,11 @@ WARM_UP_TIMEOUT_S: Final = 60.0
 PATIENCE_S: Final = 30.0
 IN_SYNC_WITHIN_S: Final = 60.0
 CALM_S: Final = 2.0
-# If they copy the topic of an existing cluster, which has no other faults.
+# An existing cluster gets no faults. If the clients mirror the topic, they are killed instead.
 CLIENTS_KILLED_EVERY_S: Final = 15.0
 READ_LATELY_S: Final = 2.0
-ADMIN_TIMEOUT_S: Final = 30.0  # Nodes may be down, the active controller too.
+# Long, because nodes may be down, including the active controller.
+ADMIN_TIMEOUT_S: Final = 30.0
 
 
 @dataclass(slots=True)
@@ -81,7 +85,9 @@ class ChaosRun:
         on_event: Callable[[Event], object] = lambda _: None,
         on_tick: Callable[[], object] = lambda: None,
     ) -> None:
-        """`on_event` gets each fault and problem at once.
+        """Prepare the directory of the run. Raises ClientError if the history is not empty.
+
+        `on_event` gets each fault and problem at once.
 
         `on_tick` is called many times a second, and may read `timeline`.
         """
@@ -106,9 +112,9 @@ class ChaosRun:
         self.faults: Faults | None = None
 
     def run(self) -> Outcome:
-        """Raises ClientError if the run is not possible.
+        """Carry out the run, and stop all of its processes.
 
-        Errors of the cluster are in the outcome.
+        Raises ClientError if the run is not possible. Errors of the cluster are in the outcome.
         """
         try:
             self._set_up()
@@ -130,6 +136,14 @@ class ChaosRun:
     # --- before ---
 
     def _set_up(self) -> None:
+        servers = self._start_cluster()
+        self._create_topics(servers)
+        self._start_clients(servers)
+        if self.cluster is not None:
+            self.faults = self._make_faults(self.cluster, servers)
+
+    def _start_cluster(self) -> str:
+        """Start the cluster unless it exists, and watch it. Returns its bootstrap servers."""
         options = self.options
         if options.bootstrap_servers is None:
             self.log(f"starting {options.nodes} nodes in {self.directory}; seed {options.seed}")
@@ -158,10 +172,14 @@ class ChaosRun:
             self.watch.members = set(self.cluster.nodes)
         self.watch.start()
         if self.cluster is not None:
-            self._until(
+            self._wait_until(
                 self._all_brokers_known, what="all nodes to be ready", timeout_s=READY_TIMEOUT_S
             )
-        self._create_topics(servers)
+        return servers
+
+    def _start_clients(self, servers: str) -> None:
+        """Start the clients, and wait until each partition has acknowledged a write."""
+        options = self.options
         self.fleet = Fleet(
             bootstrap_servers=servers,
             topic=self.topic,
@@ -180,43 +198,42 @@ class ChaosRun:
         )
         self.fleet.start()
         began_ns = time.monotonic_ns()
-        self._until(
+        self._wait_until(
             lambda: self._resumed_s(began_ns) is not None,
             what="a first write to each partition",
             timeout_s=WARM_UP_TIMEOUT_S,
         )
-        if self.cluster is not None:
-            brokers = Brokers(Session(servers, timeout_s=ADMIN_TIMEOUT_S))
-            self.faults = Faults(
-                self.cluster,
-                self.watch,
-                self.timeline,
-                rng=random.Random(options.seed),
-                log=self.log,
+
+    def _make_faults(self, cluster: ChaosCluster, servers: str) -> Faults:
+        assert self.watch is not None
+        assert self.fleet is not None
+        brokers = Brokers(Session(servers, timeout_s=ADMIN_TIMEOUT_S))
+        return Faults(
+            cluster,
+            self.watch,
+            self.timeline,
+            rng=random.Random(self.options.seed),
+            log=self.log,
+            sleep=self.sleep,
+            replace_clients=self.fleet.replace_all,
+            # Errors are ignored, because a preferred leader may be down.
+            elect=lambda: connect(ElectionAdmin, brokers).elect_leaders(on_error=lambda *_: None),
+            read_followers=lambda: self.reader.rack_reads.followers(
+                since_ns=time.monotonic_ns() - int(READ_LATELY_S * NS_PER_S)
+            ),
+            moves=Moves(
+                self.topic,
+                nodes=list(cluster.nodes),
+                brokers=brokers,
                 sleep=self.sleep,
-                replace_clients=self.fleet.replace_all,
-                # A preferred leader may be down.
-                elect=lambda: connect(ElectionAdmin, brokers).elect_leaders(
-                    on_error=lambda *_: None
-                ),
-                read_followers=lambda: self.reader.rack_reads.followers(
-                    since_ns=time.monotonic_ns() - int(READ_LATELY_S * NS_PER_S)
-                ),
-                moves=Moves(
-                    self.topic,
-                    nodes=list(self.cluster.nodes),
-                    brokers=brokers,
-                    sleep=self.sleep,
-                    rng=random.Random(options.seed),
-                ),
-            )
+                rng=random.Random(self.options.seed),
+            ),
+        )
 
     def _racks(self) -> list[str]:
-        return (
-            [rack_of(node_id) for node_id in self.cluster.nodes]
-            if self.cluster is not None and self.options.in_racks
-            else []
-        )
+        if self.cluster is None or not self.options.in_racks:
+            return []
+        return [rack_of(node_id) for node_id in self.cluster.nodes]
 
     def _all_brokers_known(self) -> bool:
         assert self.watch is not None and self.cluster is not None
@@ -226,14 +243,9 @@ class ChaosRun:
         with Brokers(Session(servers, timeout_s=READY_TIMEOUT_S)) as brokers:
             replicas = min(REPLICATION_MAX, len(brokers.node_ids()))
             configs = {"min.insync.replicas": max(1, replicas - 1)}
-            names = [
-                self.topic,
-                *(
-                    copy_topic(self.topic, library)
-                    for library in (LIBRDKAFKA, AIOKAFKA)
-                    if self.options.copies
-                ),
-            ]
+            names = [self.topic]
+            if self.options.copies:
+                names += [copy_topic(self.topic, library) for library in (LIBRDKAFKA, AIOKAFKA)]
             connect(TopicAdmin, brokers).create_topics(
                 names, partitions=PARTITIONS, replication_factor=replicas, configs=configs
             )
@@ -244,8 +256,10 @@ class ChaosRun:
         self._on_event(self.timeline.event(text))
 
     def sleep(self, seconds: float) -> None:
-        """Wait, and meanwhile read the history and the state of the cluster, call `on_tick`, and
-        report processes that ended unexpectedly.
+        """Wait, and keep observing the run.
+
+        Meanwhile, this reads the history and the state of the cluster, reports processes that ended
+        unexpectedly, and calls `on_tick`.
         """
         until_s = time.monotonic() + seconds
         while True:
@@ -268,7 +282,7 @@ class ChaosRun:
             self.problems.append(problem)
             self.log(problem)
 
-    def _until(self, condition: Callable[[], bool], *, what: str, timeout_s: float) -> None:
+    def _wait_until(self, condition: Callable[[], bool], *, what: str, timeout_s: float) -> None:
         deadline_s = time.monotonic() + timeout_s
         while not condition():
             if time.monotonic() > deadline_s:
@@ -298,8 +312,10 @@ class ChaosRun:
                 return
 
     def _round(self, scenario: Scenario, faults: Faults) -> None:
+        """Carry out the steps, heal all faults, and measure the recovery."""
         began_ns = time.monotonic_ns()
-        moments: dict[str, int] = {}  # The times of the first fault and of the last repair.
+        # The times of the first fault and of the last repair, by the values of `Scenario.measure`.
+        moments: dict[str, int] = {}
         for step in scenario.steps:
             self.sleep(step.after_s)
             if not step.is_repair:
@@ -328,37 +344,35 @@ class ChaosRun:
             )
 
     def _check_reads(self, name: str, *, measured_ns: int, healed_ns: int, limit_s: float) -> None:
-        """Check at the end of a round that consumers read from all followers, and how long they
-        could not read.
+        """Check that consumers read from all followers again, and did not stall for too long.
 
-        See Scenario.
+        `Scenario` describes the limit.
         """
         reads = self.reader.rack_reads
         racks = self._racks()
         in_sync_ns = time.monotonic_ns()
         deadline_s = time.monotonic() + limit_s
-        while (unread := self._unread(in_sync_ns)) or not reads.have_all_read(
-            racks, self.partitions, since_ns=healed_ns
-        ):
+        while True:
+            unread = self._unread_followers(in_sync_ns)
+            if not unread and reads.have_all_read(racks, self.partitions, since_ns=healed_ns):
+                break
             if time.monotonic() > deadline_s:
                 break
             self.sleep(TICK_S)
         if unread:
-            self._add_problems(
-                [
-                    (
-                        f"{name}: {limit_s:.0f} s after all replicas were in sync, "
-                        f"no consumer reads from {named(unread)}"
-                    )
-                ]
+            problem = (
+                f"{name}: {limit_s:.0f} s after all replicas were in sync, "
+                f"no consumer reads from {named(unread)}"
             )
+            self._add_problems([problem])
+
         silence_s = reads.longest_silence_s(racks, self.partitions, since_ns=measured_ns)
         text = f"longest time in which a rack read nothing from a partition: {silence_s:.1f} s"
         self.log(f"{text} (limit {limit_s:.0f} s)")
         if silence_s > limit_s:
             self.problems.append(f"{name}: {text}, limit {limit_s:.0f} s")
 
-    def _unread(self, since_ns: int) -> list[int]:
+    def _unread_followers(self, since_ns: int) -> list[int]:
         """The followers from which no consumer has read since this time."""
         assert self.watch is not None
         partitions = self.watch.newest().partitions
@@ -397,6 +411,7 @@ class ChaosRun:
             )
 
     def _resumed_s(self, after_ns: int) -> float | None:
+        """Return how long it took until all partitions acknowledged a write, or None if not yet."""
         times = [
             self.reader.resumed_ns(partition, after_ns=after_ns) for partition in self.partitions
         ]
@@ -420,6 +435,7 @@ class ChaosRun:
     # --- after ---
 
     def _conclude(self) -> Outcome:
+        """Stop the clients, read all partitions, and check the history."""
         assert self.fleet is not None
         self.sleep(CALM_S)
         self.log("stopping the clients")

@@ -3,13 +3,17 @@
 A scenario is a list of steps, and is repeated until the end of the run. Each step waits, and then
 does one action. `nodes` names the nodes by their role at that moment, or by number:
 
-leader              leads most partitions              controller                 the active controller
-leader:N            leads partition N                  follower                   leads few partitions, and is not the controller
-random              any node                           read-follower              consumers read most partitions from it as a follower
-coordinator                coordinates most transactions (leads most partitions of
-                           __transaction_state)
-all                 all nodes                          majority                   as many nodes as a majority of voters
-chosen              the nodes of the previous step     majority-with-controller   the same, including the active controller
+    leader                     the node that leads most partitions
+    leader:N                   the leader of partition N
+    controller                 the active controller
+    follower                   the node that leads fewest partitions, and is not the controller
+    read-follower              the follower from which consumers read most partitions
+    coordinator                the node that leads most partitions of __transaction_state
+    random                     any node
+    all                        all nodes
+    majority                   as many nodes as a majority of voters
+    majority-with-controller   the same, including the active controller
+    chosen                     the nodes of the previous step
 """
 
 from __future__ import annotations
@@ -75,11 +79,11 @@ class Scenario:
     partition, and the time until consumers read from all followers again after all replicas are in
     sync.
 
-    With `copies`, clients also copy the topic in transactions, and the copies must equal the
+    With `copies`, clients also mirror the topic in transactions, and the mirrors must equal the
     original.
 
     `spare_nodes` are brokers that the step `grow` adds. A long scenario has `parts` instead of
-    steps. Each is measured for itself.
+    steps. Each part is measured separately.
     """
 
     name: str
@@ -117,14 +121,10 @@ class Scenario:
     def why_impossible(self) -> str | None:
         """The part of the scenario that this system can't run, or None."""
         done = {step.do for part in self.rounds for step in part.steps}
-        return next(
-            (
-                why
-                for action, (is_possible, why) in OF_SOME_SYSTEMS.items()
-                if action in done and not is_possible
-            ),
-            None,
-        )
+        for action, (is_possible, why) in OF_SOME_SYSTEMS.items():
+            if action in done and not is_possible:
+                return why
+        return None
 
     @property
     def changes_release(self) -> bool:
@@ -201,12 +201,10 @@ def parse(text: str, file_name: str) -> Scenario:
 def _scenario(raw: dict[str, Any], **more: Any) -> Scenario:
     steps = tuple(_step(dict(item)) for item in raw.pop("steps", ()))
     scenario = Scenario(steps=steps, **raw, **more)
-    if bool(steps) == bool(scenario.parts):
-        raise ValueError(
-            f"{scenario.name} has no steps"
-            if not steps
-            else f"{scenario.name} has both steps and parts"
-        )
+    if not steps and not scenario.parts:
+        raise ValueError(f"{scenario.name} has no steps")
+    if steps and scenario.parts:
+        raise ValueError(f"{scenario.name} has both steps and parts")
     if scenario.measure not in MEASURES:
         raise ValueError(f"measure is one of {', '.join(MEASURES)}, not {scenario.measure!r}")
     return scenario
@@ -218,6 +216,7 @@ def _step(raw: dict[str, Any]) -> Step:
     if do not in ACTIONS:
         raise ValueError(f"unknown action {do!r}; the actions are {', '.join(ACTIONS)}")
     try:
+        # The keys of a step must fit the parameters of its method. None stands for `self`.
         inspect.signature(getattr(Faults, f"do_{do}")).bind(None, **raw)
     except TypeError as error:
         raise ValueError(f"action {do!r}: {error}") from None
@@ -231,12 +230,12 @@ def _step(raw: dict[str, Any]) -> Step:
 def random_rounds(
     scenarios: Sequence[Scenario], rng: random.Random, *, nodes: int, in_namespaces: bool = False
 ) -> Iterator[Scenario]:
-    """Choose random scenarios that fit the number of nodes, the network and the system, without
-    racks, upgrades and corruption.
+    """Yield an endless series of random scenarios.
 
-    The result is endless. Pauses are made longer or shorter, and some rounds also have slow links.
+    They fit the number of nodes, the network and the system, and have no racks, parts, upgrades or
+    corruption. Their pauses are made longer or shorter, and some rounds also have slow links.
     """
-    able = (
+    candidates = (
         scenario
         for scenario in scenarios
         if scenario.nodes_min <= nodes
@@ -247,7 +246,7 @@ def random_rounds(
     )
     suitable = [
         scenario
-        for scenario in able
+        for scenario in candidates
         if (in_namespaces or not scenario.needs_namespaces) and scenario.why_impossible is None
     ]
     while True:
@@ -258,12 +257,8 @@ def random_rounds(
         ]
         limit_s = scenario.writes_resume_within_s
         if rng.random() < SLOW_ROUNDS_SHARE:
-            steps.insert(
-                0,
-                Step(
-                    0.0, "slow", {"delay_ms": rng.randint(5, 60), "jitter_ms": rng.randint(0, 40)}
-                ),
-            )
+            slowness = {"delay_ms": rng.randint(5, 60), "jitter_ms": rng.randint(0, 40)}
+            steps.insert(0, Step(0.0, "slow", slowness))
             steps.append(Step(1.0, "heal"))
             limit_s *= 2
         yield Scenario(

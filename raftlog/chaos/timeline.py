@@ -64,7 +64,7 @@ class Timeline:
     events: list[Event] = field(default_factory=list)
     samples: list[Sample] = field(default_factory=list)
     resumptions: list[Resumption] = field(default_factory=list)
-    # In each second of the monotonic clock.
+    # The acknowledged writes in each second of the monotonic clock.
     acknowledged: dict[int, int] = field(default_factory=dict)
 
     def now_s(self) -> float:
@@ -96,6 +96,7 @@ class Timeline:
 
 
 def _shown(view: TopicView) -> object:
+    """Return the parts of a view that the timeline shows."""
     return (
         view.controller,
         view.brokers,

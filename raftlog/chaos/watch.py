@@ -1,7 +1,7 @@
-"""The leaders and ISRs of the topic of a chaos run. One thread for each node requests them.
+"""Polls the leaders and ISRs of a chaos run's topic, with one thread for each node.
 
-Nodes that were cut off or paused have old data. So the newest answer is the one with the highest
-leader epochs.
+Nodes that were cut off or paused have stale metadata. So the newest answer is the one with the
+highest quorum epoch, and then with the highest leader epochs.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ class TopicView:
 
     @property
     def age_key(self) -> tuple[int, int, float]:
+        """The sort key of views: a greater key means newer metadata."""
         return (
             self.quorum_epoch,
             sum(partition.leader_epoch for partition in self.partitions),
@@ -54,7 +55,7 @@ class TopicView:
 
     @property
     def all_in_sync(self) -> bool:
-        """True if all partitions have a leader and all their replicas are in sync, in all topics."""
+        """True if the topic's partitions have leaders, and all topics have full ISRs."""
         whole = all(
             len(partition.isr) == partition.replicas and partition.leader >= 0
             for partition in self.partitions
@@ -62,6 +63,7 @@ class TopicView:
         return bool(self.partitions) and whole and self.other_in_sync
 
     def leads(self, node_id: int) -> int:
+        """Return the number of partitions that a node leads."""
         return sum(partition.leader == node_id for partition in self.partitions)
 
 
@@ -92,8 +94,9 @@ class TopicWatch:
         return max(fresh, key=lambda view: view.age_key, default=TopicView())
 
     def agree_since(self, moment_s: float) -> bool:
-        """True if all nodes have answered since this time, and agree that all nodes are live and
-        all replicas in sync.
+        """True if all members have reported a healthy cluster since this time.
+
+        In a healthy cluster, all members are live and all replicas are in sync.
         """
         views = [self._views.get(node_id, TopicView()) for node_id in sorted(self.members)]
         return all(
@@ -107,14 +110,14 @@ class TopicWatch:
             try:
                 if client is None:
                     client = WireClient(*self._addresses[node_id], timeout_s=REQUEST_TIMEOUT_S)
-                self._views[node_id] = self._look(client)
+                self._views[node_id] = self._request_view(client)
             except ClientError:
                 if client is not None:
                     client.close()
                 client = None
             self._stop.wait(PAUSE_S)
 
-    def _look(self, client: WireClient) -> TopicView:
+    def _request_view(self, client: WireClient) -> TopicView:
         # The time of the request: a paused node answers later, with old data.
         asked_s = time.monotonic()
         metadata = client.request(

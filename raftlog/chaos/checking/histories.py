@@ -2,9 +2,8 @@
 
 A history can be recorded from any Kafka cluster. It is a file of JSON lines, one for each event:
 
-    {"id": 7, "type": "invoke", "f": "send", "process": "p1", "time_ns": 10, "partition":
-    "orders-0", "value": 42,
-     "acks": "all", "ordered": true, "idempotent": true}
+    {"id": 7, "type": "invoke", "f": "send", "process": "p1", "time_ns": 10,
+     "partition": "orders-0", "value": 42, "acks": "all", "ordered": true, "idempotent": true}
     {"id": 7, "type": "ok", "time_ns": 25, "offset": 3}
 
 `id` connects the `invoke` of an operation with its end. The end is `ok`, `fail` (it surely did not
@@ -19,16 +18,15 @@ counts as `info`. `time_ns` never decreases within a history. The operations `f`
     poll       `ok` has "records": [[partition, offset, value], ...]. Some consumer must read each
                partition from its start.
     reposition the consumer got other partitions or changed its position. Its next poll may start
-    anywhere.
+               anywhere.
     commit     "group", "offsets": {partition: offset}.
     committed  reads the offsets of a group. `ok` has "group" and "offsets", with -1 for a partition
                without an offset.
     transaction has the sends and commits whose field "transaction" is its `id`. `ok` means that it
-    was committed, `fail` that it was
-               aborted. All reads of its partitions must be read_committed, and reads of its group's
-               offsets must be stable.
+               was committed, `fail` that it was aborted. All reads of its partitions must be
+               read_committed, and reads of its group's offsets must be stable.
     final_read "partition". `ok` has "records": the whole partition, read after all faults have
-    ended.
+               ended.
 
 These anomalies are found, each with the operations that prove it:
 
@@ -133,12 +131,12 @@ def check(operations: list[Operation]) -> Verdict:
     rank = {kind: position for position, kind in enumerate(ANOMALIES)}
     found.sort(key=lambda anomaly: rank[anomaly.kind])
     acknowledged = sum(1 for operation in view.sends if operation.outcome == "ok")
-    return Verdict(
-        tuple(found), len(operations), acknowledged, sum(len(at) for at in view.read.values())
-    )
+    records_read = sum(len(offsets) for offsets in view.read.values())
+    return Verdict(tuple(found), len(operations), acknowledged, records_read)
 
 
 def _lost_writes(view: View) -> Iterator[Anomaly]:
+    """Find records that were acknowledged with acks=all, or were read, and are missing."""
     values_read = {
         partition: {value for at in offsets.values() for value in at}
         for partition, offsets in view.read.items()
@@ -166,13 +164,14 @@ def _lost_writes(view: View) -> Iterator[Anomaly]:
             and 0 <= offset <= highest
             and partition not in view.finals
         ):
+            # Without a final read, the proof is a consumer that has read this far.
             passed = next(iter(view.read[partition][highest].values()))
             yield Anomaly(
                 "lost_write",
                 f"{value} was acknowledged at {partition}@{offset}; {highest} was read, it was not",
                 (send, passed),
             )
-    yield from _vanished(view, reported)
+    yield from _read_and_lost(view, reported)
 
 
 def _first_without(
@@ -192,7 +191,7 @@ def _first_without(
     return None
 
 
-def _vanished(view: View, reported: set[tuple[str, Any]]) -> Iterator[Anomaly]:
+def _read_and_lost(view: View, reported: set[tuple[str, Any]]) -> Iterator[Anomaly]:
     """Find records that a consumer has read and that are missing at the end.
 
     Only committed records can be read.
@@ -211,9 +210,8 @@ def _vanished(view: View, reported: set[tuple[str, Any]]) -> Iterator[Anomaly]:
                         f"{value} was read at {partition}@{offset}, "
                         "and the final read did not find it"
                     )
-                    sends = (
-                        [send] if (send := view.send_of.get((partition, value))) is not None else []
-                    )
+                    send = view.send_of.get((partition, value))
+                    sends = [] if send is None else [send]
                     yield Anomaly("lost_write", message, (*sends, reader, final.operation))
                     break
 
@@ -247,19 +245,13 @@ def _duplicates(view: View) -> Iterator[Anomaly]:
         first: dict[Any, tuple[int, Operation]] = {}
         for offset, value, reader in view.log(partition):
             send = view.send_of.get((partition, value))
-            if (
-                value in first
-                and first[value][0] != offset
-                and send is not None
-                and send.fields.get("idempotent")
-            ):
-                earlier_offset, earlier = first[value]
+            earlier_offset, earlier = first.setdefault(value, (offset, reader))
+            if earlier_offset != offset and send is not None and send.fields.get("idempotent"):
                 yield Anomaly(
                     "duplicate",
                     f"{value} stands at {partition}@{earlier_offset} and @{offset}",
                     (send, earlier, reader),
                 )
-            first.setdefault(value, (offset, reader))
 
 
 def _inconsistent_offsets(view: View) -> Iterator[Anomaly]:
@@ -273,13 +265,9 @@ def _inconsistent_offsets(view: View) -> Iterator[Anomaly]:
                 )
     for send in view.sends:
         offset = send.fields.get("offset", -1)
-        readers = (
-            view.read.get(send.fields["partition"], {}).get(offset, {})
-            if send.outcome == "ok" and offset >= 0
-            else {}
-        )
         if send.fields.get("acks", "all") != "all" or send.outcome != "ok" or offset < 0:
             continue
+        readers = view.read.get(send.fields["partition"], {}).get(offset, {})
         if readers and send.fields["value"] not in readers:
             message = (
                 f"{send.fields['value']} was acknowledged at {send.fields['partition']}@{offset}, "
@@ -287,10 +275,10 @@ def _inconsistent_offsets(view: View) -> Iterator[Anomaly]:
             )
             yield Anomaly("inconsistent_offset", message, (send, *readers.values()))
         elif not readers:
-            yield from _elsewhere(view, send, offset)
+            yield from _at_another_offset(view, send, offset)
 
 
-def _elsewhere(view: View, send: Operation, offset: int) -> Iterator[Anomaly]:
+def _at_another_offset(view: View, send: Operation, offset: int) -> Iterator[Anomaly]:
     """Find a record that has another offset than was acknowledged."""
     partition = send.fields["partition"]
     value = send.fields["value"]
@@ -332,11 +320,12 @@ def _nonmonotonic_sends(view: View) -> Iterator[Anomaly]:
         offset = send.fields.get("offset", -1)
         if send.outcome != "ok" or offset < 0 or not send.fields.get("ordered"):
             continue
-        key = (send.process, send.fields["partition"])
+        partition = send.fields["partition"]
+        key = (send.process, partition)
         before = newest.get(key)
         if before is not None and offset <= before.fields["offset"]:
             message = (
-                f"{send.process} was told {key[1]}@{before.fields['offset']}, "
+                f"{send.process} was told {partition}@{before.fields['offset']}, "
                 f"and then @{offset} for a later send"
             )
             yield Anomaly("nonmonotonic_send", message, (before, send))
@@ -344,59 +333,69 @@ def _nonmonotonic_sends(view: View) -> Iterator[Anomaly]:
 
 
 def _polls_out_of_step(view: View) -> Iterator[Anomaly]:
+    """Find consumers that went back or skipped a record without a reposition."""
     position: dict[tuple[str, str], tuple[int, Operation]] = {}
     for operation in view.operations:
         if operation.f == "reposition":
-            for key in [key for key in position if key[0] == operation.process]:
-                del position[key]
+            for process, partition in list(position):
+                if process == operation.process:
+                    del position[process, partition]
         if operation.f != "poll" or operation.outcome != "ok":
             continue
         for partition, offset, _ in view.records_of(operation):
             key = (operation.process, partition)
             before = position.get(key)
             if before is not None:
-                yield from _step(view, partition, before, (offset, operation))
+                yield from _check_poll_step(view, partition, before, (offset, operation))
             position[key] = (offset, operation)
 
 
-def _step(
+def _check_poll_step(
     view: View, partition: str, before: tuple[int, Operation], now: tuple[int, Operation]
 ) -> Iterator[Anomaly]:
-    if now[0] <= before[0]:
-        message = f"{now[1].process} read {partition}@{now[0]} after @{before[0]}"
-        yield Anomaly("nonmonotonic_poll", message, (before[1], now[1]))
+    """Compare two records that a consumer read in a row, each given as (offset, poll)."""
+    previous_offset, previous_poll = before
+    offset, poll = now
+    if offset <= previous_offset:
+        message = f"{poll.process} read {partition}@{offset} after @{previous_offset}"
+        yield Anomaly("nonmonotonic_poll", message, (previous_poll, poll))
         return
-    for skipped in range(before[0] + 1, now[0]):
+    for skipped in range(previous_offset + 1, offset):
+        # A gap alone is no anomaly: transaction markers and aborted records have offsets too.
         if skipped in view.read[partition]:
             other = next(iter(view.read[partition][skipped].values()))
             message = (
-                f"{now[1].process} went from {partition}@{before[0]} to @{now[0]}, "
+                f"{poll.process} went from {partition}@{previous_offset} to @{offset}, "
                 f"but @{skipped} exists"
             )
-            yield Anomaly("poll_skip", message, (before[1], now[1], other))
+            yield Anomaly("poll_skip", message, (previous_poll, poll, other))
             return
 
 
 def _group_offsets(view: View) -> Iterator[Anomaly]:
-    """Check that each read of a group's offset returns the last commit, or one that was in
-    progress.
-    """
+    """Check that each read of a group's offset returns the last commit or a concurrent one."""
     commits: dict[tuple[str, str], list[tuple[Operation, int]]] = defaultdict(list)
     reads: dict[tuple[str, str], list[tuple[Operation, int]]] = defaultdict(list)
     for operation in view.operations:
-        known = commits if operation.f == "commit" and operation.outcome != "fail" else reads
-        if known is commits or (operation.f == "committed" and operation.outcome == "ok"):
-            for partition, offset in operation.fields["offsets"].items():
-                known[operation.fields["group"], partition].append((operation, offset))
-    for key, told in reads.items():
-        ends_ns = _ends_of(commits[key], told)
-        for read, offset in told:
-            anomaly = _judge_committed(read, key[1], offset, commits[key], ends_ns)
+        if operation.f == "commit" and operation.outcome != "fail":
+            target = commits
+        elif operation.f == "committed" and operation.outcome == "ok":
+            target = reads
+        else:
+            continue
+        for partition, offset in operation.fields["offsets"].items():
+            target[operation.fields["group"], partition].append((operation, offset))
+
+    for (group, partition), partition_reads in reads.items():
+        partition_commits = commits[group, partition]
+        ends_ns = _commit_ends_ns(partition_commits, partition_reads)
+        for read, offset in partition_reads:
+            anomaly = _judge_committed(read, partition, offset, partition_commits, ends_ns)
             if anomaly is not None:
                 yield anomaly
 
 
-def _ends_of(
+def _commit_ends_ns(
     commits: list[tuple[Operation, int]], reads: list[tuple[Operation, int]]
 ) -> dict[int, float]:
     """Return the latest time at which each commit took effect.
@@ -422,6 +421,7 @@ def _judge_committed(
     commits: list[tuple[Operation, int]],
     ends_ns: dict[int, float],
 ) -> Anomaly | None:
+    """Return an anomaly if no order of the commits explains the offset that `read` returned."""
     settled = [(commit, value) for commit, value in commits if ends_ns[commit.id] < read.start_ns]
     begun = {value for commit, value in commits if commit.start_ns < read.end_ns}
     if not settled:
@@ -435,6 +435,7 @@ def _judge_committed(
             ),
             (read,),
         )
+    # A commit is surely overwritten if it ended before a settled commit began.
     latest_start_ns = max(commit.start_ns for commit, _ in settled)
     allowed = {
         value

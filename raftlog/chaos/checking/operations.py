@@ -65,21 +65,21 @@ def parse(lines: Iterable[str]) -> list[Operation]:
             continue
         try:
             event = json.loads(line)
-            _take_event(operations, event)
+            _apply_event(operations, event)
         except (ValueError, KeyError, TypeError) as error:
             raise MalformedHistory(f"line {number} is not a valid event: {error!r}") from None
     return list(operations.values())
 
 
-def _take_event(operations: dict[int, Operation], event: dict[str, Any]) -> None:
-    identity = int(event.pop("id"))
+def _apply_event(operations: dict[int, Operation], event: dict[str, Any]) -> None:
+    operation_id = int(event.pop("id"))
     kind = event.pop("type")
     time_ns = int(event.pop("time_ns"))
     if kind == "invoke":
-        if identity in operations:
-            raise ValueError(f"operation {identity} is invoked twice")
-        operation = operations[identity] = Operation(
-            identity, event.pop("f"), str(event.pop("process")), time_ns, fields=event
+        if operation_id in operations:
+            raise ValueError(f"operation {operation_id} is invoked twice")
+        operation = operations[operation_id] = Operation(
+            operation_id, event.pop("f"), str(event.pop("process")), time_ns, fields=event
         )
         if operation.f not in OPERATIONS:
             raise ValueError(f"there is no operation {operation.f!r}")
@@ -87,7 +87,7 @@ def _take_event(operations: dict[int, Operation], event: dict[str, Any]) -> None
         return
     if kind not in ("ok", "fail", "info"):
         raise ValueError(f"unknown type {kind!r}")
-    operation = operations[identity]
+    operation = operations[operation_id]
     operation.outcome = kind
     operation.end_ns = FOREVER if kind == "info" else time_ns
     operation.fields.update(
@@ -97,7 +97,7 @@ def _take_event(operations: dict[int, Operation], event: dict[str, Any]) -> None
 
 
 def _validate(operation: Operation) -> None:
-    """Raises ValueError or KeyError if a field is missing or has a wrong type."""
+    """Raise ValueError or KeyError if a field is missing or has a wrong type."""
     fields = operation.fields
     if operation.f == "send":
         _require(fields["partition"], str)
@@ -135,8 +135,9 @@ class FinalRead:
     values: dict[int, Any]
 
     def lacks(self, offset: int, value: Any) -> bool:
-        """True if `value` is missing at `offset`, and was not deleted together with everything
-        before it.
+        """True if `value` is missing at `offset`.
+
+        An offset before the first record does not count, because retention may have deleted it.
         """
         return self.values.get(offset) != value and offset >= min(self.values, default=0)
 
@@ -150,10 +151,11 @@ class View:
         self.send_of = {
             (send.fields["partition"], send.fields["value"]): send for send in self.sends
         }
-        # partition, offset, value: reader
+        # By partition, offset and value: the first operation that read it.
         self.read: dict[str, dict[int, dict[Any, Operation]]] = defaultdict(
             lambda: defaultdict(dict)
         )
+        # By operation id: its index in the history.
         self.position = {operation.id: number for number, operation in enumerate(operations)}
         self.finals: dict[str, list[FinalRead]] = defaultdict(list)
         for operation in operations:
@@ -173,9 +175,7 @@ class View:
         yield from operation.fields.get("records", ())
 
     def log(self, partition: str) -> Iterator[tuple[int, Any, Operation]]:
-        """Yield everything that was read from a partition, in the order of offsets, as (offset,
-        value, operation).
-        """
+        """Yield (offset, value, reader) for everything read from a partition, by offset."""
         for offset in sorted(self.read[partition]):
             for value, reader in self.read[partition][offset].items():
                 yield offset, value, reader

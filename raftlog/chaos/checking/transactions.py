@@ -14,10 +14,11 @@ from raftlog.chaos.checking.operations import FOREVER, Anomaly, Operation, View
 
 
 def settle(view: View) -> tuple[View, list[Anomaly]]:
-    """Return the history with the outcomes of its transactions, and the transactions that are only
-    partly visible.
+    """Give each operation the outcome of its transaction, and find torn transactions.
 
-    If the client does not know the outcome, the reads tell it.
+    Returns the changed history and the anomalies. If the client does not know the outcome, the
+    reads decide: a transaction was committed if one of its records was read, and aborted if all of
+    them are missing.
     """
     parts: dict[int, list[Operation]] = defaultdict(list)
     for operation in view.operations:
@@ -55,9 +56,10 @@ def settle(view: View) -> tuple[View, list[Anomaly]]:
                 outcome = "fail"
         for part in parts[transaction.id]:
             if part.outcome != "fail":
-                own = "info" if part.id in lost else outcome
+                # A missing record is reported as a torn transaction, not also as a lost write.
+                part_outcome = "info" if part.id in lost else outcome
                 settled[part.id] = dataclasses.replace(
-                    part, outcome=own, end_ns=FOREVER if own == "info" else end_ns
+                    part, outcome=part_outcome, end_ns=FOREVER if part_outcome == "info" else end_ns
                 )
     return View([settled.get(operation.id, operation) for operation in view.operations]), torn
 
@@ -75,18 +77,19 @@ def _is_missing(view: View, send: Operation) -> bool:
 def _torn(
     transaction: Operation, reader: Operation, read: Operation, missing: Operation
 ) -> Anomaly:
-    names = [f"{send.fields['value']} in {send.fields['partition']}" for send in (read, missing)]
+    read_name = f"{read.fields['value']} in {read.fields['partition']}"
+    missing_name = f"{missing.fields['value']} in {missing.fields['partition']}"
     return Anomaly(
         "torn_transaction",
-        f"{names[0]} was read, but {names[1]} of the same transaction is missing",
+        f"{read_name} was read, but {missing_name} of the same transaction is missing",
         (transaction, read, reader, missing),
     )
 
 
 def copies(view: View) -> Iterator[Anomaly]:
-    """Compare partitions with their copies, as the final reads show them.
+    """Compare partitions with their mirrors, as the final reads show them.
 
-    A partition may have copies in several others.
+    A partition may be mirrored to several others.
     """
     pairs = {
         (send.fields["copy_of"][0], send.fields["partition"])
@@ -104,9 +107,11 @@ def _compare(view: View, original: str, partition: str) -> Iterator[Anomaly]:
     copied: dict[int, Operation] = {}  # By the offset of the original.
     for _, value in sorted(final.values.items()):
         send = view.send_of.get((partition, value))
-        if send is None or send.fields.get("copy_of", ("", -1))[0] != original:
+        if send is None:
             continue
-        offset = send.fields["copy_of"][1]
+        source, offset = send.fields.get("copy_of", ("", -1))
+        if source != original:
+            continue
         if offset in copied:
             yield Anomaly(
                 "copied_twice",
