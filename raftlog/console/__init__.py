@@ -1,36 +1,60 @@
-"""The console: pages in the browser for any Kafka cluster. `raftlog console` starts it.
+"""The console: pages in the browser for any Kafka cluster.
 
-command.py    the command. For `raftlog up`, `local.lazy_console` starts it at the first request
-server.py     the application put together            guard.py     refuses requests of other pages and other host names
-accounts.py   who has signed in, with which rights    cluster.py   one user's cluster: questions in threads, answers kept for a moment
-page.py       from values to HTML                     lists.py     long lists: search, sort, one page of them
-reading.py    one page of records                     markup.py    keys and values as people read them
-rates.py      what is written each second             record_form.py   a record as the fields of a form, and back
-decoding.py   records with a schema                   serving.py   the HTTP server
-rows.py       what a list keeps of its records        fields.py    the fields of records as columns
-queries.py    runs SQL in processes, within limits    query_process.py   the process of one query
-node_metrics.py   what only the metrics of nodes tell     differences.py     two versions of a schema, compared
-proxied.py    the console below a path, behind a proxy     archive.py   the age of the backup, and where tiered records lie
-damage.py     which topics are damaged, and which records a page has left out
-pages/        one module for each page, with its template beside it
-layout/       what all pages share                    static/      styles and scripts, served as they are
+`raftlog console` starts it. For `raftlog up`, `local/up/lazy_console.py` starts it at the first
+request. Start with `server.py`, and then read a page, such as `pages/topics.py`.
 
-How to add a page: write `pages/NAME.py` with `ROUTES` and, if it stands in the navigation, `TAB`,
-and `pages/NAME.html`, which extends `layout/base.html`; add the module to `PAGES` in
-`pages/__init__.py`. `pages/topics.py` is a good example:
+The server:
+    server.py          builds the application: routes, sign-in and error pages
+    serving.py         the HTTP server
+    guard.py           refuses cross-site requests and unknown host names
+    proxied.py         serves the console below a path, behind a proxy
+    accounts.py        the users who have signed in
+    cluster.py         one user's requests to the cluster: threads, connections and a cache
+The pages:
+    pages/             one module for each page, with its template beside it
+    layout/, static/   the shared templates; styles and scripts
+    page.py            renders templates, reads forms and builds links
+    lists.py           searches, sorts and paginates long lists
+    access.py          what the pages about users, ACLs and quotas share
+Records:
+    reading.py         reads one page of records
+    rows.py            keeps the parts of records that a list shows
+    fields.py          the fields of JSON values as columns
+    odd.py             finds records whose fields differ from the others
+    markup.py          formats keys and values for display
+    decoding.py        decodes records that have a schema
+    differences.py     compares two versions of a schema
+    record_form.py     converts a record to the fields of a form, and back
+    damage.py          damaged partitions, and the records that a page has skipped
+Figures:
+    rates.py, lags.py  write rates and consumer lag over time
+    node_metrics.py    figures that only the nodes' metrics have
+    archive.py         the age of the backup, and where tiered records are stored
+SQL:
+    queries.py         runs each query in a child process, within limits
+    query_process.py   the child process
 
-    async def topics(request: Request) -> Response:
-        cluster = cluster_of(request)                                     # With the rights of the user who has signed in.
-        rows = await cluster.known("users", find_users)                   # `find_users(brokers)` runs in a thread, and may be a second old.
-        return render(request, "pages/topics.html", listing=listed(request, rows, COLUMNS))
+To add a page, write `pages/NAME.py` with `ROUTES` and, if it belongs in the navigation, `TAB`.
+Write `pages/NAME.html`, which extends `layout/base.html`. Add the module to `PAGES` in
+`pages/__init__.py`. A handler looks like this:
 
-A page that changes something takes a POST, reads it with `form_of`, calls `cluster.do` instead of
-`cluster.known`, and ends with `done`, which shows the page again with a message. A `ClientError`
-becomes a page, or a message in the same one. Markup: text in templates is always escaped, and no
-page has inline scripts or styles. An element with an `id` and `data-refresh="5"` is brought up to
-date every 5 seconds. Each link to a page or file begins with `{{ root }}`.
+    async def users(request: Request) -> Response:
+        # The cluster, with the rights of the user who has signed in.
+        cluster = cluster_of(request)
+        # `find_users(brokers)` runs in a thread, and its result is cached.
+        rows = await cluster.known("users", find_users)
+        return render(request, "pages/users.html", listing=listed(request, rows, COLUMNS))
 
-Starlette with pages made on the server, and not NiceGUI: it adds 7 MB to an installation instead of
-103 MB, starts in half of the time, and sends 15 kB for a list of 10,000 topics instead of 676 kB.
-It shares its packages with the schema registry, and pages need no open connection.
+A page that changes something takes a POST and reads it with `form_of`. It calls `cluster.do`
+instead of `cluster.known`, and ends with `done`, which redirects to a page with a message. A
+`ClientError` becomes an error page, or a message in the same page.
+
+Text in templates is always escaped, and no page has inline scripts or styles. An element with an
+`id` and `data-refresh="5"` is reloaded every 5 seconds. Each link to a page or file begins with
+`{{ root }}`.
+
+The console uses Starlette and renders pages on the server. Compared with NiceGUI, it adds 7 MB to
+an installation instead of 103 MB, starts in half of the time, and sends 15 kB for a list of 10,000
+topics instead of 676 kB. It shares its packages with the schema registry, and pages need no open
+connection.
 """

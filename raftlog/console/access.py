@@ -1,5 +1,7 @@
-"""What the pages about access share: a cluster may have no authorizer, and people may not be
-allowed to see who may do what.
+"""What the pages about users, ACLs and quotas share.
+
+A cluster may have no authorizer, and a user may lack the right to list ACLs. The pages then show
+the reason instead of an error.
 """
 
 from __future__ import annotations
@@ -33,9 +35,9 @@ async def seen(
     *arguments: Any,
     operation: str = "describe",
 ) -> T | Hidden:
-    """The answer of the cluster, or why this user may not see it.
+    """Return the cluster's cached answer, or the reason why this user may not see it.
 
-    `operation` on the cluster is what that needs. Raises ClientError.
+    `operation` is the right on the cluster that the request needs. Raises ClientError.
     """
     try:
         return await cluster_of(request).known(name, function, *arguments)
@@ -55,6 +57,8 @@ async def seen(
 
 
 def allow_command(user: str, operation: str) -> str:
+    """Return the shell command that allows a user an operation on the cluster."""
+    # Such a name would be read as an option.
     if user.startswith("-"):
         return shell_command("raftlog", "acls", "allow", "--cluster", names=[user, operation])
     return shell_command("raftlog", "acls", "allow", user, operation, "--cluster")
@@ -68,7 +72,7 @@ async def changed(
     *arguments: Any,
     **options: Any,
 ) -> Response:
-    """Change something, and show the page at `path` with what was done, or why not.
+    """Change the cluster, and redirect to `path` with the notice or with the error.
 
     `function(brokers, …)` may also return its error.
     """

@@ -1,10 +1,10 @@
-"""Who uses the console.
+"""The accounts of the people who use the console.
 
-With a cluster that needs a login, people sign in with their own user, and the cluster's ACLs decide
-what they see.
+If the cluster requires authentication, people sign in with their own user, and the cluster's ACLs
+decide what they see.
 
-The owner of the console has another way in: the address that `raftlog console` prints has a key,
-which stands for the login in the client properties. If browsers need not sign in, they share one
+The owner of the console can also sign in with the key in the address that `raftlog console` prints.
+The key stands for the login in the client properties. If browsers need not sign in, they share one
 account, and there is no key.
 """
 
@@ -37,7 +37,7 @@ OWN_LOGIN: Final = ("sasl.jaas.config", "sasl.username", "sasl.password")
 
 @dataclass(frozen=True)
 class UserSession(Session):
-    """A session that connects like the client properties say, but with another user."""
+    """A session that uses the client properties, but logs in as another user."""
 
     user: str = ""
     password: str = field(default="", repr=False)
@@ -58,7 +58,7 @@ class UserSession(Session):
 
 @dataclass(slots=True)
 class Account:
-    """A signed-in user, None if the cluster knows no users."""
+    """A signed-in user. `user` is None if the client properties name no user."""
 
     user: str | None
     cluster: Cluster
@@ -75,7 +75,7 @@ class Accounts:
         self._key = key
         self._properties = session.properties
         self.owner = Account(user_in(self._properties), Cluster(session, workers))
-        # By the token in the browser's cookie, the latest last.
+        # By the token in the browser's cookie. The most recently used account is last.
         self._accounts: OrderedDict[str, Account] = OrderedDict()
 
     @property
@@ -86,14 +86,13 @@ class Accounts:
     @property
     def has_passwords(self) -> bool:
         """True if people can sign in with a name and a password."""
-        # As Java and as librdkafka call it.
-        mechanism = self._properties.get("sasl.mechanism") or self._properties.get(
-            "sasl.mechanisms", ""
-        )
-        return has_logins(self._properties) and mechanism in WITH_PASSWORDS
+        # Java's clients use the first name, and librdkafka the second.
+        properties = self._properties
+        mechanism = properties.get("sasl.mechanism") or properties.get("sasl.mechanisms", "")
+        return has_logins(properties) and mechanism in WITH_PASSWORDS
 
     def account_of(self, token: str | None) -> Account | None:
-        """The account of a browser, None if it must sign in."""
+        """Return the account of a browser's token, or None if the browser must sign in."""
         if self.is_open:
             return self.owner
         account = self._accounts.get(token or "")
@@ -121,6 +120,7 @@ class Accounts:
             **shared, user=user, password=password, profile=getattr(self.session, "profile", None)
         )
         cluster = Cluster(session, self._workers)
+        # The cluster checks the password. The account is added only if this login succeeds.
         await cluster.ask(connect)
         return self._add(Account(user, cluster))
 
@@ -139,7 +139,7 @@ class Accounts:
 
 
 def needs_key(session: Session, *, is_local: bool) -> bool:
-    """True if not everybody who reaches the console may use it with this session.
+    """True if the console must be protected by a key: it is public, or it holds a login.
 
     Raises ClientError.
     """
@@ -147,9 +147,9 @@ def needs_key(session: Session, *, is_local: bool) -> bool:
 
 
 def user_in(properties: Mapping[str, str]) -> str | None:
-    """The user of client properties.
+    """Return the user name in client properties.
 
-    None if they have none, or if a certificate or a token says who it is.
+    Returns None if they have none, as with a certificate or a token.
     """
     options = parse_jaas(properties.get("sasl.jaas.config", "")) or {}
     return options.get("username") or properties.get("sasl.username")
@@ -157,9 +157,8 @@ def user_in(properties: Mapping[str, str]) -> str | None:
 
 def has_logins(properties: Mapping[str, str]) -> bool:
     """True if the cluster asks its clients for a name, a token or a certificate."""
-    return properties.get("security.protocol", "").upper().startswith("SASL_") or any(
-        name.startswith("ssl.keystore.") for name in properties
-    )
+    uses_sasl = properties.get("security.protocol", "").upper().startswith("SASL_")
+    return uses_sasl or any(name.startswith("ssl.keystore.") for name in properties)
 
 
 def connect(brokers: Brokers) -> None:

@@ -1,4 +1,4 @@
-"""What the pages show of the archive: the age of the backup, and where tiered records lie."""
+"""What the pages show of the archive: the backup's age, and where tiered records are stored."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ FRESH_S: Final = 5.0
 
 
 class Backup(NamedTuple):
-    """A restore would lack at most the last `age_ms`, which is None if that is unknown."""
+    """The state of the cluster's backup.
+
+    A restore would lose at most the last `age_ms`, which is None if that is unknown.
+    """
 
     url: str
     age_ms: int | None
@@ -27,7 +30,7 @@ class Backup(NamedTuple):
 
 
 def backup_of(brokers: Brokers) -> Backup | None:
-    """Return None if the cluster has no archive. Raises ClientError."""
+    """Return the state of the backup, or None without an archive. Raises ClientError."""
     answers = archive_reports(brokers)
     reports = [report for report in answers.values() if report is not None]
     if not reports:

@@ -1,6 +1,7 @@
-"""A cluster with the rights of one user.
+"""One user's access to the cluster: worker threads, a connection pool and a cache.
 
-The functions of the command line block, so they run in threads, with connections that are kept.
+The admin functions block, so they run in threads. Each user has a cache of their own, so nobody
+sees an answer that was fetched with another user's rights.
 """
 
 from __future__ import annotations
@@ -18,24 +19,25 @@ from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 
 THREADS_MAX: Final = 8
-# Questions, of all users together. More are refused, so that a cluster that hangs does not fill the
-# memory.
+# The open calls of all users together. More are refused, so that a cluster that hangs does not fill
+# the memory.
 WAITING_MAX: Final = 64
 CONNECTIONS_KEPT_MAX: Final = 4  # Per user.
 CONNECTION_KEPT_S: Final = 60.0
 ANSWERS_KEPT_MAX: Final = 64  # Per user.
 FRESH_S: Final = 1.0
 SOON_S: Final = 0.1
-# An answer is fresh for so many times the time that it took: questions about a large cluster cost a
-# lot there, too.
+# An answer stays fresh for at least this multiple of the time that it took, because slow requests
+# are expensive for the cluster too.
 PAUSE_FACTOR: Final = 10
-STALE_FACTOR: Final = 15  # An answer is shown for so much longer, while a new one is on the way.
+# A stale answer is shown during its refresh, up to this multiple of its fresh time.
+STALE_FACTOR: Final = 15
 
 T = TypeVar("T")
 
 
 class Busy(ClientError):
-    """Too many questions are waiting."""
+    """Too many requests are waiting."""
 
 
 class Workers:
@@ -68,9 +70,9 @@ class Answer(NamedTuple):
 
 
 class Cluster:
-    """Asks the cluster of a session.
+    """Sends requests to the cluster with the rights of one session.
 
-    Questions and changes are functions whose first argument is a `Brokers`.
+    A query or a change is a function whose first argument is a `Brokers`.
     """
 
     def __init__(self, session: Session, workers: Workers) -> None:
@@ -80,21 +82,21 @@ class Cluster:
         self._lock = threading.Lock()
         self._answers: OrderedDict[Hashable, Answer] = OrderedDict()
         self._kept: dict[str, Any] = {}
-        self._asked: dict[Hashable, asyncio.Task[Answer]] = {}
+        self._in_flight: dict[Hashable, asyncio.Task[Answer]] = {}
 
     async def ask(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
         """Call `function(brokers, …)` in a thread. Raises ClientError."""
         return await self._workers.run(lambda: self._call(function, *arguments, **options))
 
     async def run(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
-        """Call `function(session, …)` in a thread, for what needs clients of its own.
+        """Call `function(session, …)` in a thread, for work that creates its own clients.
 
         Raises ClientError.
         """
         return await self._workers.run(lambda: function(self.session, *arguments, **options))
 
     async def do(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
-        """Like `ask`, for something that changes the cluster: answers from before are forgotten.
+        """Like `ask`, for a change to the cluster. It clears the cache, also if it fails.
 
         Raises ClientError.
         """
@@ -106,55 +108,61 @@ class Cluster:
     async def known(
         self, name: Hashable, function: Callable[..., T], *arguments: Any, fresh_s: float = FRESH_S
     ) -> T:
-        """The answer of `function(brokers, …)`, which may be `fresh_s` old.
+        """Return the cached result of `function(brokers, …)`, and refresh it after `fresh_s`.
 
-        `name` stands for the function and its arguments.
-
-        An older one is returned too while a new one is on the way, so that few people ever wait for
-        a slow answer. Raises ClientError.
+        `name` is the cache key, and must identify the function and its arguments. A stale result is
+        returned while the refresh runs, so that users rarely wait for a slow request. Raises
+        ClientError.
         """
         found = self._answers.get(name)
         if found is not None:
             age_s = time.monotonic() - found.at_s
-            good_s = max(fresh_s, PAUSE_FACTOR * found.took_s)
-            if age_s >= good_s:
+            fresh_for_s = max(fresh_s, PAUSE_FACTOR * found.took_s)
+            if age_s >= fresh_for_s:
                 self._ask_once(name, function, *arguments)
-            if age_s < STALE_FACTOR * good_s:
+            if age_s < STALE_FACTOR * fresh_for_s:
                 return found.value  # type: ignore[no-any-return]
-        return (await asyncio.shield(self._ask_once(name, function, *arguments))).value  # type: ignore[no-any-return]
+        # Other pages may wait for the same request, so this caller must not cancel it.
+        answer = await asyncio.shield(self._ask_once(name, function, *arguments))
+        return answer.value  # type: ignore[no-any-return]
 
     async def known_soon(
         self, name: Hashable, function: Callable[..., T], *arguments: Any, fresh_s: float = FRESH_S
     ) -> T | None:
-        """Like `known`, for something that a page can do without: None if there is no answer in a
-        moment, or if it is an error.
+        """Like `known`, for an optional part of a page.
+
+        Returns None after an error, or if there is no answer within SOON_S. The request then
+        continues, and fills the cache.
         """
         asked = asyncio.ensure_future(self.known(name, function, *arguments, fresh_s=fresh_s))
         done, _ = await asyncio.wait([asked], timeout=SOON_S)
+        # Retrieve the exception, which asyncio would otherwise log.
         asked.add_done_callback(lambda task: task.cancelled() or task.exception())
         return asked.result() if done and asked.exception() is None else None
 
     def _ask_once(
         self, name: Hashable, function: Callable[..., Any], *arguments: Any
     ) -> asyncio.Task[Answer]:
-        """Send the question, unless the same one is already waiting for its answer."""
-        asked = self._asked.get(name)
+        """Start the request, unless the same one is already in flight."""
+        asked = self._in_flight.get(name)
         if asked is None:
-            asked = self._asked[name] = asyncio.create_task(self._remember(function, *arguments))
-            asked.add_done_callback(lambda task: self._end(name, task))
+            asked = self._in_flight[name] = asyncio.create_task(
+                self._timed_ask(function, *arguments)
+            )
+            asked.add_done_callback(lambda task: self._cache_answer(name, task))
         return asked
 
     def kept(self, name: str, make: Callable[[], T]) -> T:
-        """Something that a page keeps between requests, such as the history of a plot.
+        """Return state that a page keeps between requests, such as the history of a plot.
 
         `make` creates it.
         """
         return self._kept.setdefault(name, make())  # type: ignore[no-any-return]
 
     def forget(self) -> None:
-        """Forget all answers, so that the next questions go to the cluster."""
+        """Clear the cache, and keep the requests in flight from filling it again."""
         self._answers.clear()
-        self._asked.clear()
+        self._in_flight.clear()
 
     def close(self) -> None:
         with self._lock:
@@ -163,17 +171,17 @@ class Cluster:
         for _, brokers in idle:
             brokers.close()
 
-    async def _remember(self, function: Callable[..., Any], *arguments: Any) -> Answer:
+    async def _timed_ask(self, function: Callable[..., Any], *arguments: Any) -> Answer:
         started_s = time.monotonic()
         value = await self.ask(function, *arguments)
         now_s = time.monotonic()
         return Answer(value, now_s, now_s - started_s)
 
-    def _end(self, name: Hashable, task: asyncio.Task[Answer]) -> None:
-        """Keep the answer, unless `forget` was called since the question."""
-        is_current = self._asked.get(name) is task
+    def _cache_answer(self, name: Hashable, task: asyncio.Task[Answer]) -> None:
+        """Cache the answer, unless `forget` was called since the request began."""
+        is_current = self._in_flight.get(name) is task
         if is_current:
-            del self._asked[name]
+            del self._in_flight[name]
         if task.cancelled() or task.exception() is not None or not is_current:
             return
         self._answers[name] = task.result()
@@ -182,37 +190,46 @@ class Cluster:
             self._answers.popitem(last=False)
 
     def _call(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
-        """Call a function with connections of its own, because a connection can have only one
-        request at a time.
+        """Call a function with connections from the pool.
+
+        Each call has connections of its own, because a connection allows only one request at a
+        time.
         """
-        brokers = self._taken()
+        brokers = self._acquire()
         try:
             result = function(brokers, *arguments, **options)
         except ClientError as error:
             if isinstance(error, Unreachable):
                 brokers.close()
             else:
-                self._give_back(brokers)
+                self._release(brokers)
             raise
         except BaseException:
             brokers.close()
             raise
-        self._give_back(brokers)
+        self._release(brokers)
         return result
 
-    def _taken(self) -> Brokers:
+    def _acquire(self) -> Brokers:
+        """Take connections from the pool, or create them. Close those that have expired."""
         with self._lock:
             now_s = time.monotonic()
-            old = [
+            expired = [
                 brokers for since_s, brokers in self._idle if now_s - since_s > CONNECTION_KEPT_S
             ]
-            self._idle = [entry for entry in self._idle if now_s - entry[0] <= CONNECTION_KEPT_S]
-            found = self._idle.pop()[1] if self._idle else None
-        for brokers in old:
+            self._idle = [
+                (since_s, brokers)
+                for since_s, brokers in self._idle
+                if now_s - since_s <= CONNECTION_KEPT_S
+            ]
+            found = None
+            if self._idle:
+                _, found = self._idle.pop()
+        for brokers in expired:
             brokers.close()
         return found or Brokers(self.session)
 
-    def _give_back(self, brokers: Brokers) -> None:
+    def _release(self, brokers: Brokers) -> None:
         with self._lock:
             if len(self._idle) < CONNECTIONS_KEPT_MAX:
                 self._idle.append((time.monotonic(), brokers))

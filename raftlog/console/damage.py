@@ -1,4 +1,4 @@
-"""Damaged records in the console: what the brokers know, and what a page has met."""
+"""Damaged records in the console: those that brokers report, and those that a page skipped."""
 
 from __future__ import annotations
 
@@ -39,9 +39,11 @@ def notes_on(skipped: Sequence[Skipped]) -> list[str]:
     for each in sorted(skipped, key=lambda each: (each.key, each.offsets.start)):
         by_partition[each.key].append(each)
     notes = []
-    for several in by_partition.values():
-        offsets = ", ".join(offsets_text(each.start, each.stop) for each in _joined(several))
-        notes.append(f"Offsets {offsets} are left out. {several[0].problem}")
+    for partition_skips in by_partition.values():
+        offsets = ", ".join(
+            offsets_text(each.start, each.stop) for each in _joined(partition_skips)
+        )
+        notes.append(f"Offsets {offsets} are left out. {partition_skips[0].problem}")
     return notes
 
 

@@ -1,7 +1,4 @@
-"""Records whose schemas are in a schema registry, as JSON.
-
-The same as `raftlog consume --registry` does.
-"""
+"""Decodes records with a schema to JSON, as `raftlog consume --registry` does."""
 
 from __future__ import annotations
 
@@ -28,7 +25,7 @@ KINDS: Final = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
 
 
 class Mark(NamedTuple):
-    """The format of some values.
+    """A label for the format of some values.
 
     `subject` and `version` say where the registry has their schema, if that is known.
     """
@@ -39,7 +36,7 @@ class Mark(NamedTuple):
 
 
 async def decoder_of(request: Request, topic: str) -> Decoder | None:
-    """The function that decodes the records of a topic, None if the console knows no registry.
+    """Return the decoder for the records of a topic, or None without a registry.
 
     Raises ClientError.
     """
@@ -69,22 +66,21 @@ async def has_schema(request: Request, topic: str) -> bool:
 
 
 async def marks_of(request: Request, topic: str, formats: Iterable[SchemaId | str]) -> list[Mark]:
-    """Return the most common of these schemas and names of formats."""
+    """Return labels for the most common of these schema ids and format names."""
     cluster = cluster_of(request)
 
     def ask(_brokers: Brokers, schema_id: SchemaId) -> Mark:
         try:
-            kind, subject, version = open_registry(
-                cluster.session, request.app.state.registry
-            ).place_of(schema_id, f"{topic}-value")
+            registry = open_registry(cluster.session, request.app.state.registry)
+            kind, subject, version = registry.place_of(schema_id, f"{topic}-value")
         except ClientError:  # The user may read the records, but not the subject.
             return Mark(f"schema {schema_id}")
         return Mark(KINDS.get(kind, kind), subject, version)
 
-    common = [each for each, _ in Counter(formats).most_common(MARKS_MAX)]
-    return [
-        Mark(each)
-        if isinstance(each, str)
-        else await cluster.known(("mark", topic, each), ask, each, fresh_s=FRESH_S)
-        for each in common
-    ]
+    marks = []
+    for each, _ in Counter(formats).most_common(MARKS_MAX):
+        if isinstance(each, str):
+            marks.append(Mark(each))
+        else:
+            marks.append(await cluster.known(("mark", topic, each), ask, each, fresh_s=FRESH_S))
+    return marks

@@ -9,14 +9,14 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.records.text.lines import indented_json
 
 CONTEXT_LINES: Final = 5
-# From the first change to the last one. The time of the comparison grows faster than this number.
+# The most lines from the first change to the last. The comparison takes more than linear time.
 CHANGED_LINES_MAX: Final = 2000
 
 
 class Line(NamedTuple):
     """A line with its numbers in the old and the new text.
 
-    It is None in the text that lacks the line.
+    A number is None if that text lacks the line.
     """
 
     old: int | None
@@ -32,10 +32,11 @@ def differences(*, old: str, new: str) -> list[list[Line]]:
     before, after = (indented_json(text.encode()).decode().splitlines() for text in (old, new))
     if before == after:
         return []
-    start = max(0, _common(before, after) - CONTEXT_LINES)
+    # Drop the equal lines at both ends, apart from the context, so that long schemas fit the limit.
+    start = max(0, _common_prefix_length(before, after) - CONTEXT_LINES)
     before = before[start:]
     after = after[start:]
-    end = max(0, _common(before[::-1], after[::-1]) - 2 * CONTEXT_LINES)
+    end = max(0, _common_prefix_length(before[::-1], after[::-1]) - 2 * CONTEXT_LINES)
     before = before[: len(before) - end]
     after = after[: len(after) - end]
     if max(len(before), len(after)) > CHANGED_LINES_MAX:
@@ -43,10 +44,10 @@ def differences(*, old: str, new: str) -> list[list[Line]]:
             "these versions can't be compared here: "
             f"their changes are spread over more than {CHANGED_LINES_MAX:,} lines"
         )
-    parts: list[list[Line]] = []
+    hunks: list[list[Line]] = []
     for group in SequenceMatcher(None, before, after).get_grouped_opcodes(CONTEXT_LINES):
         lines: list[Line] = []
-        parts.append(lines)
+        hunks.append(lines)
         for kind, old_start, old_end, new_start, new_end in group:
             olds = range(old_start, old_end)
             news = range(new_start, new_end)
@@ -56,18 +57,14 @@ def differences(*, old: str, new: str) -> list[list[Line]]:
                     for one, other in zip(olds, news, strict=True)
                 )
             else:
-                lines += (Line(start + place + 1, None, before[place]) for place in olds)
-                lines += (Line(None, start + place + 1, after[place]) for place in news)
-    return parts
+                lines += (Line(start + index + 1, None, before[index]) for index in olds)
+                lines += (Line(None, start + index + 1, after[index]) for index in news)
+    return hunks
 
 
-def _common(first: list[str], second: list[str]) -> int:
+def _common_prefix_length(first: list[str], second: list[str]) -> int:
     """Return the number of equal lines at the start."""
-    return next(
-        (
-            place
-            for place, (one, other) in enumerate(zip(first, second, strict=False))
-            if one != other
-        ),
-        min(len(first), len(second)),
-    )
+    for index, (one, other) in enumerate(zip(first, second, strict=False)):
+        if one != other:
+            return index
+    return min(len(first), len(second))

@@ -57,17 +57,18 @@ def cells_of(value: bytes | None, chosen: Sequence[str]) -> Cells | None:
 
 
 def _object_of(value: bytes) -> dict[str, Any]:
-    """Raises ValueError, RecursionError."""
+    """Parse a value that is a JSON object. Raises ValueError, RecursionError."""
     document = exact_json.loads(value) if value.lstrip()[:1] == b"{" else None
     if not isinstance(document, dict):
         raise ValueError("it is no JSON object")
     return document
 
 
-def _paths_in(document: dict[str, Any], before: str = "", depth: int = 1) -> Iterator[str]:
-    """Yield the paths that can stand in an address."""
+def _paths_in(document: dict[str, Any], prefix: str = "", depth: int = 1) -> Iterator[str]:
+    """Yield the paths of the fields whose names are usable in a URL."""
     for name, field in document.items():
-        if not name or not name.isprintable() or len(path := before + name) > CHARS_MAX:
+        path = prefix + name
+        if not name or not name.isprintable() or len(path) > CHARS_MAX:
             continue
         if isinstance(field, dict) and field and depth < DEPTH_MAX and "." not in name:
             yield from _paths_in(field, f"{path}.", depth + 1)
@@ -78,7 +79,9 @@ def _paths_in(document: dict[str, Any], before: str = "", depth: int = 1) -> Ite
 def _kind_of(field: Any) -> str:
     if isinstance(field, (int, msgspec.Raw)) and not isinstance(field, bool):
         return "number"
-    return "null" if field is None else "text" if isinstance(field, str) else "json"
+    if field is None:
+        return "null"
+    return "text" if isinstance(field, str) else "json"
 
 
 def offered(rows: Sequence[Cells]) -> list[str]:
@@ -89,11 +92,10 @@ def offered(rows: Sequence[Cells]) -> list[str]:
     counts = Counter(path for cells in rows for path in cells)
     filled = {path for cells in rows for path, each in cells.items() if each.kind != "null"}
     parents = {
-        path[:place] for path in counts for place, letter in enumerate(path) if letter == "."
+        path[:index] for path in counts for index, letter in enumerate(path) if letter == "."
     }
-    return [path for path, _ in counts.most_common() if path in filled or path not in parents][
-        :FIELDS_MAX
-    ]
+    paths = [path for path, _ in counts.most_common() if path in filled or path not in parents]
+    return paths[:FIELDS_MAX]
 
 
 def numeric(rows: Sequence[Cells], columns: Sequence[str]) -> set[str]:
@@ -110,20 +112,18 @@ def csv_header(columns: Sequence[str]) -> bytes:
 
 
 def csv_fields(record: Consumed, columns: Sequence[str]) -> bytes:
-    """Return a line with whole fields.
+    """Return the CSV line of a record, with fields that are not shortened.
 
-    A value that is no JSON object goes into the last column, so that it is not lost.
+    A value that is not a JSON object goes into the last column, so that it is not lost.
     """
     try:
         document = _object_of(record.value or b"")
         fields = [field_of(document, path) for path in columns]
         texts = [
-            *(
-                "" if field is MISSING or field is None else exact_json.text_of(field)
-                for field in fields
-            ),
-            "",
+            "" if field is MISSING or field is None else exact_json.text_of(field)
+            for field in fields
         ]
+        texts.append("")  # The column `_value`.
     except (ValueError, RecursionError):
         texts = [*[""] * len(columns), (record.value or b"").decode(errors="backslashreplace")]
     when = "" if record.timestamp_ms is None else iso_time(record.timestamp_ms)

@@ -1,4 +1,4 @@
-"""Refuses what does not come from the console's own pages, before any page sees it.
+"""Refuses cross-site requests and unknown host names, before any page handles them.
 
 It checks the origin and the host as the registry does, and also the header Sec-Fetch-Site. Behind a
 proxy, the origin may also be the host in X-Forwarded-Host: a page of another site can't make a
@@ -32,7 +32,7 @@ POLICY: Final = "; ".join(
         "frame-ancestors 'none'",
     )
 )
-PROTECTION: Final = {
+SECURITY_HEADERS: Final = {
     "Content-Security-Policy": POLICY,
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "same-origin",
@@ -42,7 +42,7 @@ PROTECTION: Final = {
 
 
 class Guard:
-    """ASGI middleware.
+    """ASGI middleware that refuses such requests, and adds security headers to responses.
 
     `hosts` are the names by which people reach the console, besides localhost and addresses.
     """
@@ -60,23 +60,22 @@ class Guard:
         async def send_protected(message: Message) -> None:
             if message["type"] == "http.response.start":
                 headers = MutableHeaders(scope=message)
-                headers.update(PROTECTION)
+                headers.update(SECURITY_HEADERS)
                 headers.setdefault("Cache-Control", "no-store")
             await send(message)
 
         problem = self.problem_of(scope["method"], Headers(scope=scope))
-        app = (
-            self._app
-            if problem is None
-            else PlainTextResponse(f"raftlog console: {problem}\n", status_code=403)
-        )
+        app = self._app
+        if problem is not None:
+            app = PlainTextResponse(f"raftlog console: {problem}\n", status_code=403)
         await app(scope, receive, send_protected)
 
     def problem_of(self, method: str, headers: Headers) -> str | None:
         """Return why a request is refused, None if it is not."""
+        # An unknown host name may be an attempt at DNS rebinding.
         name = host_name(headers)
         if not self._is_known(name):
-            return _unknown(name)
+            return _unknown_host_problem(name)
         if foreign_origin(headers) is not None:
             proxied = {
                 "origin": headers["origin"],
@@ -87,8 +86,9 @@ class Guard:
                     "this request came from a page of another site, "
                     "or a proxy does not pass on the host name and port in Host"
                 )
-            if not self._is_known(name := host_name(proxied)):
-                return _unknown(name)
+            name = host_name(proxied)
+            if not self._is_known(name):
+                return _unknown_host_problem(name)
         site = headers.get("sec-fetch-site", "none")
         if site in OWN_SITES:
             return None
@@ -96,17 +96,16 @@ class Guard:
             headers.get("sec-fetch-mode") == "navigate"
             and headers.get("sec-fetch-dest") == "document"
         )
-        return (
-            None
-            if method in SAFE_METHODS and is_link
-            else "this request came from a page of another site"
-        )
+        # Another site may link to a page, but it may not embed one or submit a change.
+        if method in SAFE_METHODS and is_link:
+            return None
+        return "this request came from a page of another site"
 
     def _is_known(self, name: str) -> bool:
         return name in self._hosts or name == "localhost" or is_address(name)
 
 
-def _unknown(name: str) -> str:
+def _unknown_host_problem(name: str) -> str:
     return (
         f"the host name {name!r} is not known here; if it is right, "
         f"start the console with --allow-host {shell_command(name)}"

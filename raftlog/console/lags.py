@@ -48,7 +48,7 @@ class History:
 
 
 class Histories:
-    """The histories of the groups that people have looked at last."""
+    """The histories of the groups that were viewed most recently."""
 
     def __init__(self) -> None:
         self._history_of = lru_cache(maxsize=GROUPS_MAX)(History)
@@ -58,9 +58,9 @@ class Histories:
 
 
 def described(brokers: Brokers, name: str) -> GroupDescription:
-    """Return a group.
+    """Describe a group. Raises ClientError.
 
-    One that is listed but can't be described has no members and no partitions. Raises ClientError.
+    A group that is listed but can't be described is returned without members and partitions.
     """
     admin = connect(GroupAdmin, brokers)
     try:

@@ -14,7 +14,7 @@ ROWS_PER_PAGE: Final = 50
 
 
 class Column(NamedTuple):
-    """A column by which a list can be sorted. A text sorts upwards first, a number downwards."""
+    """A sortable column. The first click sorts text ascending, and numbers descending."""
 
     title: str
     value: Callable[[Any], Any]
@@ -35,19 +35,17 @@ class Listing(NamedTuple):
     total: int
 
     def sort_after_click(self, column: str) -> str:
-        """The value of `sort` after a click on the head of a column."""
+        """Return the value of `sort` after a click on the header of a column."""
         first = f"-{column}" if self.columns[column].is_number else column
-        return first if self.sort != first else column if first.startswith("-") else f"-{column}"
+        if self.sort != first:
+            return first
+        return column if first.startswith("-") else f"-{column}"
 
     def direction_of(self, column: str) -> str:
         """The value of `aria-sort`."""
-        return (
-            "ascending"
-            if self.sort == column
-            else "descending"
-            if self.sort == f"-{column}"
-            else "none"
-        )
+        if self.sort == column:
+            return "ascending"
+        return "descending" if self.sort == f"-{column}" else "none"
 
 
 def listed(
@@ -59,11 +57,10 @@ def listed(
     sort: str = "name",
     size: int = ROWS_PER_PAGE,
 ) -> Listing:
-    """The page of a list that the address of a request chooses.
+    """Return the page of a list that the request's query parameters select.
 
-    `name` is the text of a row that the search is about.
-
-    The words of the search may stand in any order. Rows without a value come last.
+    `name` returns the text of a row that is searched. The words of the search may be in any order.
+    Rows without a value in the sorted column come last.
     """
     everything = list(rows)
     search = request.query_params.get("search", "").strip()
@@ -73,14 +70,18 @@ def listed(
         if words
         else everything
     )
-    chosen = request.query_params.get("sort", sort)
-    if chosen.removeprefix("-") not in columns:
-        chosen = sort
-    value = columns[chosen.removeprefix("-")].value
-    known = sorted(
-        (row for row in found if value(row) is not None), key=value, reverse=chosen.startswith("-")
+
+    chosen_sort = request.query_params.get("sort", sort)
+    if chosen_sort.removeprefix("-") not in columns:
+        chosen_sort = sort
+    value = columns[chosen_sort.removeprefix("-")].value
+    with_value = sorted(
+        (row for row in found if value(row) is not None),
+        key=value,
+        reverse=chosen_sort.startswith("-"),
     )
-    found = known + [row for row in found if value(row) is None]
+    found = with_value + [row for row in found if value(row) is None]
+
     pages = max(1, -(-len(found) // size))
     wanted = request.query_params.get("page", "1")
     page = min(max(int(wanted), 1), pages) if wanted.isdecimal() and len(wanted) < 10 else 1
@@ -88,7 +89,7 @@ def listed(
         found[(page - 1) * size : page * size],
         columns,
         search,
-        chosen,
+        chosen_sort,
         page,
         pages,
         len(found),

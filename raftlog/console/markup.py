@@ -1,4 +1,4 @@
-"""What people read of a key or a value: JSON indented and in colour, text as it is, bytes as such."""
+"""Formats keys and values for display. JSON is indented and coloured."""
 
 from __future__ import annotations
 
@@ -15,19 +15,22 @@ BYTES_PER_CHARACTER_MAX: Final = 4
 COLOURED_LENGTH_MAX: Final = 200_000
 SHOWN_BYTES_MAX: Final = 2_000_000
 INDENTED_BYTES_MAX: Final = 6_000_000
+# The JSON escapes of characters that are not ASCII, without surrogates.
 ESCAPED: Final = re.compile(
     r"(?<!\\)\\u((?!d[89a-f])(?:[1-9a-f][0-9a-f]{3}|0[1-9a-f][0-9a-f]{2}|00[a-f][0-9a-f]))",
     re.IGNORECASE,
-)  # Letters in JSON that are not ASCII.
-# A string that is cut off ends with its line. No character is read twice.
+)
+# One JSON token. A truncated string ends with its line. The possessive quantifiers prevent
+# backtracking.
 TOKEN: Final = re.compile(
-    r'(?P<text>"(?:[^"\\\n'
-    r']++|\\.?)*+"?)(?P<name>(?=\s*+:))?|(?P<number>-?\d[\d.eE+-]*+)|(?P<word>\b(?:true|false|null)\b)'
+    r'(?P<text>"(?:[^"\\\n]++|\\.?)*+"?)(?P<name>(?=\s*+:))?'
+    r"|(?P<number>-?\d[\d.eE+-]*+)"
+    r"|(?P<word>\b(?:true|false|null)\b)"
 )
 
 
 def shortened(content: bytes | None) -> bytes | None:
-    """All that `preview` needs."""
+    """Return as much of a key or value as `preview` needs."""
     return content if content is None else content[: BYTES_PER_CHARACTER_MAX * PREVIEW_LENGTH + 1]
 
 
@@ -42,11 +45,8 @@ def cut(text: str, length_max: int | None = None) -> str:
 
 def preview(content: bytes) -> str:
     """The beginning of a key or value, on one line."""
-    text = " ".join(
-        content[: BYTES_PER_CHARACTER_MAX * PREVIEW_LENGTH]
-        .decode(errors="backslashreplace")
-        .split()
-    )
+    beginning = content[: BYTES_PER_CHARACTER_MAX * PREVIEW_LENGTH]
+    text = " ".join(beginning.decode(errors="backslashreplace").split())
     if text[:1] in ("{", "["):
         text = ESCAPED.sub(letter_of, text)
     is_cut = len(text) > PREVIEW_LENGTH or len(content) > BYTES_PER_CHARACTER_MAX * PREVIEW_LENGTH
@@ -54,18 +54,18 @@ def preview(content: bytes) -> str:
 
 
 def letter_of(escape_in_json: re.Match[str]) -> str:
-    """`ü` for `\\u00fc`. What is no letter stays as it is."""
+    """Return `ü` for `\\u00fc`. The escape of anything but a letter is kept."""
     character = chr(int(escape_in_json[1], 16))
     return character if character.isalpha() else escape_in_json[0]
 
 
 def readable(content: bytes, *, is_small: bool = False) -> Markup:
-    """A whole key or value.
+    """Format a whole key or value as HTML.
 
     JSON is indented, with all its digits, and in colour. Bytes that are not UTF-8 are shown as
     `\\xff`.
 
-    What `is_small`, as each of very many headers, is shown as it is.
+    With `is_small`, which is for a record with many headers, JSON is neither indented nor coloured.
     """
     note = (
         f"\n… {size_text(len(content) - SHOWN_BYTES_MAX)} more: the export has all"
@@ -76,21 +76,20 @@ def readable(content: bytes, *, is_small: bool = False) -> Markup:
     if not is_small and len(laid_out := indented_json(shown)) <= INDENTED_BYTES_MAX:
         shown = laid_out
     text = printable(shown.decode(errors="backslashreplace")) + note
-    return (
-        coloured(text)
-        if text[:1] in ("{", "[") and len(text) < COLOURED_LENGTH_MAX and not is_small
-        else escape(text)
-    )
+    looks_like_json = text[:1] in ("{", "[")
+    if looks_like_json and len(text) < COLOURED_LENGTH_MAX and not is_small:
+        return coloured(text)
+    return escape(text)
 
 
 def coloured(text: str) -> Markup:
-    """JSON with its names, texts, numbers and words marked."""
+    """Return JSON as HTML with syntax highlighting."""
     parts: list[str] = []
-    place = 0
+    position = 0
     for found in TOKEN.finditer(text):
         parts += (
-            escape(text[place : found.start()]),
+            escape(text[position : found.start()]),
             f'<span class="json-{found.lastgroup}">{escape(found[0])}</span>',
         )
-        place = found.end()
-    return Markup("".join([*parts, escape(text[place:])]))
+        position = found.end()
+    return Markup("".join([*parts, escape(text[position:])]))

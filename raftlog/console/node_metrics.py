@@ -25,7 +25,7 @@ class Deliveries(NamedTuple):
 
 
 def memory_by_node(brokers: Brokers) -> dict[int, int]:
-    """The resident memory in bytes, without nodes that do not tell it to everybody.
+    """Return the resident memory in bytes of each node whose metrics are public.
 
     Raises ClientError.
     """
@@ -37,10 +37,9 @@ def memory_by_node(brokers: Brokers) -> dict[int, int]:
 
 
 def deliveries_of(brokers: Brokers, group: str) -> Deliveries | None:
-    """Return the sums of a share group over the live brokers, or None unless all of them tell their
-    part.
+    """Return the delivery counts of a share group, summed over the live brokers.
 
-    Raises ClientError.
+    Returns None unless the complete metrics of all of them could be read. Raises ClientError.
     """
     found = metrics_by_node(brokers, METRICS_BYTES_MAX)
     texts = [text for text in found.values() if text and len(text) < METRICS_BYTES_MAX]
@@ -50,41 +49,33 @@ def deliveries_of(brokers: Brokers, group: str) -> Deliveries | None:
         pattern = rf'\n{name}{{group="{label}"[^\n]*}} ([0-9.e+]+)(?=\n)'.encode()
         return sum(int(float(value)) for text in texts for value in re.findall(pattern, text))
 
-    return (
-        Deliveries(total("kafka_share_deliveries_total"), total("kafka_share_records_in_flight"))
-        if len(texts) == len(found)
-        else None
-    )
+    if len(texts) != len(found):
+        return None
+    return Deliveries(total("kafka_share_deliveries_total"), total("kafka_share_records_in_flight"))
 
 
 def metrics_by_node(brokers: Brokers, size_bytes_max: int) -> dict[int, bytes | None]:
-    """Return the beginning of each live broker's metrics, or None if it does not serve them to
-    everybody.
+    """Return the beginning of each live broker's metrics.
 
-    Raises ClientError.
+    The value is None for a broker that does not serve them without a login. Raises ClientError.
     """
     found: dict[int, bytes | None] = {}
     for broker in brokers.retry(lambda: brokers.metadata(())).brokers:
         try:
-            listeners = [
-                config.value
-                for config in describe_configs(
-                    brokers, Resource(BROKER, str(broker.node_id)), [LISTENER]
-                )
-                if config.value
-            ]
-            found[broker.node_id] = (
-                metrics_at(broker.host, parse_servers(listeners[0])[0].port, size_bytes_max)
-                if listeners
-                else None
-            )
+            configs = describe_configs(brokers, Resource(BROKER, str(broker.node_id)), [LISTENER])
+            listeners = [config.value for config in configs if config.value]
+            if listeners:
+                port = parse_servers(listeners[0])[0].port
+                found[broker.node_id] = metrics_at(broker.host, port, size_bytes_max)
+            else:
+                found[broker.node_id] = None
         except (ClientError, ValueError):
             found[broker.node_id] = None
     return found
 
 
 def metrics_at(host: str, port: int, size_bytes_max: int) -> bytes | None:
-    """Ask the node itself, at the address that its clients use."""
+    """Fetch the beginning of a node's metrics over HTTP. Returns None if that fails."""
     connection = HTTPConnection(host, port, timeout=TIMEOUT_S)
     try:
         connection.request("GET", "/metrics")

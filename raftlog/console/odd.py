@@ -1,7 +1,6 @@
-"""Which records of a page differ from the others: a number that is a text here, or a field that is
-missing.
+"""Finds the records of a page whose fields differ from those of the others.
 
-Consumers often fail at these.
+A field may be missing, or have another type. Consumers often fail at such records.
 """
 
 from __future__ import annotations
@@ -30,9 +29,9 @@ NAMES: Final = {
 
 
 def odd_records(records: Sequence[Consumed]) -> dict[tuple[int, int], str]:
-    """What is unusual, by partition and offset: `total is a text, not a number`.
+    """Return a note for each unusual record, by partition and offset.
 
-    Only whole JSON objects count.
+    An example is `total is a text, not a number`. Only complete JSON objects are compared.
     """
     documents = {
         (record.partition, record.offset): document
@@ -42,12 +41,12 @@ def odd_records(records: Sequence[Consumed]) -> dict[tuple[int, int], str]:
     if len(documents) < RECORDS_MIN:
         return {}
     kinds = {place: dict(kinds_in(document)) for place, document in documents.items()}
-    usual: dict[str, str] = {}
-    for (path, kind), count in Counter(
-        item for each in kinds.values() for item in each.items()
-    ).items():
-        if count >= USUAL_SHARE * len(documents):
-            usual[path] = kind
+    counts = Counter(item for each in kinds.values() for item in each.items())
+    usual = {
+        path: kind
+        for (path, kind), count in counts.items()
+        if count >= USUAL_SHARE * len(documents)
+    }
     notes = {place: list(differences(found, usual)) for place, found in kinds.items()}
     return {place: ", ".join(each[:NOTES_MAX]) for place, each in notes.items() if each}
 
@@ -65,7 +64,7 @@ def object_of(value: bytes | None) -> dict[str, Any] | None:
 def kinds_in(
     document: dict[str, Any], before: str = "", depth: int = 1
 ) -> Iterator[tuple[str, str]]:
-    """The kind of each field, with those of the objects in it: `customer.id`."""
+    """Yield the path and the type of each field, including nested ones such as `customer.id`."""
     for name, value in document.items():
         path = f"{before}{name}"
         yield path, NAMES[type(value)]
@@ -74,7 +73,7 @@ def kinds_in(
 
 
 def differences(found: dict[str, str], usual: dict[str, str]) -> Iterator[str]:
-    """What differs, without the fields in an object that is itself not there."""
+    """Describe the fields that differ from the usual ones. Skip those of a missing object."""
     for path, kind in usual.items():
         parent = path.rpartition(".")[0]
         if parent in usual and found.get(parent) != usual[parent]:

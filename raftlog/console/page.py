@@ -1,4 +1,4 @@
-"""From values to HTML, and from the forms of a page to values."""
+"""Renders templates, reads forms, and builds the links of the console's pages."""
 
 from __future__ import annotations
 
@@ -27,12 +27,13 @@ if TYPE_CHECKING:
 
 FORM_BYTES_MAX: Final = 20_000_000
 FORM_FIELDS_MAX: Final = 2_000
-# Cookies with the message of a change that was made, for the page after it.
+# The cookies that carry the result of a change to the next page.
 MESSAGES: Final = ("notice", "problem")
 MESSAGE_LENGTH_MAX: Final = 800
 REFRESH_HEADER: Final = "x-refresh"  # It marks requests that only update parts of a page.
-SPECIAL: Final = re.compile("[/%~]")
-MARKED: Final = re.compile("~([0-9A-F]{2})")
+NEEDS_ESCAPE: Final = re.compile("[/%~]")
+TILDE_ESCAPE: Final = re.compile("~([0-9A-F]{2})")
+# Kafka's error codes for a topic, a group, the cluster and a transactional id.
 AUTHORIZATION_FAILED: Final = frozenset({29, 30, 31, 53})
 
 T = TypeVar("T")
@@ -45,9 +46,12 @@ def cluster_of(request: Request) -> Cluster:
 
 
 def render(request: Request, template: str, *, status: int = 200, **values: Any) -> Response:
-    """The page of a template, which gets these values, `account`, `request`, `root`, `theme` and
-    the `messages` of the last change.
+    """Render a template with these values.
+
+    The template also gets `account`, `request`, `root`, `tabs`, `theme`, and the `messages` of the
+    last change.
     """
+    # A background refresh must not use up the message that is meant for the next whole page.
     cookies = {} if REFRESH_HEADER in request.headers else request.cookies
     messages = {name: unquote(cookies.get(name, "")) for name in MESSAGES}
     shared = {
@@ -67,7 +71,7 @@ def render(request: Request, template: str, *, status: int = 200, **values: Any)
 
 
 async def render_aside(request: Request, template: str, **values: Any) -> Response:
-    """`render` in a thread, for a page that grows with a record.
+    """Call `render` in a thread, for a page that may be as large as a record.
 
     Other pages are served meanwhile. Raises Busy.
     """
@@ -75,7 +79,7 @@ async def render_aside(request: Request, template: str, **values: Any) -> Respon
 
 
 async def if_possible(answer: Awaitable[T]) -> T | None:
-    """Return None if the user may not know this part of the page, or if a node does not answer."""
+    """Await an optional part of a page. Returns None after a ClientError."""
     try:
         return await answer
     except ClientError:
@@ -83,7 +87,7 @@ async def if_possible(answer: Awaitable[T]) -> T | None:
 
 
 def done(path: str, notice: str = "", *, problem: str = "") -> Response:
-    """Show a page after a change, with a message: what was done, or why not."""
+    """Redirect to a page after a change, and show the notice or the problem there."""
     response = RedirectResponse(path, status_code=303)
     for name, text in zip(MESSAGES, (notice, problem), strict=True):
         if text:
@@ -94,10 +98,9 @@ def done(path: str, notice: str = "", *, problem: str = "") -> Response:
 
 
 async def form_of(request: Request) -> dict[str, str]:
-    """The fields of a form.
+    """Return the fields of a form. If a name is repeated, the last value counts.
 
-    Raises InvalidArgument if there are too many or if they are too large. Of equal names, the last
-    one counts.
+    Raises InvalidArgument if there are too many fields, or if they are too large.
     """
     return dict(await fields_of(request))
 
@@ -124,39 +127,40 @@ async def fields_of(request: Request) -> list[tuple[str, str]]:
         )
     except ValueError as error:
         raise InvalidArgument(f"the form can't be read: {error}") from None
-    # Browsers send all line ends like this.
+    # Browsers send every line ending as CRLF.
     return [(name, value.replace("\r\n", "\n")) for name, value in found]
 
 
 def linked(request: Request, **changes: object) -> str:
-    """The address of the same page with other parameters.
+    """Return the link to the same page with changed query parameters.
 
-    None removes one, and a list repeats it.
+    The value None removes a parameter, and a list repeats it.
     """
     given = {
         name: [value for value in request.query_params.getlist(name) if value]
         for name in request.query_params
     }
-    return "?" + urlencode(
-        {name: value for name, value in (given | changes).items() if value not in (None, "")},
-        doseq=True,
-    )
+    kept = {name: value for name, value in (given | changes).items() if value not in (None, "")}
+    return "?" + urlencode(kept, doseq=True)
 
 
 def path_part(name: str) -> str:
-    """A name as one part of an address.
+    """Encode a name as one segment of a URL path.
 
-    Browsers, proxies and servers treat some names specially even if they are encoded, such as
-    `a/b`, `..` and an empty one. In these, `~2F` stands for `/`.
+    Browsers, proxies and servers treat some names specially even if they are percent-encoded, such
+    as `a/b`, `..` and the empty name. So these are escaped with a tilde: `~2F` stands for `/`.
     """
-    marked = SPECIAL.sub(lambda found: f"~{ord(found[0]):02X}", name)
-    return quote(marked.replace(".", "~2E") if marked in (".", "..") else marked, safe="~") or "~"
+    escaped = NEEDS_ESCAPE.sub(lambda found: f"~{ord(found[0]):02X}", name)
+    if escaped in (".", ".."):
+        escaped = escaped.replace(".", "~2E")
+    # A single `~` stands for the empty name.
+    return quote(escaped, safe="~") or "~"
 
 
 def name_of(request: Request, parameter: str) -> str:
-    """The name that `path_part` has put into the address."""
+    """Decode a path parameter that `path_part` has encoded."""
     text: str = request.path_params[parameter]
-    return MARKED.sub(lambda found: chr(int(found[1], 16)), text) if text != "~" else ""
+    return TILDE_ESCAPE.sub(lambda found: chr(int(found[1], 16)), text) if text != "~" else ""
 
 
 @cache
@@ -186,7 +190,7 @@ def environment() -> Environment:
 
 
 def first_of(servers: str) -> str:
-    """`kafka-1:9092 and 2 more`."""
+    """Shorten a list of servers, as in `kafka-1:9092 and 2 more`."""
     first, *others = servers.split(",")
     return f"{first} and {len(others)} more" if others else first
 

@@ -1,4 +1,4 @@
-"""Lets the console be shown below a path, such as https://example.com/kafka/, by a proxy.
+"""Serves the console behind a proxy, below a path such as https://example.com/kafka/.
 
 Pages and routes use addresses without that path. Templates put `root` before their links, and this
 module adds it to redirects and cookies.
@@ -19,14 +19,14 @@ from raftlog.client.errors import InvalidArgument
 ROOT: Final = "raftlog.root"  # The key of the path in the scope of a request.
 PREFIX_HEADER: Final = "X-Forwarded-Prefix"
 ROOT_LENGTH_MAX: Final = 500  # Each link repeats it.
-# It needs no escapes, and can't lead to another site.
+# A path of this form needs no escaping, and can't lead to another site.
 ROOT_FORM: Final = re.compile(r"(?:/(?!\.\.?(?:/|\Z))[\w.~:@-]+)*", re.ASCII)
 
 
 def root_of(text: str, source: str) -> str:
-    """Return a path without a slash at its end.
+    """Validate a root path, and return it without a trailing slash.
 
-    `source` is where it comes from. Raises InvalidArgument.
+    `source` names the option or header for errors. Raises InvalidArgument.
     """
     root = text.removesuffix("/")
     if len(root) > ROOT_LENGTH_MAX:
@@ -40,7 +40,7 @@ def root_of(text: str, source: str) -> str:
 
 
 class Proxied:
-    """ASGI middleware.
+    """ASGI middleware that removes the root path from requests, and adds it to responses.
 
     Requests may come with `root` or without it. A proxy that removes a path can name it in
     X-Forwarded-Prefix instead.
@@ -56,23 +56,21 @@ class Proxied:
             return
         headers = Headers(scope=scope)
         try:
-            root = scope[ROOT] = self._root or root_of(
-                headers.get(PREFIX_HEADER, ""), PREFIX_HEADER
-            )
+            root = self._root or root_of(headers.get(PREFIX_HEADER, ""), PREFIX_HEADER)
         except InvalidArgument as error:
-            await PlainTextResponse(f"raftlog console: {error}\n", status_code=400)(
-                scope, receive, send
-            )
+            response = PlainTextResponse(f"raftlog console: {error}\n", status_code=400)
+            await response(scope, receive, send)
             return
+        scope[ROOT] = root
         if self._root and f"{scope['path']}/".startswith(f"{root}/"):
             scope["path"] = scope["path"].removeprefix(root) or "/"
-        # The first proxy is the browser's.
+        # In a chain of proxies, the first value is the protocol that the browser used.
         is_encrypted = headers.get("x-forwarded-proto", "").partition(",")[0].strip() == "https"
 
         async def send_below_root(message: Message) -> None:
             if message["type"] == "http.response.start":
                 message["headers"] = [
-                    (name, _below(root.encode(), name, value, is_encrypted=is_encrypted))
+                    (name, _rewrite_header(root.encode(), name, value, is_encrypted=is_encrypted))
                     for name, value in message["headers"]
                 ]
             await send(message)
@@ -80,12 +78,11 @@ class Proxied:
         await self._app(scope, receive, send_below_root)
 
 
-def _below(root: bytes, name: bytes, value: bytes, *, is_encrypted: bool) -> bytes:
-    """Return the value of a response's header for the browser."""
+def _rewrite_header(root: bytes, name: bytes, value: bytes, *, is_encrypted: bool) -> bytes:
+    """Rewrite the value of a response header for the root path."""
     if name == b"set-cookie":
-        return value.replace(b"; Path=/", b"; Path=" + (root or b"/"), 1) + (
-            b"; Secure" if is_encrypted else b""
-        )
+        cookie = value.replace(b"; Path=/", b"; Path=" + (root or b"/"), 1)
+        return cookie + b"; Secure" if is_encrypted else cookie
     if name == b"location":
         # Starlette's redirect from `/topics/` names the scheme and host that the proxy has used.
         if not value.startswith(b"/"):

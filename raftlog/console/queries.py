@@ -37,11 +37,12 @@ WATCH_S: Final = 0.02  # A process can't fill much memory in this time.
 DISCONNECT_POLL_S: Final = 0.1
 TURN_WAIT_S: Final = 2.0  # A user who replaces a running query waits for the end of its process.
 ADVICE: Final = "narrow it with a condition on _timestamp, or run it with `raftlog sql`"
-# The child gets only the variables that Python, the system, TLS, Kerberos and the way to a schema
-# registry need.
+# The child gets only the environment variables needed by Python, the system, TLS, Kerberos and HTTP
+# proxies.
 INHERITED: Final = re.compile(
     r"(PYTHON|LD_|DYLD_|LC_|XDG_|SSL_|OPENSSL_|KRB5|GSS|PROCESSOR_).*|.*_PROXY"
-    r"|PATH|HOME|LANG|TZ|TZDIR|TMPDIR|TE?MP|USER|USERNAME|USERPROFILE|(LOCAL)?APPDATA|PROGRAMDATA|SYSTEMROOT|SYSTEMDRIVE|WINDIR",
+    r"|PATH|HOME|LANG|TZ|TZDIR|TMPDIR|TE?MP|USER|USERNAME|USERPROFILE"
+    r"|(LOCAL)?APPDATA|PROGRAMDATA|SYSTEMROOT|SYSTEMDRIVE|WINDIR",
     re.IGNORECASE,
 )
 
@@ -116,7 +117,7 @@ def job_of(
     registry: str | None,
     local_registry_url: str = "",
 ) -> Job:
-    """Raises InvalidArgument."""
+    """Return the job for a query in this session. Raises InvalidArgument if it is too long."""
     if len(text) > QUERY_CHARS_MAX:
         raise InvalidArgument(f"the query has more than {QUERY_CHARS_MAX:,} characters")
     return Job(
@@ -148,11 +149,11 @@ class Queries:
 
         Raises Busy, ClientError.
         """
-        user = None if job.login is None else job.login[0]
+        user, _ = job.login or (None, None)
         deadline_s = time.monotonic() + TURN_WAIT_S
-        while (obstacle := self._obstacle(user)) is not None:
+        while (reason := self._why_busy(user)) is not None:
             if time.monotonic() >= deadline_s:
-                raise Busy(obstacle)
+                raise Busy(reason)
             await asyncio.sleep(DISCONNECT_POLL_S)
         self.running.append(user)
         abandoned = threading.Event()
@@ -163,6 +164,7 @@ class Queries:
                 work.exception()  # Otherwise asyncio would log the error of an abandoned query.
 
         work = asyncio.get_running_loop().run_in_executor(None, _run, job, abandoned)
+        # A callback frees the slot, because this task may be cancelled while the child runs.
         work.add_done_callback(ended)
         try:
             while not work.done() and not await is_gone():
@@ -171,19 +173,17 @@ class Queries:
             abandoned.set()
         return await work
 
-    def _obstacle(self, user: str | None) -> str | None:
+    def _why_busy(self, user: str | None) -> str | None:
         """Return why a query of this user can't start now."""
         if user is not None and user in self.running:
             return "another query of yours is running; wait for it, or close its page"
-        return (
-            f"{RUNNING_MAX} queries are running, which is the limit; try again in a moment"
-            if len(self.running) >= RUNNING_MAX
-            else None
-        )
+        if len(self.running) >= RUNNING_MAX:
+            return f"{RUNNING_MAX} queries are running, which is the limit; try again in a moment"
+        return None
 
 
 def _run(job: Job, abandoned: threading.Event) -> Result:
-    """Return when the child has ended. Raises ClientError."""
+    """Run the job in a child process, and wait for its end. Raises ClientError."""
     # With -P, it imports nothing from the working directory.
     command = [sys.executable, "-P", "-m", f"{__package__}.query_process"]
     environment = {name: value for name, value in os.environ.items() if INHERITED.fullmatch(name)}
@@ -202,6 +202,7 @@ def _run(job: Job, abandoned: threading.Event) -> Result:
             assert process.stdin is not None
             with suppress(OSError), process.stdin:  # A child that has ended is reported below.
                 process.stdin.write(msgspec.json.encode(job))
+            # `communicate` would otherwise flush the closed pipe.
             process.stdin = None
             output, errors = _watch(process, job.limits, abandoned)
         finally:
@@ -209,10 +210,8 @@ def _run(job: Job, abandoned: threading.Event) -> Result:
     try:
         return msgspec.json.decode(output, type=Result)
     except msgspec.DecodeError:
-        reason = (
-            errors.decode(errors="replace").strip().rpartition("\n")[2][:REASON_CHARS_MAX]
-            or f"status {process.returncode}"
-        )
+        _, _, last_line = errors.decode(errors="replace").strip().rpartition("\n")
+        reason = last_line[:REASON_CHARS_MAX] or f"status {process.returncode}"
         raise ClientError(f"the process of the query ended without a result: {reason}") from None
 
 

@@ -52,15 +52,13 @@ class ConsoleClient(TableClient):
     local_registry_url = ""
 
     def registry(self, url: str | None) -> SchemaRegistry | None:
-        return (
-            None
-            if url is None
-            else open_registry(self._session, url, start=lambda _session: self.local_registry_url)
-        )
+        if url is None:
+            return None
+        return open_registry(self._session, url, start=lambda _session: self.local_registry_url)
 
 
 def result_of(job: Job) -> Result:
-    """Raises ClientError, RaftlogError."""
+    """Run the query of a job. Raises ClientError, RaftlogError."""
     warnings: list[str] = []
     with connect(ConsoleClient, job.session()) as client:
         client.local_registry_url = job.local_registry_url
@@ -83,20 +81,17 @@ def first_rows(reader: pa.RecordBatchReader, rows_max: int) -> Result:
             f"the result has {len(reader.schema):,} columns, "
             f"and this page shows at most {COLUMNS_MAX}"
         )
-    result = Result(
-        [
-            ResultColumn(
-                cut(each.name, 200), cut(str(each.type), 200), is_one_of(each.type, NUMBERS)
-            )
-            for each in reader.schema
-        ]
-    )
+    columns = [
+        ResultColumn(cut(each.name, 200), cut(str(each.type), 200), is_one_of(each.type, NUMBERS))
+        for each in reader.schema
+    ]
+    result = Result(columns)
     rows_max = min(rows_max, CELLS_MAX // len(result.columns))
     chars = 0
     for batch in reader:
-        for row in zip(
-            *map(texts_of, batch.slice(0, rows_max + 1 - len(result.rows)).columns), strict=True
-        ):
+        # One row beyond the limit shows that the result is cut.
+        needed = batch.slice(0, rows_max + 1 - len(result.rows))
+        for row in zip(*map(texts_of, needed.columns), strict=True):
             if len(result.rows) == rows_max or chars > RESULT_CHARS_MAX:
                 result.is_cut = True
                 return result
@@ -110,7 +105,7 @@ def first_rows(reader: pa.RecordBatchReader, rows_max: int) -> Result:
 def main() -> None:
     listen_for_stop()
     job = msgspec.json.decode(sys.stdin.buffer.read(), type=Job)
-    # Its thread works also while a library holds Python's lock.
+    # faulthandler's watchdog thread ends the process even while a library holds the GIL.
     faulthandler.dump_traceback_later(job.limits.time_s + ORPHAN_S, exit=True)
     lower_own_priority()
     try:

@@ -1,4 +1,4 @@
-"""How much is written, by the growth of all partitions between two samples.
+"""Write rates, computed from the growth of all partitions between two samples.
 
 A sample is taken only while a browser shows the rates.
 """
@@ -18,16 +18,18 @@ from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
 
 PAUSE_S: Final = 2.0
-PAUSE_FACTOR: Final = 10  # Times the duration of a look, which is long with many partitions.
+# The pause is at least this multiple of the time that a sample takes.
+PAUSE_FACTOR: Final = 10
 SAMPLES_MAX: Final = 300
-GAP_S: Final = 60.0  # After a longer time without a look, the average over it would say little.
+# An average over a longer time between two samples would say little.
+GAP_S: Final = 60.0
 PAST_S: Final = 600
 PAST_STEPS: Final = 30
 PAST_PARTITIONS_MAX: Final = 300  # With more partitions, the plot starts empty.
 
 
 class Sample(NamedTuple):
-    """Averages since the sample before. None: not known."""
+    """The average rates since the previous sample. A rate is None if it is unknown."""
 
     time_s: float
     records_per_s: float | None
@@ -35,13 +37,13 @@ class Sample(NamedTuple):
 
 
 class Rates:
-    """The history of one cluster. `look` runs in any thread."""
+    """The history of one cluster's write rates. `look` may be called in any thread."""
 
     def __init__(self) -> None:
         self.pause_s = PAUSE_S
         self._lock = threading.Lock()
         self._samples: deque[Sample] = deque(maxlen=SAMPLES_MAX)
-        self._looked_s = 0.0
+        self._sampled_s = 0.0
         self._ends: Mapping[TopicPartition, int] = {}
         self._sizes: Mapping[TopicPartition, int] = {}
 
@@ -50,27 +52,23 @@ class Rates:
         with self._lock:
             started_s = time.time()
             leaders = brokers.leaders()
-            # Commits of groups are no records of users.
+            # Internal topics, such as the offset commits of groups, do not count.
             partitions = [key for key in leaders if not key.topic.startswith("__")]
-            ends, sizes = (
-                known_offsets(brokers, partitions, LATEST, leaders=leaders),
-                sizes_of(brokers),
-            )
+            ends = known_offsets(brokers, partitions, LATEST, leaders=leaders)
+            sizes = sizes_of(brokers)
             if not self._samples and len(partitions) <= PAST_PARTITIONS_MAX:
-                self._samples.extend(past(brokers, ends, sizes, now_s=started_s))
+                self._samples.extend(past_samples(brokers, ends, sizes, now_s=started_s))
+
             now_s = time.time()
-            seconds = now_s - self._looked_s
+            seconds = now_s - self._sampled_s
             if 0 < seconds < max(GAP_S, 2 * self.pause_s):
-                self._samples.append(
-                    Sample(
-                        now_s,
-                        growth(self._ends, ends) / seconds,
-                        growth(self._sizes, sizes) / seconds if sizes else None,
-                    )
-                )
-            elif self._looked_s:
+                records_per_s = growth(self._ends, ends) / seconds
+                bytes_per_s = growth(self._sizes, sizes) / seconds if sizes else None
+                self._samples.append(Sample(now_s, records_per_s, bytes_per_s))
+            elif self._sampled_s:
+                # An empty sample leaves a gap in the plot.
                 self._samples.append(Sample(now_s, None, None))
-            self._looked_s = now_s
+            self._sampled_s = now_s
             self._ends = ends
             self._sizes = sizes
             self.pause_s = max(PAUSE_S, PAUSE_FACTOR * (now_s - started_s))
@@ -96,9 +94,9 @@ def growth(
     after: Mapping[TopicPartition, int],
     weights: Mapping[TopicPartition, float] | None = None,
 ) -> float:
-    """What was added to partitions that are in both, each with its weight.
+    """Return the weighted sum of the growth of the partitions that are in both mappings.
 
-    What was deleted does not count.
+    A partition that has shrunk counts as zero.
     """
     return sum(
         max(0, value - before[key]) * (1 if weights is None else weights.get(key, 0))
@@ -121,22 +119,23 @@ def sizes_of(brokers: Brokers) -> dict[TopicPartition, int]:
     return found
 
 
-def past(
+def past_samples(
     brokers: Brokers,
     ends: Mapping[TopicPartition, int],
     sizes: Mapping[TopicPartition, int],
     *,
     now_s: float,
 ) -> list[Sample]:
-    """The last minutes, by the timestamps of the records.
+    """Estimate the samples of the last minutes from the timestamps of the records.
 
-    For the bytes, all records of a partition count as equally large.
+    The byte rate assumes that all records of a partition have the same size.
     """
     step_s = PAST_S / PAST_STEPS
     times_s = [now_s - PAST_S + step_s * number for number in range(PAST_STEPS + 1)]
     starts = local_starts(brokers, list(ends))
     weights = {key: sizes.get(key, 0) / max(1, ends[key] - start) for key, start in starts.items()}
     found = [known_offsets(brokers, list(ends), int(time_s * 1000)) for time_s in times_s]
+    # The offset is negative if no record has that timestamp or a later one.
     offsets = [
         {key: offset if offset >= 0 else ends[key] for key, offset in each.items()}
         for each in found

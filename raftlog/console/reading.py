@@ -1,8 +1,10 @@
-"""Reads one page of records: the newest or the oldest ones of some partitions that match a filter,
-in the order of their times.
+"""Reads one page of records from several partitions, merged by their timestamps.
 
-What is left on both sides of a page is told by offsets, so the next page neither repeats a record
-nor leaves one out, also if the records of a partition are not in the order of their times.
+Each partition is read in steps of some offsets, from its newest or its oldest end. The next record
+of the page is chosen once the next record of every partition is known, or the time is up.
+
+The position of a page is a set of offsets, not a time. So the next page neither repeats nor skips a
+record, even if the timestamps in a partition are out of order.
 """
 
 from __future__ import annotations
@@ -36,9 +38,10 @@ NOT_DECODED: Final = "open it to decode it: the records of this page take too lo
 
 
 class Found(NamedTuple):
-    """The records of a page, and the offsets between which nothing was read or shown yet.
+    """The records of a page.
 
-    `searched` counts all records that were read.
+    `rest` has the offset range that is left for later pages in each partition. `searched` counts
+    all records that were read.
     """
 
     records: list[Consumed]
@@ -51,7 +54,7 @@ class Found(NamedTuple):
 
 
 class Lane(Unread):
-    """One partition: what was read of it and not taken yet, and which offsets are left."""
+    """One partition: its unread offsets, and the records that are read but not on the page yet."""
 
     def __init__(self, start: int, end: int, *, is_newest_first: bool) -> None:
         super().__init__(start, end, is_newest_first=is_newest_first)
@@ -59,27 +62,56 @@ class Lane(Unread):
 
     @property
     def is_waiting(self) -> bool:
-        """True if its next record is not known."""
+        """True if more offsets must be read before the partition's next record is known."""
         return not self.found and self.start < self.end
 
     def order(self) -> tuple[int, int]:
-        """The greater comes first."""
-        time_ms = self.found[0].timestamp_ms or 0
-        return (
-            (time_ms, self.found[0].partition)
-            if self.is_newest_first
-            else (-time_ms, -self.found[0].partition)
-        )
+        """Return the sort key of the next record. The lane with the greatest key comes first."""
+        record = self.found[0]
+        time_ms = record.timestamp_ms or 0
+        if self.is_newest_first:
+            return time_ms, record.partition
+        return -time_ms, -record.partition
 
     def rest(self) -> tuple[int, int]:
-        """The offsets that are left, with those of records that were read and not taken."""
+        """Return the offset range that is left, including records that are not on the page."""
         if not self.found:
             return self.start, self.end
-        return (
-            (self.start, self.found[0].offset + 1)
-            if self.is_newest_first
-            else (self.found[0].offset, self.end)
-        )
+        next_offset = self.found[0].offset
+        if self.is_newest_first:
+            return self.start, next_offset + 1
+        return next_offset, self.end
+
+
+class _Preparer:
+    """Decodes, filters and shortens the records of one page, and limits the time for decoding."""
+
+    def __init__(
+        self,
+        *,
+        is_wanted: Callable[[Consumed], bool] | None,
+        decode: Callable[[Consumed], Consumed] | None,
+        shorten: Callable[[Consumed], Consumed] | None,
+    ) -> None:
+        self._is_wanted = is_wanted
+        self._decode = decode
+        self._shorten = shorten
+        self._decoding_s = 0.0
+
+    def prepare(self, record: Consumed) -> Consumed | None:
+        """Return the record as the page keeps it, or None if the filter rejects it."""
+        # A filter and a page of whole records need every record decoded.
+        may_skip_decoding = self._is_wanted is None and self._shorten is not None
+        if may_skip_decoding and self._decoding_s > DECODING_S_MAX:
+            record = record._replace(value_problem=NOT_DECODED)
+        elif self._decode is not None:
+            started_s = time.thread_time()
+            record = self._decode(record)
+            self._decoding_s += time.thread_time() - started_s
+
+        if self._is_wanted is not None and not self._is_wanted(record):
+            return None
+        return record if self._shorten is None else self._shorten(record)
 
 
 def read_page(
@@ -95,13 +127,11 @@ def read_page(
     on_skipped: Callable[[Skipped], object] | None = None,
     seconds: float,
 ) -> Found:
-    """Read the first `count` wanted records between these offsets.
+    """Read the first `count` wanted records within `bounds`.
 
-    Stops after some seconds with what was found. Raises ClientError.
-
-    `decode` converts a record before it is looked at, and `shorten` before it is kept, because
-    large records would fill the memory. With `on_skipped`, damaged records are reported to it and
-    left out.
+    After `seconds`, it returns what it has found. `decode` converts a record before the filter sees
+    it. `shorten` converts it before it is kept, because large records would fill the memory. With
+    `on_skipped`, damaged records are reported to it and skipped. Raises ClientError.
     """
     deadline_s = time.monotonic() + seconds
     step = max(STEP_MIN, 2 * count // max(len(bounds), 1)) if is_wanted is None else STEP_OF_SEARCH
@@ -110,29 +140,25 @@ def read_page(
         for key, (start, end) in bounds.items()
     }
     records: list[Consumed] = []
-    searched = page_bytes = 0
-    decoding_s = 0.0
+    searched = 0
+    page_bytes = 0
     step_max = STEP_MAX
-
-    def kept(record: Consumed) -> Consumed | None:
-        nonlocal decoding_s
-        is_late = is_wanted is None and shorten is not None and decoding_s > DECODING_S_MAX
-        shown = record._replace(value_problem=NOT_DECODED) if is_late else record
-        if decode is not None and not is_late:
-            decoding_s -= time.thread_time()
-            shown = decode(record)
-            decoding_s += time.thread_time()
-        if is_wanted is not None and not is_wanted(shown):
-            return None
-        return shown if shorten is None else shorten(shown)
+    prepare = _Preparer(is_wanted=is_wanted, decode=decode, shorten=shorten).prepare
 
     with Brokers(session) as brokers:
         while len(records) < count and page_bytes < PAGE_BYTES_MAX:
             waiting = {key: lane for key, lane in lanes.items() if lane.is_waiting}
             started_s = time.monotonic()
-            if waiting and (started_s < deadline_s or (step_max < STEP_MAX and not searched)):
+            # If all steps so far were too large, continue past the deadline to make progress.
+            must_retry = step_max < STEP_MAX and not searched
+            if waiting and (started_s < deadline_s or must_retry):
                 read = read_step(
-                    brokers, waiting, step, kept, is_committed=is_committed, on_skipped=on_skipped
+                    brokers,
+                    waiting,
+                    step,
+                    prepare,
+                    is_committed=is_committed,
+                    on_skipped=on_skipped,
                 )
                 if read is None:
                     step = step_max = max(1, step // STEP_GROWTH**2)
@@ -140,6 +166,7 @@ def read_page(
                     searched += read
                     step = min(next_step(step, seconds=time.monotonic() - started_s), step_max)
                 continue
+
             ready = [lane for lane in lanes.values() if lane.found]
             if not ready:
                 break
@@ -152,7 +179,7 @@ def read_step(
     brokers: Brokers,
     lanes: Mapping[TopicPartition, Lane],
     step: int,
-    kept: Callable[[Consumed], Consumed | None],
+    prepare: Callable[[Consumed], Consumed | None],
     *,
     is_committed: bool,
     on_skipped: Callable[[Skipped], object] | None,
@@ -162,24 +189,29 @@ def read_step(
     Return the number of records, or None if they are too large and nothing has changed.
     """
     before = {key: (lane.start, lane.end) for key, lane in lanes.items()}
-    count = size_bytes = 0
+    count = 0
+    size_bytes = 0
     windows = {key: lane.next_window(step) for key, lane in lanes.items()}
     for record in read_windows(brokers, windows, is_committed=is_committed, on_skipped=on_skipped):
         count += 1
         size_bytes += size_of(record)
+        # Undo the step. A step of one offset can't shrink, so it is always accepted.
         if size_bytes > STEP_BYTES_MAX and step > 1:
             for key, lane in lanes.items():
                 lane.start, lane.end = before[key]
                 lane.found.clear()
             return None
-        if (shown := kept(record)) is not None:
+        if (shown := prepare(record)) is not None:
             lane = lanes[TopicPartition(record.topic, record.partition)]
-            (lane.found.appendleft if lane.is_newest_first else lane.found.append)(shown)
+            if lane.is_newest_first:
+                lane.found.appendleft(shown)
+            else:
+                lane.found.append(shown)
     return count
 
 
 def next_step(step: int, *, seconds: float) -> int:
-    """More offsets after a quick step, fewer after a slow one, so that a search can end in time."""
+    """Grow the step after a fast read and shrink it after a slow one, to meet the deadline."""
     if seconds < STEP_S:
         return min(step * STEP_GROWTH, STEP_MAX)
     return max(step // 2, STEP_MIN) if seconds > 2 * STEP_S else step
@@ -187,19 +219,17 @@ def next_step(step: int, *, seconds: float) -> int:
 
 def size_of(record: Consumed) -> int:
     size_bytes = len(record.key or b"") + len(record.value or b"")
-    return (
-        size_bytes + sum(len(name) + len(value or b"") for name, value in record.headers)
-        if record.headers
-        else size_bytes
-    )
+    if record.headers:
+        size_bytes += sum(len(name) + len(value or b"") for name, value in record.headers)
+    return size_bytes
 
 
 def encode_offsets(offsets: Mapping[TopicPartition, int]) -> str:
-    """Offsets as a part of an address: `0.1200-3.17`."""
+    """Encode offsets for a URL, such as `0.1200-3.17` for partitions 0 and 3."""
     return "-".join(f"{key.partition}.{offset}" for key, offset in sorted(offsets.items()))
 
 
 def decode_offsets(text: str) -> dict[int, int]:
-    """Raises ValueError."""
+    """Parse the result of `encode_offsets`. Raises ValueError."""
     pairs = (part.split(".") for part in text.split("-"))
     return {int(partition): min(int(offset), OFFSET_MAX) for partition, offset in pairs}

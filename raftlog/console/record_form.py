@@ -1,4 +1,4 @@
-"""A record as the fields of a form, and back.
+"""Converts a record to the fields of a form, and back.
 
 Fields that are not changed keep their bytes, apart from the spaces in JSON.
 """
@@ -15,8 +15,10 @@ import msgspec
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.text.lines import ANY_PARTITION, Consumed, Record, indented_json
 
-BASE64: Final = "base64:"  # Before the value of a header that is no text in one line.
-COMPACT: Final = "compact"  # How JSON was written, for the value of the field `layout`.
+# The prefix of a header value that can't be shown as one line of text.
+BASE64: Final = "base64:"
+# The values of the field `layout`, which remembers how the original JSON was formatted.
+COMPACT: Final = "compact"
 ONE_LINE: Final = "line"
 INDENTS: Final = {COMPACT: -1, ONE_LINE: 0}
 
@@ -38,9 +40,9 @@ def fields_of_record(record: Consumed) -> dict[str, str]:
         else:
             fields[name] = text
     layout = "" if "value_base64" in fields else layout_of(record.value or b"")
-    return fields | (
-        {"value": indented_json(record.value or b"").decode(), "layout": layout} if layout else {}
-    )
+    if layout:
+        fields |= {"value": indented_json(record.value or b"").decode(), "layout": layout}
+    return fields
 
 
 def record_of_fields(fields: Mapping[str, str]) -> Record:
@@ -68,7 +70,7 @@ def content_of(fields: Mapping[str, str], name: str) -> bytes | None:
 
 
 def bytes_of(text: str, what: str) -> bytes:
-    """Raises InvalidArgument."""
+    """Decode base64, ignoring whitespace. Raises InvalidArgument."""
     try:
         return base64.b64decode("".join(text.split()), validate=True)
     except ValueError:
@@ -90,19 +92,22 @@ def line_of_header(name: str, value: bytes | None) -> str:
 
 
 def header_of_line(line: str) -> tuple[str, bytes | None]:
-    """Raises InvalidArgument."""
+    """Parse a line that `line_of_header` writes. Raises InvalidArgument."""
     name, separator, value = (part.strip() for part in line.partition(":"))
     if not name or "\0" in name:
         raise InvalidArgument(f"the header {line!r} is not like name: value")
     if not separator:
         return name, None
-    return name, bytes_of(value.removeprefix(BASE64), f"the header {name}") if value.startswith(
-        BASE64
-    ) else value.encode()
+    if value.startswith(BASE64):
+        return name, bytes_of(value.removeprefix(BASE64), f"the header {name}")
+    return name, value.encode()
 
 
 def text_of(content: bytes) -> str | None:
-    """The text, None if a form would not keep it: it is no UTF-8, or has other line ends."""
+    """Return the content as text, or None if a form would not preserve it.
+
+    A form preserves only UTF-8 without carriage returns and null characters.
+    """
     try:
         text = content.decode()
     except UnicodeDecodeError:
@@ -111,7 +116,7 @@ def text_of(content: bytes) -> str | None:
 
 
 def layout_of(value: bytes) -> str:
-    """How JSON is written, "" if it is not in one line or no object or list."""
+    """Return the layout of a JSON object or list on one line, or "" for any other value."""
     if value[:1] not in (b"{", b"[") or b"\n" in value:
         return ""
     try:
@@ -121,9 +126,10 @@ def layout_of(value: bytes) -> str:
 
 
 def laid_out(value: bytes, indent: int) -> bytes:
-    """Write JSON like the record that was changed. Raises InvalidArgument if it is none."""
+    """Format JSON like the original record. Raises InvalidArgument if it is not JSON."""
     try:
-        json.loads(value)  # Its errors say where.
+        # Parse it with `json` first, because its errors give the line and the column.
+        json.loads(value)
         return msgspec.json.format(value, indent=indent)
     except (ValueError, RecursionError) as error:
         raise InvalidArgument(

@@ -1,6 +1,4 @@
-"""The parts of records that a list keeps while it reads them: their beginnings, their fields and
-their formats.
-"""
+"""Keeps what a list shows of each record: its beginning, its fields and its format."""
 
 from __future__ import annotations
 
@@ -18,8 +16,10 @@ if TYPE_CHECKING:
 
 
 class Rows:
-    """`decode` and `shorten` are for `read_page`, which shortens a record directly after it has
-    decoded it.
+    """The rows of one list of records.
+
+    `decode` and `shorten` are callbacks for `read_page`, which shortens a record directly after
+    decoding it.
     """
 
     def __init__(self, decoder: Decoder | None, chosen: Sequence[str]) -> None:
@@ -31,23 +31,30 @@ class Rows:
         self._schemas: dict[tuple[int, int], SchemaId] = {}
 
     def decode(self, raw: Consumed) -> Consumed:
-        self._decoded = raw, raw if self._decoder is None else self._decoder(raw)
-        return self._decoded[1]
+        decoded = raw if self._decoder is None else self._decoder(raw)
+        self._decoded = (raw, decoded)
+        return decoded
 
     def shorten(self, record: Consumed) -> Consumed:
         place = (record.partition, record.offset)
         value = shortened(record.value)
-        is_decoded = self._decoded is not None and self._decoded[1] is record
-        if (
-            is_decoded
-            and self._decoder
-            and self._decoded
-            and (schema := self._decoder.schemas_of(*self._decoded).get("value")) is not None
-        ):
+        schema = self._value_schema(record)
+        if schema is not None:
             self._schemas[place] = schema
-        if value != record.value:  # Short values are parsed later, and only if they are shown.
+        # Parse a long value before its end is dropped. Short ones are parsed only if they are
+        # shown.
+        if value != record.value:
             self._cells[place] = cells_of(record.value, self._chosen)
         return record._replace(key=shortened(record.key), value=value, headers=[])
+
+    def _value_schema(self, record: Consumed) -> SchemaId | None:
+        """Return the schema of the value, if `decode` has just returned this record."""
+        if not self._decoder or self._decoded is None:
+            return None
+        raw, decoded = self._decoded
+        if decoded is not record:
+            return None
+        return self._decoder.schemas_of(raw, decoded).get("value")
 
     def cells(self, record: Consumed) -> Cells | None:
         """Return the fields of a shortened record, or None if its value is no JSON object."""
@@ -63,6 +70,7 @@ class Rows:
         value = record.value or b""
         if self.cells(record) is not None or value.startswith((b'{"', b"[{", b'["')):
             return "JSON"
+        # The last character is ignored, because shortening may have split it.
         return (
             "bytes" if b"\0" in value or "\ufffd" in value.decode(errors="replace")[:-1] else "text"
         )

@@ -1,4 +1,4 @@
-"""The console put together: its pages, who may see them, and what happens if something fails."""
+"""Builds the console's application: its routes, the sign-in and the error pages."""
 
 from __future__ import annotations
 
@@ -51,14 +51,14 @@ def make_app(
     path: str = "",
     warn: Callable[[str], None] = _log.error,
 ) -> Starlette:
-    """The console for the cluster of a session.
+    """Return the console for the cluster of a session.
+
+    With a `key`, users need that key or a login of the cluster: see `accounts.py`. `hosts` are the
+    names by which they reach the console. `registry` is the address of the schema registry, as for
+    `raftlog consume --registry`. `path` is where a proxy shows the console, such as /kafka. `warn`
+    gets one line for each unexpected error.
 
     Raises ClientError if the client properties are wrong.
-
-    With a `key`, people need it or a login of the cluster: see `accounts`. `hosts` are the names by
-    which they reach the console. `registry` is the address of the schema registry, see
-    `raftlog consume --registry`. `warn` gets one line for each unexpected error. `path` is where a
-    proxy shows the console, such as /kafka.
     """
     root = root_of(path, "--path")
     workers = Workers()
@@ -101,7 +101,7 @@ def make_app(
 
 
 async def warm_up(accounts: Accounts, registry: str | None) -> None:
-    """Ask for what the first pages need, while the browser starts.
+    """Fill the cache for the first pages while the browser starts.
 
     With thousands of topics, that takes longer than a page should.
     """
@@ -111,14 +111,12 @@ async def warm_up(accounts: Accounts, registry: str | None) -> None:
             await topics.rows_of(accounts.owner.cluster)
             await topics.sizes_of_topics(accounts.owner.cluster)
             if registry is not None:
-                # Its packages take longest.
+                # This imports the registry's packages, which is the slowest part.
                 await accounts.owner.cluster.run(open_registry, registry)
 
 
 class SignedIn:
-    """ASGI middleware that finds the account of a request, and sends people without one to the
-    sign-in page.
-    """
+    """ASGI middleware that finds the account of a request, or redirects to the sign-in page."""
 
     def __init__(self, app: ASGIApp, *, accounts: Accounts) -> None:
         self._app = app
@@ -132,9 +130,9 @@ class SignedIn:
         key = request.query_params.get(KEY_PARAMETER) if request.method == "GET" else None
         token = None if key is None else self._accounts.open_with_key(key)
         if token is not None:
-            await signed_in(
-                request, token, request.url.path + linked(request, **{KEY_PARAMETER: None})
-            )(scope, receive, send)
+            # The redirect removes the key from the browser's address bar.
+            path = request.url.path + linked(request, **{KEY_PARAMETER: None})
+            await signed_in(request, token, path)(scope, receive, send)
             return
         request.state.account = self._accounts.account_of(request.cookies.get(cookie_name(request)))
         if request.state.account is None and scope["path"] != SIGN_IN:
@@ -144,7 +142,7 @@ class SignedIn:
 
 
 def cookie_name(request: Request) -> str:
-    """Browsers send the cookies of one port to all ports of a host."""
+    """Return a name with the port, because browsers share cookies among a host's ports."""
     return f"{COOKIE}-{request.url.port or 80}"
 
 
@@ -181,7 +179,7 @@ async def sign_out(request: Request) -> Response:
 
 
 async def choose_theme(request: Request) -> Response:
-    """Light, dark, or what the system says."""
+    """Store the theme in a cookie: light, dark, or empty for that of the system."""
     fields = await form_of(request)
     response = done(own_path(fields.get("path", "/")))
     theme = fields.get("theme", "")
@@ -191,14 +189,12 @@ async def choose_theme(request: Request) -> Response:
 
 
 def own_path(path: str) -> str:
-    """The path if it is one of this console, or else the first page: `//example.com` would lead
-    elsewhere.
-    """
+    """Return the path if it stays on this site, or else "/". `//example.com` would leave it."""
     return path if path.startswith("/") and not path.startswith(("//", "/\\")) else "/"
 
 
 async def show_problem(request: Request, error: Exception) -> Response:
-    """A page that can't be shown, because of the cluster or of what the user gave."""
+    """Show an error of the cluster or of the user's input."""
     status = status_of(error) if isinstance(error, ClientError) else 400
     return render(
         request,
@@ -222,7 +218,7 @@ async def show_status(request: Request, error: Exception) -> Response:
 
 
 async def show_unexpected(request: Request, error: Exception) -> Response:
-    """A fault of the console. The warning says where in the code it happened."""
+    """Show an unexpected exception, and warn with the place where it was raised."""
     last = traceback.extract_tb(error.__traceback__)[-1]
     request.app.state.warn(
         f"{request.url.path}: unexpected {type(error).__name__}: "

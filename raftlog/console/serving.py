@@ -19,13 +19,17 @@ from raftlog.system.loops import new_fast_loop
 
 CONNECTIONS_MAX: Final = 200
 CLOSING_S_MAX: Final = 2
-# The answer about 10,000 topics has so many objects that Python's own ones take a fifth of its
-# time.
+# The metadata of 10,000 topics has so many objects that, with Python's default thresholds, garbage
+# collection takes a fifth of the time.
 GC_THRESHOLDS: Final = (20_000, 20, 50)
 
 
 class Server(uvicorn.Server):
-    """Opens the page in the browser as soon as it is served, and can end by itself."""
+    """The HTTP server of the console.
+
+    It opens the address `opens` in the browser as soon as it listens. With `idle_s`, it stops after
+    that time without a request, or when its parent process has ended.
+    """
 
     opens: str | None = None
     idle_s: float | None = None
@@ -44,7 +48,8 @@ class Server(uvicorn.Server):
     async def on_tick(self, counter: int) -> bool:
         """Called ten times a second. Returns True to end."""
         if self.server_state.total_requests != self._requests:
-            self._requests, self._used_s = self.server_state.total_requests, time.monotonic()
+            self._requests = self.server_state.total_requests
+            self._used_s = time.monotonic()
         is_unused = self.idle_s is not None and (
             time.monotonic() - self._used_s > self.idle_s or os.getppid() != self._parent
         )

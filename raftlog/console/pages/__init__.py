@@ -1,7 +1,13 @@
 """The pages of the console.
 
-Each module has its `ROUTES` and, if it stands in the navigation, its `TAB`: the name and the
-address.
+Each module has its `ROUTES`. A page in the navigation also has a `TAB`, which is its title and its
+path. Start with `topics.py`.
+
+    The cluster   overview, broker
+    Topics        topics, topic_summary, topic_settings, topic_changes, readers (a topic's groups)
+    Records       records (a list), record (one record, and sending), sql, schemas
+    Groups        groups, group, deliveries (of a share group)
+    Access        users, acls, quotas, transactions
 """
 
 from __future__ import annotations

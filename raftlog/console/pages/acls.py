@@ -19,7 +19,7 @@ from ..lists import Column, listed
 from ..page import done, fields_of, form_of, linked, render
 
 PATH: Final = "/access/acls"
-# With Admin's arguments.
+# The resource types, each with the name of its argument in Admin's methods.
 TYPES: Final = {
     "topic": "topics",
     "group": "groups",
@@ -56,12 +56,11 @@ def permission_in(fields: Mapping[str, str]) -> Literal["allow", "deny"]:
 async def acls(request: Request) -> Response:
     given = {name: request.query_params.get(name, "").strip() for name in ("user", "type", "name")}
     kinds = [given["type"]] if given["type"] else [kind for kind in TYPES if kind != "cluster"]
-    resources = {
-        key: value
-        for kind in kinds
-        if given["name"] or kind == "cluster"
-        for key, value in resource_of(kind, given["name"]).items()
-    }
+    resources: dict[str, Any] = {}
+    for kind in kinds:
+        if given["name"] or kind == "cluster":
+            resources |= resource_of(kind, given["name"])
+
     found = await seen(
         request,
         ("acls", *given.values()),
@@ -95,10 +94,8 @@ async def change(request: Request) -> Response:
     user, kind, name, host = (
         given.get(key, "").strip() for key in ("user", "type", "name", "host")
     )
-    operations, permission = (
-        [value for key, value in fields if key == "operation"],
-        permission_in(given),
-    )
+    operations = [value for key, value in fields if key == "operation"]
+    permission = permission_in(given)
     if not user or not operations:
         return done(
             path, problem="name a user, or * for everybody, and choose at least one operation"
@@ -128,9 +125,10 @@ async def remove(request: Request) -> Response:
     permission = permission_in(row)
 
     def do(brokers: Brokers) -> None:
-        if not connect(AclAdmin, brokers).delete_acls(
+        deleted = connect(AclAdmin, brokers).delete_acls(
             user, operations=operation, permission=permission, host=host, **resource_of(kind, name)
-        ):
+        )
+        if not deleted:
             raise ClientError("this ACL was removed before")
 
     path = PATH + (f"?user={user}" if row.get("back") else "")

@@ -1,11 +1,9 @@
-"""One broker: its log directories and their damage, its replicas, and the settings that differ from
-their defaults.
-"""
+"""The page of one broker: its log directories, damage, replicas and changed settings."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -27,7 +25,10 @@ from .overview import MEMORY_FRESH_S, survey_of
 
 FRESH_S: Final = 5.0
 REPAIRS_SHOWN_MAX: Final = 50
-ROLES: Final = ("not in sync", "leader", "follower")  # In the order of the list.
+NOT_IN_SYNC: Final = "not in sync"
+LEADER: Final = "leader"
+FOLLOWER: Final = "follower"
+ROLES: Final = (NOT_IN_SYNC, LEADER, FOLLOWER)  # In the order in which the list sorts them.
 
 
 class Replica(NamedTuple):
@@ -47,16 +48,12 @@ COLUMNS: Final = {
 async def broker(request: Request) -> Response:
     cluster = cluster_of(request)
     wanted = request.path_params["broker"]
-    node = next(
-        (
-            node
-            for node in (await survey_of(cluster)).nodes
-            if node.is_broker and str(node.node_id) == wanted
-        ),
-        None,
-    )
+    survey = await survey_of(cluster)
+    matching = (node for node in survey.nodes if node.is_broker and str(node.node_id) == wanted)
+    node = next(matching, None)
     if node is None:
         raise NotFound(Code.BROKER_ID_NOT_REGISTERED, f"no such broker: {wanted}")
+
     directories = None
     configs = None
     scrubs = None
@@ -77,6 +74,7 @@ async def broker(request: Request) -> Response:
                 cluster.known(("scrubs", wanted), scrub_report, node.node_id, fresh_s=FRESH_S)
             ),
         )
+
     sizes = {
         (each.topic, each.partition): each.size_bytes
         for directory in directories or ()
@@ -84,20 +82,19 @@ async def broker(request: Request) -> Response:
         if not each.is_future
     }
     replicas = [
-        row._replace(size_bytes=sizes.get(row[:2]))
+        row._replace(size_bytes=sizes.get((row.topic, row.partition)))
         for row in await cluster.known(("replicas", wanted), replicas_of, node.node_id)
     ]
     disks = () if scrubs is None else scrubs.disks
     repairs = sorted(
         (repair for disk in disks for repair in disk.repairs), key=lambda repair: -repair.time_ms
     )
+    memory = await cluster.known_soon("memory", memory_by_node, fresh_s=MEMORY_FRESH_S) or {}
     return render(
         request,
         "pages/broker.html",
         node=node,
-        memory_bytes=(
-            await cluster.known_soon("memory", memory_by_node, fresh_s=MEMORY_FRESH_S) or {}
-        ).get(node.node_id),
+        memory_bytes=memory.get(node.node_id),
         directories=directories,
         scrubs=scrubs,
         checked_ms={disk.path: disk.checked_ms for disk in disks},
@@ -110,19 +107,21 @@ async def broker(request: Request) -> Response:
 def replicas_of(brokers: Brokers, node_id: int) -> list[Replica]:
     """Return the replicas of the topics that the user may see. Raises ClientError."""
     return sorted(
-        Replica(
-            topic.name,
-            each.partition_index,
-            ROLES[1 if each.leader_id == node_id else 2 if node_id in each.isr_nodes else 0],
-        )
+        Replica(topic.name, partition.partition_index, _role_in(partition, node_id))
         for topic in brokers.retry(brokers.metadata).topics
-        for each in topic.partitions
-        if node_id in each.replica_nodes
+        for partition in topic.partitions
+        if node_id in partition.replica_nodes
     )
 
 
+def _role_in(partition: Any, node_id: int) -> str:
+    if partition.leader_id == node_id:
+        return LEADER
+    return FOLLOWER if node_id in partition.isr_nodes else NOT_IN_SYNC
+
+
 def changed_configs(brokers: Brokers, node_id: int) -> list[Config]:
-    """Raises ClientError."""
+    """Return the broker's settings that are not defaults. Raises ClientError."""
     return [
         config
         for config in connect(ConfigAdmin, brokers).describe_configs(BROKER, node_id).values()

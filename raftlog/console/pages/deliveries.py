@@ -1,7 +1,7 @@
-"""How a share group gets its records, and the records that it has given up.
+"""The page of a share group's deliveries and dead letters.
 
-Kafka's protocol tells neither the deliveries of a group nor those of an unfinished record. The
-metrics of raftlog's nodes have the former.
+Kafka's protocol has no delivery counts, neither of a group nor of an unacknowledged record. The
+counts of a group come from the metrics of raftlog's nodes.
 """
 
 from __future__ import annotations
@@ -58,16 +58,13 @@ async def deliveries(request: Request) -> Response:
     topic = (configs or {}).get("errors.deadletterqueue.topic.name")
     found = None
     problem = ""
-    try:
-        found = (
-            await cluster.known(
+    if topic:
+        try:
+            found = await cluster.known(
                 ("letters", name, topic), read_letters, name, topic, fresh_s=FRESH_S
             )
-            if topic
-            else None
-        )
-    except ClientError as error:
-        problem = str(error)
+        except ClientError as error:
+            problem = str(error)
     return render(
         request,
         "pages/deliveries.html",
@@ -86,7 +83,7 @@ async def deliveries(request: Request) -> Response:
 
 
 def configs_of(brokers: Brokers, name: str) -> dict[str, str | None]:
-    """Raises ClientError."""
+    """Return the settings of a group. Raises ClientError."""
     return {
         config.name: config.value
         for config in connect(ConfigAdmin, brokers).describe_configs("group", name).values()
@@ -98,13 +95,14 @@ def read_letters(brokers: Brokers, group: str, topic: str) -> Found:
 
     Raises ClientError.
     """
-    own = (f"{HEADER}group", group.encode())
+    group_header = (f"{HEADER}group", group.encode())
+    _, bounds = bounds_for(brokers, Query(topic))
     return read_page(
         brokers.session,
-        bounds_for(brokers, Query(topic))[1],
+        bounds,
         count=LETTERS_MAX,
         is_newest_first=True,
-        is_wanted=lambda record: own in record.headers,
+        is_wanted=lambda record: group_header in record.headers,
         shorten=lambda record: record._replace(key=None, value=None),
         seconds=SEARCH_S,
     )

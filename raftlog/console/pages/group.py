@@ -1,5 +1,7 @@
-"""One group: how far it is behind and why, what each member reads, and its offsets, which can be
-reset.
+"""The pages of one group: its lag, its members, and the reset of its offsets.
+
+A reset has two steps. The preview computes the new offsets and puts them into the form. The POST
+then commits exactly those offsets, even if the partitions have grown in between.
 """
 
 from __future__ import annotations
@@ -47,9 +49,9 @@ FORGET = "forget"
 
 
 class Move(NamedTuple):
-    """What a reset does in one partition.
+    """The change that a reset makes in one partition.
 
-    `new` is None if the offset will be deleted, `problem` says why it can't be changed.
+    `new` is None if the offset will be deleted. `problem` says why it can't be changed.
     """
 
     partition: TopicPartition
@@ -69,7 +71,7 @@ def history_of(request: Request, name: str) -> History:
 
 
 async def progress_of(request: Request, name: str) -> GroupProgress:
-    """Raises ClientError."""
+    """Return the group's progress, and sample its lag if that is due. Raises ClientError."""
     return await cluster_of(request).known(
         ("group", name), history_of(request, name).sample, fresh_s=SAMPLE_S
     )
@@ -98,7 +100,7 @@ async def lag(request: Request) -> Response:
 
 
 async def reset(request: Request) -> Response:
-    """The form for new offsets and, once it is filled in, what would change."""
+    """Show the form for new offsets and, once it is filled in, a preview of the changes."""
     name = name_of(request, "group")
     given = request.query_params
     members, topics = await cluster_of(request).ask(members_and_topics, name)
@@ -133,9 +135,8 @@ def members_and_topics(brokers: Brokers, name: str) -> tuple[tuple[Member, ...],
         found = connect(GroupAdmin, brokers).describe_group(name)
     except NotFound:
         return (), []
-    return found.members, sorted(
-        {each.topic for each in found.partitions if each.committed is not None}
-    )
+    topics = {each.topic for each in found.partitions if each.committed is not None}
+    return found.members, sorted(topics)
 
 
 def plan_of(brokers: Brokers, name: str, given: Mapping[str, str]) -> list[Move]:
@@ -186,7 +187,7 @@ def encode_plan(plan: list[Move] | tuple[()]) -> str:
 
 
 def decode_plan(text: str) -> dict[TopicPartition, int | None]:
-    """Raises InvalidArgument."""
+    """Parse the result of `encode_plan`. Raises InvalidArgument."""
     try:
         plan = {
             TopicPartition(str(topic), int(partition)): None if new is None else int(new)
@@ -202,7 +203,7 @@ def decode_plan(text: str) -> dict[TopicPartition, int | None]:
 
 
 async def change(request: Request) -> Response:
-    """Do what the preview has shown, or delete the group."""
+    """Apply the previewed changes, or delete the group."""
     name = name_of(request, "group")
     fields = await form_of(request)
     path = f"/groups/{path_part(name)}"
@@ -213,9 +214,8 @@ async def change(request: Request) -> Response:
                 lambda brokers: connect(GroupAdmin, brokers).delete_group(name)
             )
             return done("/groups", f"group {name} is deleted")
-        return done(
-            path, await cluster_of(request).do(carry_out, name, decode_plan(fields.get("plan", "")))
-        )
+        plan = decode_plan(fields.get("plan", ""))
+        return done(path, await cluster_of(request).do(carry_out, name, plan))
     except ClientError as error:
         return done(f"{path}/reset{linked(request)}", problem=str(error))
 
@@ -226,22 +226,22 @@ def carry_out(brokers: Brokers, name: str, plan: Mapping[TopicPartition, int | N
     Returns what was done. Raises ClientError.
     """
     admin = connect(GroupAdmin, brokers)
-    forgotten = [key for key, new in plan.items() if new is None]
-    moved = {key: new for key, new in plan.items() if new is not None}
+    to_delete = [key for key, new in plan.items() if new is None]
+    to_commit = {key: new for key, new in plan.items() if new is not None}
     failed: dict[TopicPartition, ClientError] = {}
-    if moved:
-        admin.alter_offsets(name, offsets=moved, on_error=failed.__setitem__)
-    if forgotten:
+    if to_commit:
+        admin.alter_offsets(name, offsets=to_commit, on_error=failed.__setitem__)
+    if to_delete:
+        # The offsets of a share group can only be deleted for whole topics.
         is_share = admin.describe_group(name).type == SHARE
         admin.delete_offsets(
             name,
-            partitions=sorted({key.topic for key in forgotten}) if is_share else forgotten,
+            partitions=sorted({key.topic for key in to_delete}) if is_share else to_delete,
             on_error=failed.__setitem__,
         )
-    text = (
-        f"{counted(len(plan) - len(failed), 'offset')} "
-        f"{'reset: the consumers can start again' if moved else 'deleted'}"
-    )
+
+    action = "reset: the consumers can start again" if to_commit else "deleted"
+    text = f"{counted(len(plan) - len(failed), 'offset')} {action}"
     if failed:
         raise ClientError(
             f"{text}, {len(failed):,} not: "

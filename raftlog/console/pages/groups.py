@@ -1,4 +1,4 @@
-"""All groups: who reads, and how far each is behind."""
+"""The list of all groups, with their lag and their members."""
 
 from __future__ import annotations
 
@@ -71,10 +71,9 @@ def list_groups(brokers: Brokers, with_lag: bool = True) -> list[GroupSummary]:
 
 
 async def rows_of(cluster: Cluster, *, needs_lag: bool) -> list[GroupSummary]:
-    """Return all groups.
+    """Return all groups. Raises ClientError.
 
-    In a large cluster, they come without their lag at first, unless it is needed. Raises
-    ClientError.
+    If computing the lag is slow, the groups are returned without it, unless `needs_lag` is set.
     """
     if needs_lag:
         return await cluster.known("groups", list_groups)
@@ -85,21 +84,17 @@ async def rows_of(cluster: Cluster, *, needs_lag: bool) -> list[GroupSummary]:
 async def members_of(request: Request, rows: Sequence[GroupSummary]) -> dict[str, int]:
     """Return the number of members of each group that can be described. Raises ClientError."""
     names = tuple(row.name for row in rows)
-    return (
-        await cluster_of(request).known(("members", names), count_members, names) if names else {}
-    )
+    if not names:
+        return {}
+    return await cluster_of(request).known(("members", names), count_members, names)
 
 
 def count_members(brokers: Brokers, names: Sequence[str]) -> dict[str, int]:
     found: dict[str, int] = {}
     for first in range(0, len(names), GROUPS_PER_REQUEST_MAX):
         with suppress(Refused):  # This user may not describe one of them.
-            found |= {
-                name: len(group.members)
-                for name, group in describe_groups(
-                    brokers, names[first : first + GROUPS_PER_REQUEST_MAX]
-                ).items()
-            }
+            batch = describe_groups(brokers, names[first : first + GROUPS_PER_REQUEST_MAX])
+            found |= {name: len(group.members) for name, group in batch.items()}
     return found
 
 

@@ -1,4 +1,4 @@
-"""The first page: how the cluster is, its nodes, what is written, and what needs attention."""
+"""The first page: the cluster's health, its nodes, its write rates and the doctor's findings."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class Survey(NamedTuple):
 
 
 def survey(brokers: Brokers) -> Survey:
-    """Look at the whole cluster. Raises ClientError."""
+    """Return the nodes and the partition counts of the cluster. Raises ClientError."""
     metadata = brokers.retry(brokers.metadata)
     partitions = [partition for topic in metadata.topics for partition in topic.partitions]
     leads = Counter(partition.leader_id for partition in partitions)
@@ -69,13 +69,13 @@ def survey(brokers: Brokers) -> Survey:
     hosted = Counter(node for partition in partitions for node in partition.replica_nodes)
     active = -1
     voters = frozenset[int]()
-    with contextlib.suppress(ClientError):  # Not everybody may ask.
+    with contextlib.suppress(ClientError):  # The user may lack the right.
         quorum = describe_quorum(brokers.client())
-        active, voters = (
-            quorum.leader_id,
-            frozenset(voter.replica_id for voter in quorum.current_voters),
-        )
+        active = quorum.leader_id
+        voters = frozenset(voter.replica_id for voter in quorum.current_voters)
+
     live = {broker.node_id: f"{broker.host}:{broker.port}" for broker in metadata.brokers}
+    # Metadata lists only live brokers. The registrations also have those that are down.
     addresses = dict(live)
     with contextlib.suppress(ClientError):
         addresses |= {
@@ -107,9 +107,10 @@ def survey(brokers: Brokers) -> Survey:
 
 
 def disk_of(brokers: Brokers, node_id: int) -> dict[str, Any]:
-    """What is stored on a node, and how much space there is.
+    """Return the size of a node's logs and its disk space, as fields of `Node`.
 
-    Several directories may be on one disk, so the smallest one counts.
+    Several directories may share a disk, so their space is not added up. The directory with the
+    least free space counts.
     """
     try:
         rows = directories_of(brokers, node_id, None, is_patient=False)
@@ -152,7 +153,7 @@ async def survey_of(cluster: Cluster) -> Survey:
 
 
 async def attention(request: Request) -> Response:
-    """What `raftlog doctor` finds."""
+    """Show the findings of `raftlog doctor`."""
     found = await cluster_of(request).known(
         "findings", lambda brokers: diagnose_cluster(brokers.session), fresh_s=FINDINGS_FRESH_S
     )
@@ -177,7 +178,7 @@ def groups_in(finding: Finding) -> list[str]:
 
 
 async def rates(request: Request) -> Response:
-    """What is written each second, for the plots."""
+    """Return the write rates, for the plots."""
     cluster = cluster_of(request)
     history: Rates = cluster.kept("rates", Rates)
     await cluster.known("rates", history.look, fresh_s=history.pause_s)

@@ -1,4 +1,4 @@
-"""How much users, clients and addresses may use."""
+"""The list of quotas of users, clients and addresses, and the form that changes them."""
 
 from __future__ import annotations
 

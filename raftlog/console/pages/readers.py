@@ -1,4 +1,4 @@
-"""The groups that read one topic, and how far each is."""
+"""The page of the groups that read one topic, with the lag of each."""
 
 from __future__ import annotations
 
@@ -72,9 +72,7 @@ async def readers_of(cluster: Cluster, topic: str) -> list[Reader]:
 
 
 async def late_readers(cluster: Cluster, topic: str, partition: int, offset: int) -> list[Reader]:
-    """Return the groups that continue at this record or before it, as far as this user may see
-    them.
-    """
+    """Return the groups visible to this user that have not committed past this record."""
     try:
         found = await readers_of(cluster, topic)
     except ClientError:
@@ -96,17 +94,18 @@ def find_readers(brokers: Brokers, topic: str) -> list[Reader]:
     committed = committed_by_group(
         brokers, {group.name: group.coordinator for group in groups if group.type != SHARE}
     )
-    names = [group.name for group in groups if reads(committed.get(group.name), topic)]
-    # A group was just deleted, or this user may not see it.
+    names = [group.name for group in groups if may_read(committed.get(group.name), topic)]
+    # Ignore the groups that were just deleted, or that this user may not see.
     found = admin.describe_groups(names, on_error=lambda *_: None)
-    return [
-        Reader(group, rows)
-        for group in found.values()
-        if (rows := [row for row in group.partitions if row.topic == topic])
-    ]
+    result = []
+    for group in found.values():
+        rows = [row for row in group.partitions if row.topic == topic]
+        if rows:
+            result.append(Reader(group, rows))
+    return result
 
 
-def reads(committed: Mapping[Any, int] | None, topic: str) -> bool:
+def may_read(committed: Mapping[Any, int] | None, topic: str) -> bool:
     """True if a group may read a topic. One without any committed offset may have just started."""
     return not committed or any(key.topic == topic for key in committed)
 

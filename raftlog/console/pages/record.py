@@ -1,4 +1,4 @@
-"""One record, whole, and records that people send: a new one, or one again, as it is or changed."""
+"""The page of one record, and the forms that send a new, repeated or edited record."""
 
 from __future__ import annotations
 
@@ -35,12 +35,14 @@ if TYPE_CHECKING:
 DIGITS_MAX: Final = 19  # The largest offset has 19 digits.
 HEADERS_INDENTED_MAX: Final = 20
 READ_S: Final = 5.0
-LIKE: Final = "like"  # In the address of the form: the record that fills it in.
-REPLACED: Final = "instead"  # In the address of a new record: the one that it was made from.
+# The query parameter of the form that names the record from which it is filled in.
+LIKE: Final = "like"
+# The query parameter of a new record's page that names its original.
+REPLACED: Final = "instead"
 
 
 class Opened(NamedTuple):
-    """A record as it is stored and as people read it, and the schemas that made the difference."""
+    """A record as stored, the same record decoded, and the schemas that decoded it."""
 
     raw: Consumed
     shown: Consumed
@@ -67,14 +69,14 @@ async def find(request: Request, partition: int, offset: int) -> Consumed:
 
 
 def check_partition(brokers: Brokers, topic: str, partition: int) -> None:
-    """A consumer would only wait for a partition that it can't see. Raises ClientError."""
+    """Raise ClientError if the partition is not visible. A read would only wait for it."""
     choose_partitions(
         brokers.retry(lambda: brokers.metadata([topic])), [Choice(topic, (partition,))]
     )
 
 
 async def opened(request: Request, partition: int, offset: int) -> Opened:
-    """Raises ClientError."""
+    """Read and decode a record. Raises ClientError."""
     raw = await find(request, partition, offset)
     decode = await decoder_of(request, raw.topic)
     if decode is None:
@@ -89,25 +91,22 @@ def place_of(request: Request) -> tuple[int, int]:
     if found is None:
         raise NotFound(
             Code.RESOURCE_NOT_FOUND,
-            f"no such record: partition and offset are whole numbers of at most {DIGITS_MAX} digits",
+            "no such record: partition and offset are whole numbers "
+            f"of at most {DIGITS_MAX} digits",
         )
     return found
 
 
 def place_in(request: Request, parameter: str) -> tuple[int, int] | None:
-    """The partition and offset that a parameter of the address gives as `2/560`, None if it does
-    not.
-    """
+    """Return the partition and offset in a query parameter such as `2/560`, or None."""
     partition, _, offset = request.query_params.get(parameter, "").partition("/")
     return parse_place(partition, offset)
 
 
 def parse_place(partition: str, offset: str) -> tuple[int, int] | None:
-    return (
-        (int(partition), int(offset))
-        if all(text.isdecimal() and len(text) <= DIGITS_MAX for text in (partition, offset))
-        else None
-    )
+    if all(text.isdecimal() and len(text) <= DIGITS_MAX for text in (partition, offset)):
+        return int(partition), int(offset)
+    return None
 
 
 async def record(request: Request) -> Response:
@@ -151,11 +150,10 @@ async def form(request: Request) -> Response:
 
 
 async def send_new(request: Request) -> Response:
-    topic, fields, cluster = (
-        request.path_params["topic"],
-        await form_of(request),
-        cluster_of(request),
-    )
+    """Write the record of the form. After an error, show the form again with its values."""
+    topic = request.path_params["topic"]
+    fields = await form_of(request)
+    cluster = cluster_of(request)
     registry = request.app.state.registry if "encode" in fields else None
     like = place_in(request, LIKE)
     try:
@@ -175,10 +173,12 @@ async def send_new(request: Request) -> Response:
         place = await cluster.run(send, topic, new)
     except ClientError as error:
         return await show_form(request, fields, problem=str(error), is_decoded=registry is not None)
-    return done(
-        path_of(topic, place) + (f"?{REPLACED}={like[0]}/{like[1]}" if like else ""),
-        "The record was written",
-    )
+
+    path = path_of(topic, place)
+    if like:
+        like_partition, like_offset = like
+        path += f"?{REPLACED}={like_partition}/{like_offset}"
+    return done(path, "The record was written")
 
 
 def encoded_like(
@@ -190,13 +190,11 @@ def encoded_like(
     *,
     as_bytes: Collection[str],
 ) -> Record:
-    """Encode a record with the schemas of the one that it was made from, or else with the newest
-    ones.
+    """Encode a record with the schemas of its original, or else with the newest ones.
 
-    Raises ClientError.
-
-    A key that was not changed keeps its bytes, and so its partition. So does a value that could not
-    be decoded. `as_bytes` are the fields of the form that say that a part is given in base64.
+    An unchanged key keeps its bytes, and therefore its partition. A key or value that could not be
+    decoded is not encoded if the form gives it in base64. `as_bytes` has the names of the form's
+    fields that say so. Raises ClientError.
     """
     from raftlog.records.schemas.conversion import PARTS, encoded
 
@@ -247,14 +245,14 @@ def send(session: Session, topic: str, record: Record) -> tuple[int, int]:
         partition=None if record.partition == ANY_PARTITION else record.partition,
     )
     with connect(RecordAdmin, session) as admin:
-        ((partition, end),) = admin.produce(
-            topic, [new], delivery_timeout_s=max(1, session.timeout_s)
-        ).end_offsets.items()
+        result = admin.produce(topic, [new], delivery_timeout_s=max(1, session.timeout_s))
+        ((partition, end),) = result.end_offsets.items()
     return partition, end - 1
 
 
 def path_of(topic: str, place: tuple[int, int]) -> str:
-    return f"/topics/{path_part(topic)}/records/{place[0]}/{place[1]}"
+    partition, offset = place
+    return f"/topics/{path_part(topic)}/records/{partition}/{offset}"
 
 
 ROUTES: Final = (

@@ -1,7 +1,7 @@
-"""The records of a topic: the newest or oldest ones, those from a time or an offset on, or those
-that match a filter.
+"""The list of a topic's records, and their export.
 
-The address says which, so it can be shared: `/topics/orders?from=-10m&where=customer.id=7`.
+A page has the newest or oldest records, or those from a time or an offset on. It can have a filter.
+The URL has all choices, so it can be shared: `/topics/orders?from=-10m&where=customer.id=7`.
 """
 
 from __future__ import annotations
@@ -37,11 +37,13 @@ from ..reading import Found, decode_offsets, encode_offsets, read_page
 from ..rows import Rows
 
 RECORDS_PER_PAGE: Final = 50
-SEARCH_S: Final = 3.0  # Then the page shows what was found, and a link to go on.
+# After this time, the page shows what was found and a link to continue.
+SEARCH_S: Final = 3.0
 LIVE_S: Final = 1.0
 NEWEST: Final = "newest"
 OLDEST: Final = "oldest"
-EXPORTED_BYTES: Final = 4_000_000  # That are in memory at a time.
+# The intended size of one chunk of an export.
+EXPORTED_BYTES: Final = 4_000_000
 EXPORTED_MAX: Final = 5000
 FORMS: Final = {"csv": "text/csv; charset=utf-8", "jsonl": "application/x-ndjson"}
 # The longest search text or list of partitions that the form accepts.
@@ -49,9 +51,9 @@ FIELD_CHARS_MAX: Final = 1000
 
 
 class Query(NamedTuple):
-    """What the address of a page asks for.
+    """The records that the URL of a page selects.
 
-    `before` and `after` are the offsets at which the page beside this one ends.
+    `before` and `after` have, by partition, the offsets at which the adjacent page ends.
     """
 
     topic: str
@@ -73,7 +75,7 @@ class Query(NamedTuple):
 
 
 def parse_query(request: Request) -> Query:
-    """Raises InvalidArgument."""
+    """Parse the query parameters. Raises InvalidArgument."""
     given = {name: value.strip() for name, value in request.query_params.items() if value.strip()}
     key = given.get("key")
     text = given.get("text")
@@ -93,31 +95,34 @@ def parse_query(request: Request) -> Query:
     columns = tuple(dict.fromkeys(filter(None, request.query_params.getlist("column"))))
     if len(columns) > FIELDS_MAX:
         raise InvalidArgument(f"at most {FIELDS_MAX} columns can be chosen")
+
     notes: list[str] = []
-    return Query(
-        request.path_params["topic"],
-        given.get("from", NEWEST).lower(),
-        offset,
-        parse_numbers(given["partition"]) if "partition" in given else None,
-        before,
-        after,
-        compile_filter(
+    partitions = parse_numbers(given["partition"]) if "partition" in given else None
+    is_wanted = None
+    if key or text or where:
+        is_wanted = compile_filter(
             key=key,
             grep=None if text is None else pattern_of(text),
             where=re.split(r"(?<!\s)\s++and\s+", where) if where else None,
             note=notes.append,
         )
-        if key or text or where
-        else None,
-        notes,
-        columns,
+    return Query(
+        topic=request.path_params["topic"],
+        start=given.get("from", NEWEST).lower(),
+        offset=offset,
+        partitions=partitions,
+        before=before,
+        after=after,
+        is_wanted=is_wanted,
+        notes=notes,
+        columns=columns,
     )
 
 
 def pattern_of(text: str) -> str:
-    """The regular expression for this text in capital or small letters.
+    """Return a case-insensitive regular expression for this text.
 
-    JSON may have letters such as ü as `\\u00fc`.
+    It also matches JSON escapes, such as `\\u00fc` for ü.
     """
     return "(?i)" + "".join(
         re.escape(letter) if letter.isascii() else either_case(letter) for letter in text
@@ -125,7 +130,7 @@ def pattern_of(text: str) -> str:
 
 
 def either_case(letter: str) -> str:
-    """A letter that is not ASCII: the option for capital letters does not know it in bytes."""
+    """Return a pattern for both cases of a non-ASCII letter, which `(?i)` misses in bytes."""
     found = [
         form for form in dict.fromkeys((letter, letter.lower(), letter.upper())) if len(form) == 1
     ]
@@ -133,7 +138,7 @@ def either_case(letter: str) -> str:
 
 
 def bounds_for(brokers: Brokers, query: Query) -> tuple[int, dict[TopicPartition, tuple[int, int]]]:
-    """The number of the topic's partitions, and between which offsets to read each.
+    """Return the topic's number of partitions, and the offset range to read in each.
 
     Raises ClientError.
     """
@@ -202,15 +207,13 @@ async def records(request: Request) -> Response:
 
 
 async def newer(request: Request) -> Response:
-    """The rows that were written since the page was made.
-
-    The page asks again and again while it is live.
-    """
+    """Render the rows written since the page was loaded. A live page polls this."""
     query = parse_query(request)
     _, bounds = await cluster_of(request).ask(bounds_for, query)
     rows = Rows(await decoder_of(request, query.topic), query.columns)
     found = await read(
         request,
+        # Any value of `before` makes the query read the newest records first.
         query._replace(before={}),
         bounds,
         count=RECORDS_PER_PAGE,
@@ -237,11 +240,12 @@ def table_of(request: Request, query: Query, found: Found, rows: Rows) -> dict[s
     objects = [cells for record in found.records if (cells := rows.cells(record)) is not None]
     fields = offered(objects)
     is_usual = 2 * len(objects) > sum(record.value is not None for record in found.records)
-    columns = (
-        []
-        if request.query_params.get("view") == "whole"
-        else list(query.columns) or fields[: SHOWN_AT_FIRST * is_usual]
-    )
+    if request.query_params.get("view") == "whole":
+        columns = []
+    elif query.columns:
+        columns = list(query.columns)
+    else:
+        columns = fields[:SHOWN_AT_FIRST] if is_usual else []
     return {
         "columns": columns,
         "fields": list(dict.fromkeys(columns + fields)),
@@ -281,13 +285,9 @@ async def export(request: Request) -> Response:
     form = request.path_params["form"]
     if form not in FORMS:
         raise HTTPException(404)
-    return await download(
-        request,
-        query,
-        form,
-        CSV_HEADER if form == "csv" else b"",
-        csv_record if form == "csv" else json_line,
-    )
+    if form == "csv":
+        return await download(request, query, form, CSV_HEADER, csv_record)
+    return await download(request, query, form, b"", json_line)
 
 
 async def export_columns(request: Request) -> Response:
@@ -331,13 +331,10 @@ async def download(
                 return
             rest = found.rest
             left = None if left is None else left - len(found.records)
-            if found.records:  # Large records come in small portions, because each is in memory.
-                size = min(
-                    max(
-                        EXPORTED_BYTES * len(found.records) // max(len(lines), 1), RECORDS_PER_PAGE
-                    ),
-                    EXPORTED_MAX,
-                )
+            if found.records:
+                # A chunk is held in memory, so it has fewer records if they are large.
+                fitting = EXPORTED_BYTES * len(found.records) // max(len(lines), 1)
+                size = min(max(fitting, RECORDS_PER_PAGE), EXPORTED_MAX)
 
     async def whole() -> AsyncIterator[bytes]:
         yield header + first
@@ -345,7 +342,9 @@ async def download(
             yield chunk
 
     later = chunks()
-    first = await anext(later, b"")  # Once the download has begun, an error can no longer be shown.
+    # Read the first chunk before responding. Once the download has begun, no error page can be
+    # shown.
+    first = await anext(later, b"")
     headers = {"Content-Disposition": f'attachment; filename="{query.topic}.{form}"'}
     return StreamingResponse(whole(), media_type=FORMS[form], headers=headers)
 
@@ -362,12 +361,12 @@ def ends_of(bounds: Bounds) -> str:
 
 def older_than(request: Request, query: Query, bounds: Bounds, found: Found) -> str | None:
     """The address of the page with older records, None if there are none."""
-    ends = (
-        {key: end for key, (_, end) in found.rest.items()}
-        if query.is_newest_first
-        else {key: start for key, (start, _) in bounds.items()}
-    )
-    has_more = not found.is_complete if query.is_newest_first else any(ends.values())
+    if query.is_newest_first:
+        ends = {key: end for key, (_, end) in found.rest.items()}
+        has_more = not found.is_complete
+    else:
+        ends = {key: start for key, (start, _) in bounds.items()}
+        has_more = any(ends.values())
     return neighbour(request, before=encode_offsets(ends)) if has_more else None
 
 
@@ -381,9 +380,9 @@ def newer_than(request: Request, query: Query, bounds: Bounds, found: Found) -> 
 
 
 def neighbour(request: Request, **place: str) -> str:
-    return linked(
-        request, **({"from": None, "offset": None, "before": None, "after": None} | place)
-    )
+    """Return the link to the same query with another position."""
+    cleared = {"from": None, "offset": None, "before": None, "after": None}
+    return linked(request, **(cleared | place))
 
 
 ROUTES: Final = (

@@ -1,8 +1,7 @@
-"""The schema registry: its subjects, and each version of a schema.
+"""The pages of the schema registry: its subjects, and each version of a schema.
 
-Only there if the console knows a registry.
-
-The registry is asked with the login of the signed-in user, so it decides what the pages show.
+They exist only if the console has a registry. Requests use the login of the signed-in user, so the
+registry decides what the pages show.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ COLUMNS: Final = {
 
 
 def registry_of(request: Request) -> str:
-    """Raises HTTPException if the console knows none."""
+    """Return the address of the registry. Raises HTTPException if there is none."""
     url: str | None = request.app.state.registry
     if url is None:
         raise HTTPException(404)

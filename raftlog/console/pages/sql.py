@@ -38,6 +38,11 @@ async def sql(request: Request) -> Response:
     except ClientError as error:
         result = Result(problem=str(error), status=status_of(error))
     took_s = time.monotonic() - started_s
+
+    topics: list[str] = []
+    if not text:
+        rows = await rows_of(cluster_of(request))
+        topics = [row.name for row in rows if not row.name.startswith("_")]
     return await render_aside(
         request,
         "pages/sql.html",
@@ -46,18 +51,14 @@ async def sql(request: Request) -> Response:
         text=text,
         chars_max=QUERY_CHARS_MAX,
         limits=request.app.state.queries.limits,
-        topics=[]
-        if text
-        else [
-            row.name for row in await rows_of(cluster_of(request)) if not row.name.startswith("_")
-        ][:TOPICS_MAX],
+        topics=topics[:TOPICS_MAX],
         result=result,
         took_s=took_s,
     )
 
 
 async def run(request: Request, text: str) -> Result:
-    """Raises ClientError."""
+    """Run a query in a child process. Raises ClientError."""
     queries: Queries = request.app.state.queries
     cluster = cluster_of(request)
     registry = request.app.state.registry

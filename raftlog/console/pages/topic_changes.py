@@ -33,7 +33,8 @@ async def create(request: Request) -> Response:
         configs = parse_pairs(
             [line for line in fields.get("configs", "").split("\n") if line.strip()], "the setting"
         )
-        partitions, replicas = number_of(fields, "partitions"), number_of(fields, "replicas")
+        partitions = number_of(fields, "partitions")
+        replicas = number_of(fields, "replicas")
         await cluster_of(request).do(
             lambda brokers: connect(TopicAdmin, brokers).create_topic(
                 topic, partitions=partitions, replication_factor=replicas, configs=configs

@@ -65,11 +65,8 @@ async def change(request: Request) -> Response:
 
 def configs_of(brokers: Brokers, name: str) -> list[dict[str, Any]]:
     """Return the rows of the page. Raises ClientError."""
-    found = (
-        connect(ConfigAdmin, brokers)
-        .describe_configs(TOPIC, name, with_documentation=True)
-        .values()
-    )
+    admin = connect(ConfigAdmin, brokers)
+    found = admin.describe_configs(TOPIC, name, with_documentation=True).values()
     return [
         vars(config)
         | {
@@ -81,7 +78,7 @@ def configs_of(brokers: Brokers, name: str) -> list[dict[str, Any]]:
 
 
 def deletion_of(brokers: Brokers, name: str) -> Deletion | None:
-    """Return what "Delete all records" would delete, or None if the cluster does not tell."""
+    """Return what "Delete all records" would delete, or None if the request fails."""
     try:
         return count_deletion(
             brokers, dict.fromkeys(find_partitions(brokers, [Choice(name)]), LATEST)

@@ -1,6 +1,4 @@
-"""One topic at a glance: how much it has, from when, for how long, in which format, and which
-groups read it.
-"""
+"""The summary of one topic: its size, age, retention, format and consumer groups."""
 
 from __future__ import annotations
 
@@ -60,7 +58,7 @@ class Content(NamedTuple):
 
 
 class Tiers(NamedTuple):
-    """How many offsets of a tiered topic lie where."""
+    """The number of a tiered topic's offsets in the archive, on the brokers, and in both."""
 
     only_archived: int
     in_both: int
@@ -92,15 +90,16 @@ async def summary(request: Request) -> Response:
         if_possible(cluster.known(("places", name), archive.places_of, name)),
     )
     damaged = await damaged_counts(cluster)
+    records = None
+    if len(topic.bounds) == topic.partition_count:
+        records = sum(end - start for start, end in topic.bounds.values())
     return render(
         request,
         "pages/topic_summary.html",
         topic={"topic": name},
         found=topic,
         damaged=damaged.get(name, 0),
-        records=sum(end - start for start, end in topic.bounds.values())
-        if len(topic.bounds) == topic.partition_count
-        else None,
+        records=records,
         size_bytes=(sizes or {}).get(name),
         tiers=tiers_of(places or {}, topic.bounds),
         content=content,
@@ -111,7 +110,10 @@ async def summary(request: Request) -> Response:
 
 
 def outline_of(brokers: Brokers, name: str) -> Outline:
-    """Unlike `describe_topic`, this needs no right to the topic's configs. Raises ClientError."""
+    """Return the metadata and offsets of a topic. Raises ClientError.
+
+    Unlike `describe_topic`, this does not need the right to describe the topic's configs.
+    """
     metadata = brokers.retry(lambda: brokers.metadata([name]))
     keys = choose_partitions(metadata, [Choice(name)])
     (topic,) = metadata.topics
@@ -126,7 +128,7 @@ def outline_of(brokers: Brokers, name: str) -> Outline:
 
 
 async def content_of(request: Request, name: str, bounds: Bounds) -> Content:
-    """Raises ClientError."""
+    """Summarize the first record and the last records. Raises ClientError."""
     cluster = cluster_of(request)
     rows = Rows(await decoder_of(request, name), ())
     first = await cluster.run(
@@ -146,15 +148,12 @@ async def content_of(request: Request, name: str, bounds: Bounds) -> Content:
         shorten=rows.shorten,
         seconds=SAMPLE_S,
     )
+    formats = [rows.format(record) for record in last.records if record.value is not None]
     return Content(
-        next((record.timestamp_ms for record in first.records), None),
-        next((record.timestamp_ms for record in last.records), None),
-        await marks_of(
-            request,
-            name,
-            [rows.format(record) for record in last.records if record.value is not None],
-        ),
-        offered([cells for record in last.records if (cells := rows.cells(record)) is not None]),
+        first_ms=next((record.timestamp_ms for record in first.records), None),
+        last_ms=next((record.timestamp_ms for record in last.records), None),
+        marks=await marks_of(request, name, formats),
+        fields=offered([cells for cells in map(rows.cells, last.records) if cells is not None]),
     )
 
 

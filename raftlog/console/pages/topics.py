@@ -61,25 +61,29 @@ async def topics(request: Request) -> Response:
     ]
     has_internal = "internal" in request.query_params
     shown = rows if has_internal else [row for row in rows if not row["name"].startswith("__")]
-    is_sorted = request.query_params.get("sort", "").endswith(RECORDS)
-    known = (
-        await cluster.known_soon(("counts",), count_records, None, fresh_s=COUNTS_FRESH_S)
-        if is_sorted
-        else {}
-    )
-    counts = known or {}  # Thousands of topics take a while. The page asks again every few seconds.
+
+    # Sorting by records needs the counts of all topics.
+    is_sorted_by_records = request.query_params.get("sort", "").endswith(RECORDS)
+    all_counts: dict[str, int] | None = {}
+    if is_sorted_by_records:
+        # With thousands of topics this is None at first. The page asks again every few seconds.
+        all_counts = await cluster.known_soon(
+            ("counts",), count_records, None, fresh_s=COUNTS_FRESH_S
+        )
+    counts = all_counts or {}
     listing = listed(
         request,
         [row | {RECORDS: counts.get(row["name"])} for row in shown],
         COLUMNS,
         name=lambda row: row["name"],
     )
-    if not is_sorted:  # Count only the topics on this page, which is faster.
+    if not is_sorted_by_records:  # Count only the topics on this page, which is faster.
         names = tuple(row["name"] for row in listing.rows)
         counts = await cluster.known_soon(("counts", names), count_records, names) or {}
         listing = listing._replace(
             rows=[row | {RECORDS: counts.get(row["name"])} for row in listing.rows]
         )
+
     on_page = tuple(row["name"] for row in listing.rows)
     tiered = await cluster.known_soon(
         ("tiered", on_page), tiered_among, on_page, fresh_s=archive.FRESH_S
@@ -92,7 +96,7 @@ async def topics(request: Request) -> Response:
         tiered=set(tiered or ()),
         has_internal=has_internal,
         internal=internal,
-        is_counting=known is None,
+        is_counting=all_counts is None,
     )
 
 
@@ -114,8 +118,7 @@ def sizes_by_topic(brokers: Brokers) -> dict[str, int]:
 
 
 def count_records(brokers: Brokers, topics: Sequence[str] | None) -> dict[str, int]:
-    """Return the number of offsets between the start and the end of these topics, or of all if
-    None.
+    """Return the number of offsets in each of these topics, or in all topics for None.
 
     Raises ClientError.
     """

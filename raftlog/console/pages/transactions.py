@@ -36,13 +36,10 @@ async def transactions(request: Request) -> Response:
         "transactions", lambda brokers: connect(TransactionAdmin, brokers).list_transactions()
     )
     names = tuple(row.transactional_id for row in rows if row.state == ONGOING)
-    ongoing = (
-        await cluster.known(
-            ("open transactions", *names[:OPEN_SHOWN_MAX]), described, names[:OPEN_SHOWN_MAX]
-        )
-        if names
-        else []
-    )
+    ongoing: list[TransactionDescription] = []
+    if names:
+        shown = names[:OPEN_SHOWN_MAX]
+        ongoing = await cluster.known(("open transactions", *shown), described, shown)
     hanging, problems = (
         await cluster.ask(find_hanging) if "hanging" in request.query_params else (None, {})
     )
@@ -83,9 +80,9 @@ def find_hanging(
     Raises ClientError.
     """
     problems: dict[TopicPartition, ClientError] = {}
-    return connect(TransactionAdmin, brokers).find_hanging_transactions(
-        on_error=problems.__setitem__
-    ), problems
+    admin = connect(TransactionAdmin, brokers)
+    hanging = admin.find_hanging_transactions(on_error=problems.__setitem__)
+    return hanging, problems
 
 
 async def abort(request: Request) -> Response:
@@ -101,10 +98,8 @@ async def abort(request: Request) -> Response:
             lambda brokers: connect(TransactionAdmin, brokers).abort_transaction(name),
         )
     try:
-        partition, offset = (
-            parse_partition(fields.get("partition", ""), "the partition"),
-            int(fields.get("offset", "")),
-        )
+        partition = parse_partition(fields.get("partition", ""), "the partition")
+        offset = int(fields.get("offset", ""))
     except (ClientError, ValueError):
         return done(PATH, problem="the form does not say which transaction to abort")
     return await changed(

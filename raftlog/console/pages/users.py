@@ -19,7 +19,8 @@ from ..access import Hidden, changed, seen
 from ..lists import Column, listed
 from ..page import check_confirmed, done, form_of, name_of, path_part, render
 
-TAB: Final = ("Access", "/access")
+LIST_PATH: Final = "/access"
+TAB: Final = ("Access", LIST_PATH)
 PATH: Final = "/access/users"
 COLUMNS: Final = {
     "name": Column("User", lambda row: row.name),
@@ -55,7 +56,7 @@ async def create(request: Request) -> Response:
     name = fields.get("user", "").strip()
     mechanism = fields.get("mechanism", "")
     if mechanism not in MECHANISMS:
-        return done(TAB[1], problem=f"choose {' or '.join(MECHANISMS)}")
+        return done(LIST_PATH, problem=f"choose {' or '.join(MECHANISMS)}")
 
     def do(brokers: Brokers) -> None:
         if any(each.name == name for each in find_users(brokers)):
@@ -66,7 +67,7 @@ async def create(request: Request) -> Response:
 
     return await changed(
         request,
-        TAB[1],
+        LIST_PATH,
         f"user {name} is created. It may do nothing until an ACL allows it something.",
         do,
     )
@@ -85,7 +86,7 @@ async def user(request: Request) -> Response:
         lambda brokers: connect(QuotaAdmin, brokers).list_quotas(user=name),
         operation="describe-configs",
     )
-    known = (
+    mechanisms = (
         []
         if isinstance(found, Hidden)
         else next((mechanisms_of(each) for each in found if each.name == name), [])
@@ -95,7 +96,7 @@ async def user(request: Request) -> Response:
         "pages/user.html",
         tab="Users",
         name=name,
-        mechanisms=known,
+        mechanisms=mechanisms,
         acls=acls,
         quotas=quotas,
     )
@@ -112,14 +113,14 @@ async def change(request: Request) -> Response:
             check_confirmed(fields, name)
             admin.delete_user(name)
             return
-        # The old password must not work with any of them.
+        # Change all mechanisms, so that the old password works with none of them.
         for mechanism in mechanisms_of(admin.describe_user(name)):
             admin.set_password(name, password=fields.get("password", ""), mechanism=mechanism)
 
     if fields.get("action") == "delete":
         return await changed(
             request,
-            TAB[1],
+            LIST_PATH,
             f"user {name} is deleted. Its connections stay open until their session ends.",
             do,
         )
@@ -127,8 +128,8 @@ async def change(request: Request) -> Response:
 
 
 ROUTES: Final = (
-    Route("/access", users),
-    Route("/access", create, methods=["POST"]),
+    Route(LIST_PATH, users),
+    Route(LIST_PATH, create, methods=["POST"]),
     Route(f"{PATH}/{{user}}", user),
     Route(f"{PATH}/{{user}}", change, methods=["POST"]),
 )
