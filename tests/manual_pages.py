@@ -34,9 +34,12 @@ def steps(console: str) -> list[tuple[str, list[str]]]:
 
 
 def typed_lines(page: str) -> list[str]:
-    """Return the lines that a reader types into a shell."""
-    return [
-        line
-        for language, text in blocks(page)
-        for line in (text.splitlines() if language == "sh" else (line for line, _ in steps(text)))
-    ]
+    """Return the lines that a reader types into a shell. A backslash joins a line to the next."""
+    lines: list[str] = []
+    for language, text in blocks(page):
+        joined = text.replace("\\\n", "")
+        if language == "sh":
+            lines += joined.splitlines()
+        else:
+            lines += [command for command, _ in steps(joined)]
+    return lines

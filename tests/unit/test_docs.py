@@ -7,6 +7,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+from collections import Counter
 from collections.abc import Iterator
 from itertools import groupby, takewhile
 from pathlib import Path
@@ -47,11 +48,27 @@ def test_links_lead_somewhere(path: Path) -> None:
         assert not anchor or linked.suffix != ".md" or anchor in anchors(linked), target
 
 
-def test_the_readme_and_the_command_list_every_page(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_index_lists_every_page_once() -> None:
+    index = (pages.DOCS / "index.md").read_text(encoding="utf-8")
+    listed = re.findall(r"^- \[.*\]\((.*)\)$", index, re.MULTILINE)
+    existing = [path.relative_to(pages.DOCS).as_posix() for path in pages.DOCS.rglob("*.md")]
+    assert sorted(["index.md", *listed]) == sorted(existing)
+
+
+def test_the_names_of_the_pages_are_unique() -> None:
+    names = Counter(path.stem for path in pages.DOCS.rglob("*.md"))
+    assert [name for name, count in names.items() if count > 1] == []
+
+
+def test_the_command_lists_every_page(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["docs", "--json"]) == 0
     listed = {row["page"] for row in json.loads(capsys.readouterr().out)}
-    table = (ROOT / "README.md").read_text(encoding="utf-8").partition("## The manual")[2]
-    assert listed == set(re.findall(r"\[([\w-]+)\]\(raftlog/", table))
+    assert listed == {path.stem for path in pages.DOCS.rglob("*.md")}
+
+
+def test_a_command_may_continue_on_the_next_line() -> None:
+    page = "```sh\nraftlog up \\\n--detach\n```\n```console\n$ raftlog \\\ndown\nstopped\n```\n"
+    assert typed_lines(page) == ["raftlog up --detach", "raftlog down"]
 
 
 def test_the_figures_of_the_readme_are_those_of_the_benchmarks() -> None:
