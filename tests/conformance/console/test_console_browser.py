@@ -4,8 +4,6 @@ while a node is down.
 
 from __future__ import annotations
 
-import os
-import shutil
 import threading
 from collections.abc import Iterator
 from typing import Final
@@ -21,31 +19,12 @@ from raftlog.console.page import path_part
 from raftlog.console.server import make_app
 from raftlog.console.serving import make_server
 from raftlog.testing import Cluster
+from tests.browser import CHROMIUM, QUIET, needs_chromium
 
-CHROMIUM: Final = (
-    os.environ.get("CHROMIUM")
-    or shutil.which("chromium")
-    or shutil.which("chromium-browser")
-    or shutil.which("google-chrome")
-)
-QUIET: Final = (
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-)
 TIMEOUT_MS: Final = 60_000
 MARKUP: Final = "<img src=x onerror=document.title='broken'>"
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.skipif(
-        CHROMIUM is None,
-        reason="Chromium is not installed: `apt install chromium`, or give its path in CHROMIUM",
-    ),
-]
+pytestmark = [pytest.mark.long, needs_chromium]
 
 
 @pytest.fixture
