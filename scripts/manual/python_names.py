@@ -26,7 +26,7 @@ from manual.markdown import code, escaped, joined, table
 from raftlog.testing import plugin
 from raftlog.testing.clock import ClusterClock
 
-WIDTH: Final = 120  # The longest line of a signature.
+WIDTH: Final = 80  # The longest line of a signature. Longer ones must be scrolled on the site.
 # The sections of a docstring that become lists. Each entry is an indented `name: text`.
 LIST_SECTIONS: Final = ("Args:", "Attributes:", "Raises:")
 SUBJECTS: Final = {
