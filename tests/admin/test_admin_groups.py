@@ -102,12 +102,14 @@ def test_a_watched_group_says_why_it_lags(admin: Admin, group: str) -> None:
 @pytest.mark.parametrize(
     ("target", "offset"),
     [
-        ({"to": "earliest"}, 0),
-        ({"to": "latest"}, 10),
-        ({"to": 99}, 10),
-        ({"shift_by": -1}, 2),
-        ({"to_time": datetime.fromtimestamp(FIRST_MS / 1000 + 5, UTC)}, 5),
-        ({"to_time": "-1h"}, 10),
+        pytest.param({"to": "earliest"}, 0, id="earliest"),
+        pytest.param({"to": "latest"}, 10, id="latest"),
+        pytest.param({"to": 99}, 10, id="beyond-the-end"),
+        pytest.param({"shift_by": -1}, 2, id="shift"),
+        pytest.param(
+            {"to_time": datetime.fromtimestamp(FIRST_MS / 1000 + 5, UTC)}, 5, id="datetime"
+        ),
+        pytest.param({"to_time": "-1h"}, 10, id="relative-time"),
     ],
 )
 def test_offsets_are_reset(

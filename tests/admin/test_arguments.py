@@ -64,25 +64,62 @@ def test_all_flags_and_callbacks_are_checked_first(admin: Admin) -> None:
 @pytest.mark.parametrize(
     "call",
     [
-        lambda admin: admin.reset_offsets("g", to="latest", partitions={"orders": [0]}),
-        lambda admin: admin.delete_records(("ord*", 0), before_offset="latest"),
-        lambda admin: admin.create_topics({"a": 6}),
-        lambda admin: admin.create_topic("a", validate_only=None),
-        lambda admin: admin.create_topic("a", assignment=[[True]]),
-        lambda admin: admin.create_topic("a", partitions=-(10**5000)),
-        lambda admin: admin.create_topic("a" * 40_000),
-        lambda admin: admin.create_topic("a", configs={"cleanup.policy": "\udc80"}),
-        lambda admin: admin.create_topic("a", configs={"cleanup.policy": [None]}),
-        lambda admin: admin.create_topic("a", configs={"retention.ms": "9" * 400 + "d"}),
-        lambda admin: admin.create_topic("a", configs=[("ssl.key.password", "hunter2")]),
-        lambda admin: admin.describe_configs("topic", "\udc80"),
-        lambda admin: admin.describe_configs("broker", "9" * 5000),
-        lambda admin: admin.list_partitions("orders:" + "9" * 5000),
-        lambda admin: admin.rebalance(throttle="9" * 400 + "KiB"),
-        lambda admin: admin.create_acls("alice", operations="read", topics="orders", host=""),
-        lambda admin: admin.set_password("alice", password="hunter2\udc80"),
-        lambda admin: admin.produce("orders", ["a"], delivery_timeout_s=None),
-        lambda admin: admin.watch_group("g", interval_s="2"),
+        pytest.param(
+            lambda admin: admin.reset_offsets("g", to="latest", partitions={"orders": [0]}),
+            id="partitions-as-dict",
+        ),
+        pytest.param(
+            lambda admin: admin.delete_records(("ord*", 0), before_offset="latest"),
+            id="pattern-with-partition",
+        ),
+        pytest.param(lambda admin: admin.create_topics({"a": 6}), id="topics-as-dict"),
+        pytest.param(lambda admin: admin.create_topic("a", validate_only=None), id="flag-is-none"),
+        pytest.param(
+            lambda admin: admin.create_topic("a", assignment=[[True]]), id="broker-is-bool"
+        ),
+        pytest.param(
+            lambda admin: admin.create_topic("a", partitions=-(10**5000)), id="huge-number"
+        ),
+        pytest.param(lambda admin: admin.create_topic("a" * 40_000), id="long-name"),
+        pytest.param(
+            lambda admin: admin.create_topic("a", configs={"cleanup.policy": "\udc80"}),
+            id="surrogate-in-config",
+        ),
+        pytest.param(
+            lambda admin: admin.create_topic("a", configs={"cleanup.policy": [None]}),
+            id="none-in-config-list",
+        ),
+        pytest.param(
+            lambda admin: admin.create_topic("a", configs={"retention.ms": "9" * 400 + "d"}),
+            id="huge-duration",
+        ),
+        pytest.param(
+            lambda admin: admin.create_topic("a", configs=[("ssl.key.password", "hunter2")]),
+            id="configs-as-pairs",
+        ),
+        pytest.param(
+            lambda admin: admin.describe_configs("topic", "\udc80"), id="surrogate-in-name"
+        ),
+        pytest.param(
+            lambda admin: admin.describe_configs("broker", "9" * 5000), id="huge-broker-id"
+        ),
+        pytest.param(
+            lambda admin: admin.list_partitions("orders:" + "9" * 5000), id="huge-partition"
+        ),
+        pytest.param(lambda admin: admin.rebalance(throttle="9" * 400 + "KiB"), id="huge-throttle"),
+        pytest.param(
+            lambda admin: admin.create_acls("alice", operations="read", topics="orders", host=""),
+            id="empty-host",
+        ),
+        pytest.param(
+            lambda admin: admin.set_password("alice", password="hunter2\udc80"),
+            id="surrogate-in-password",
+        ),
+        pytest.param(
+            lambda admin: admin.produce("orders", ["a"], delivery_timeout_s=None),
+            id="timeout-is-none",
+        ),
+        pytest.param(lambda admin: admin.watch_group("g", interval_s="2"), id="interval-as-string"),
     ],
 )
 def test_wrong_arguments_change_nothing(admin: Admin, call: Callable[[Admin], object]) -> None:

@@ -134,7 +134,7 @@ def test_an_idle_reader_names_no_partition_in_its_fetches(
     assert not fetches()[-1].topics
 
 
-@pytest.mark.parametrize("group", [None, "followers"])
+@pytest.mark.parametrize("group", [None, "followers"], ids=["no-group", "group"])
 def test_a_reader_follows_a_topic_that_is_created_again(
     group: str | None, cluster: Cluster, admin: Admin
 ) -> None:

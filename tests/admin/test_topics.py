@@ -167,26 +167,53 @@ def test_configs(admin: Admin) -> None:
 @pytest.mark.parametrize(
     "call",
     [
-        lambda admin: admin.create_topic(["a", "b"]),
-        lambda admin: admin.create_topic("\udc80"),
-        lambda admin: admin.create_topic("a", partitions=0),
-        lambda admin: admin.create_topic("a", partitions="6"),
-        lambda admin: admin.create_topic("a", configs=["retention.ms=1"]),
-        lambda admin: admin.create_topic("a", configs={"retention.ms": None}),
-        lambda admin: admin.create_topic("a", configs={"retention.ms": "7x"}),
-        lambda admin: admin.create_topic("a", assignment=[1, 2]),
-        lambda admin: admin.create_topic("a", assignment=[[1]], partitions=1),
-        lambda admin: admin.delete_records("a"),
-        lambda admin: admin.delete_records(None, before_offset=1),
-        lambda admin: admin.delete_records("a", before_offset=-1),
-        lambda admin: admin.delete_records("a", before_time=datetime(2024, 1, 1)),
-        lambda admin: admin.delete_records("a", before_time=FIRST_MS * 1000),
-        lambda admin: admin.describe_offsets([("a", "0")]),
-        lambda admin: admin.alter_configs("topic", "a"),
-        lambda admin: admin.alter_configs(
-            "topic", "a", configs={"segment.ms": 1}, unset="segment.ms"
+        pytest.param(lambda admin: admin.create_topic(["a", "b"]), id="name-as-list"),
+        pytest.param(lambda admin: admin.create_topic("\udc80"), id="surrogate-in-name"),
+        pytest.param(lambda admin: admin.create_topic("a", partitions=0), id="zero-partitions"),
+        pytest.param(
+            lambda admin: admin.create_topic("a", partitions="6"), id="partitions-as-string"
         ),
-        lambda admin: admin.describe_configs("table", "a"),
+        pytest.param(
+            lambda admin: admin.create_topic("a", configs=["retention.ms=1"]), id="configs-as-list"
+        ),
+        pytest.param(
+            lambda admin: admin.create_topic("a", configs={"retention.ms": None}),
+            id="config-is-none",
+        ),
+        pytest.param(
+            lambda admin: admin.create_topic("a", configs={"retention.ms": "7x"}), id="unknown-unit"
+        ),
+        pytest.param(
+            lambda admin: admin.create_topic("a", assignment=[1, 2]), id="flat-assignment"
+        ),
+        pytest.param(
+            lambda admin: admin.create_topic("a", assignment=[[1]], partitions=1),
+            id="assignment-and-partitions",
+        ),
+        pytest.param(lambda admin: admin.delete_records("a"), id="no-limit"),
+        pytest.param(lambda admin: admin.delete_records(None, before_offset=1), id="no-topic"),
+        pytest.param(
+            lambda admin: admin.delete_records("a", before_offset=-1), id="negative-offset"
+        ),
+        pytest.param(
+            lambda admin: admin.delete_records("a", before_time=datetime(2024, 1, 1)),
+            id="naive-time",
+        ),
+        pytest.param(
+            lambda admin: admin.delete_records("a", before_time=FIRST_MS * 1000),
+            id="time-in-microseconds",
+        ),
+        pytest.param(lambda admin: admin.describe_offsets([("a", "0")]), id="partition-as-string"),
+        pytest.param(lambda admin: admin.alter_configs("topic", "a"), id="no-change"),
+        pytest.param(
+            lambda admin: admin.alter_configs(
+                "topic", "a", configs={"segment.ms": 1}, unset="segment.ms"
+            ),
+            id="set-and-unset",
+        ),
+        pytest.param(
+            lambda admin: admin.describe_configs("table", "a"), id="unknown-resource-type"
+        ),
     ],
 )
 def test_wrong_arguments(admin: Admin, call: Callable[[Admin], object]) -> None:

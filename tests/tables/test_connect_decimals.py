@@ -69,7 +69,7 @@ def test_sql_names_the_type_that_makes_numbers(form: str, topic_in: Callable[...
 
 
 @pytest.mark.parametrize("kind", ["decimal(10,2)", "double"])
-@pytest.mark.parametrize("scale", [2**31 - 1, -(2**31)])
+@pytest.mark.parametrize("scale", [2**31 - 1, -(2**31)], ids=["largest", "smallest"])
 def test_an_extreme_scale_does_not_fit(kind: str, scale: int, topic_in: Callable[..., str]) -> None:
     topic = topic_in("variable", {"scale": scale, "value": "\1"})
     with pytest.warns(RuntimeWarning, match="1 record does not fit .* offset 3"):

@@ -67,15 +67,17 @@ def test_the_times_of_spark_keep_their_year_and_their_digits(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     "objects",
     [
-        [date(2020, 1, 1), datetime(2020, 1, 1, 12, 30)],
-        [time(1, tzinfo=UTC)],
-        [datetime(2020, 1, 1), datetime(2020, 1, 1, tzinfo=UTC)],
-        [{"b": [time(1, tzinfo=UTC)]}],
-        [date(2020, 1, 1), 5],
-        [1.5, True],
-        [numpy.ma.array([1, -9999], mask=[0, 1])],
-        ["a", b"b"],
-        [Decimal("1.5"), Decimal("Infinity")],
+        pytest.param([date(2020, 1, 1), datetime(2020, 1, 1, 12, 30)], id="date-and-datetime"),
+        pytest.param([time(1, tzinfo=UTC)], id="time-with-zone"),
+        pytest.param(
+            [datetime(2020, 1, 1), datetime(2020, 1, 1, tzinfo=UTC)], id="naive-and-aware"
+        ),
+        pytest.param([{"b": [time(1, tzinfo=UTC)]}], id="nested-time-with-zone"),
+        pytest.param([date(2020, 1, 1), 5], id="date-and-int"),
+        pytest.param([1.5, True], id="float-and-bool"),
+        pytest.param([numpy.ma.array([1, -9999], mask=[0, 1])], id="masked-array"),
+        pytest.param(["a", b"b"], id="str-and-bytes"),
+        pytest.param([Decimal("1.5"), Decimal("Infinity")], id="infinite-decimal"),
     ],
 )
 def test_objects_that_arrow_would_change_are_refused(objects: list[Any]) -> None:

@@ -428,7 +428,11 @@ def test_a_schema_of_another_subject_must_fit_most_of_the_sample(
     ]
 
 
-@pytest.mark.parametrize(("lengths", "is_fast"), [((10, 10, 10), True), ((4, 100, 100), False)])
+@pytest.mark.parametrize(
+    ("lengths", "is_fast"),
+    [((10, 10, 10), True), ((4, 100, 100), False)],
+    ids=["within-budget", "over-budget"],
+)
 def test_nested_avro_lists_share_one_budget_of_passes(
     lengths: tuple[int, ...], is_fast: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -104,7 +104,9 @@ def test_a_record_is_a_row(topic_with: TopicWith) -> None:
 
 
 @pytest.mark.parametrize(
-    ("values", "kind"), [([b"a", b"7"], pa.string()), ([b"a", b"\xff"], pa.binary())]
+    ("values", "kind"),
+    [([b"a", b"7"], pa.string()), ([b"a", b"\xff"], pa.binary())],
+    ids=["text", "binary"],
 )
 def test_keys_and_values_without_fields_stay_whole(
     values: list[bytes], kind: pa.DataType, topic_with: TopicWith
@@ -313,7 +315,7 @@ def test_records_that_vanish_before_they_are_read_are_an_error(
         second.read_all()
 
 
-@pytest.mark.parametrize("has_schema", [False, True])
+@pytest.mark.parametrize("has_schema", [False, True], ids="has_schema={}".format)
 def test_sums_over_the_flights_are_those_of_the_file(
     has_schema: bool, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
@@ -530,9 +532,9 @@ def test_the_index_of_pandas_is_a_field_if_it_has_a_name(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     "values",
     [
-        [b'{"value": "on"}', b'{"value": null}', None],
-        [b"on", b"", None],
-        [b'{"id": 1, "ID": 2, "_key": 3}'],
+        pytest.param([b'{"value": "on"}', b'{"value": null}', None], id="field-named-value"),
+        pytest.param([b"on", b"", None], id="no-json"),
+        pytest.param([b'{"id": 1, "ID": 2, "_key": 3}'], id="clashing-names"),
     ],
 )
 def test_a_copy_keeps_fields_and_whole_values(

@@ -427,7 +427,7 @@ def test_a_long_backfill_commits_in_parts(
     assert lake.column() == list(range(40_000))
 
 
-@pytest.mark.parametrize("is_in_list", [False, True])
+@pytest.mark.parametrize("is_in_list", [False, True], ids="is_in_list={}".format)
 def test_new_columns_make_chunks_smaller_at_once(
     topic_with: TopicWith,
     admin: Admin,
@@ -594,8 +594,8 @@ def json_schema_file(directory: Path, **properties: Any) -> Path:
     return path
 
 
-@pytest.mark.parametrize("has_schema", [False, True])
-@pytest.mark.parametrize("ends", [(303,), (150, 250, 303)])
+@pytest.mark.parametrize("has_schema", [False, True], ids="has_schema={}".format)
+@pytest.mark.parametrize("ends", [(303,), (150, 250, 303)], ids=["one-batch", "three-batches"])
 def test_a_struct_has_one_limit_for_any_batches(
     ends: tuple[int, ...], has_schema: bool, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
@@ -669,7 +669,9 @@ def test_a_schema_of_another_subject_needs_no_majority(
     assert (lake.errors.column("_raw_value"), lake.column("x")) == (bad, [None, 7])
 
 
-@pytest.mark.parametrize("plain", [numbered(1, 2), [*numbered(1), "text"]])
+@pytest.mark.parametrize(
+    "plain", [numbered(1, 2), [*numbered(1), "text"]], ids=["only-json", "json-and-text"]
+)
 def test_a_rare_schema_in_the_first_records_gives_its_types(
     topic_with: TopicWith, admin: Admin, cluster: Cluster, tmp_path: Path, plain: list[str]
 ) -> None:

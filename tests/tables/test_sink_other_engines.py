@@ -95,7 +95,7 @@ def test_a_copy_of_iceberg_is_refused(topic_with: TopicWith, tmp_path: Path) -> 
     assert "can't be copied" in Lake("iceberg", tmp_path / "b" / "orders").refusal(topic)
 
 
-@pytest.mark.parametrize("is_own", [True, False])
+@pytest.mark.parametrize("is_own", [True, False], ids="is_own={}".format)
 def test_a_rollback_to_a_merge_skips_nothing(
     topic_with: TopicWith,
     admin: Admin,
@@ -125,7 +125,7 @@ def test_a_rollback_to_a_merge_skips_nothing(
         assert "was set back" in lake.refusal(topic)
 
 
-@pytest.mark.parametrize("is_traceable", [True, False])
+@pytest.mark.parametrize("is_traceable", [True, False], ids="is_traceable={}".format)
 def test_a_commit_of_another_engine_hides_no_rollback(
     topic_with: TopicWith, admin: Admin, tmp_path: Path, is_traceable: bool
 ) -> None:

@@ -139,7 +139,7 @@ def test_a_table_without_epochs_continues_and_a_clean_election_is_no_loss(
     assert lake.column() == [1, 2, 3, 4]
 
 
-@pytest.mark.parametrize("goes_back", [False, True])
+@pytest.mark.parametrize("goes_back", [False, True], ids="goes_back={}".format)
 def test_a_reader_stops_or_goes_back_to_the_cut(election: Election, goes_back: bool) -> None:
     cluster = election.cluster
     events = Events()

@@ -232,7 +232,7 @@ def test_a_repair_adds_each_record_once(lake: Lake, with_bad_records: str, admin
     )
 
 
-@pytest.mark.parametrize("is_new", [True, False])
+@pytest.mark.parametrize("is_new", [True, False], ids="is_new={}".format)
 def test_a_misspelt_declaration_is_noticed(is_new: bool, lake: Lake, topic_with: TopicWith) -> None:
     topic = topic_with('{"price": 1, "user": {"id": 1}}')
     if not is_new:
@@ -507,7 +507,7 @@ def test_a_time_of_json_schema_may_gain_nanoseconds(
     assert lake.column() == times
 
 
-@pytest.mark.parametrize("is_young", [True, False])
+@pytest.mark.parametrize("is_young", [True, False], ids="is_young={}".format)
 def test_the_first_key_decides(
     is_young: bool, lake: Lake, topic_with: TopicWith, cluster: Cluster, admin: Admin, request: Any
 ) -> None:

@@ -112,7 +112,9 @@ def test_quantities_in_strings_get_a_warning(prices: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "texts", [["1.1", "1.10", "9.50"], ["+4917", "+49171", "0171"], ["12", "12a", "7"]]
+    "texts",
+    [["1.1", "1.10", "9.50"], ["+4917", "+49171", "0171"], ["12", "12a", "7"]],
+    ids=["versions", "phone-numbers", "house-numbers"],
 )
 def test_sorting_keeps_the_characters_of_strings(texts: list[str], topic_with: TopicWith) -> None:
     topic = topic_with(*objects("x", *reversed(texts)))
@@ -147,7 +149,9 @@ def test_comparing_keeps_the_phone_numbers_of_a_file(prices: str, tmp_path: Path
     ] == ["+4917012", "+4930123"]
 
 
-@pytest.mark.parametrize("stray", ["n/a", "7", True, {"a": 1}])
+@pytest.mark.parametrize(
+    "stray", ["n/a", "7", True, {"a": 1}], ids=["text", "digits", "boolean", "object"]
+)
 def test_stray_json_leaves_the_numbers_of_a_schema(
     stray: Any, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:

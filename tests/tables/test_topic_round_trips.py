@@ -105,8 +105,12 @@ def test_ignored_client_properties_get_a_warning(topic_with: TopicWith, cluster:
         read(topic, **more)
 
 
-@pytest.mark.parametrize("convert", [pa.table, polars.DataFrame, pandas.DataFrame.from_arrow])
-@pytest.mark.parametrize("key", [None, "id"])
+@pytest.mark.parametrize(
+    "convert",
+    [pa.table, polars.DataFrame, pandas.DataFrame.from_arrow],
+    ids=["arrow", "polars", "pandas"],
+)
+@pytest.mark.parametrize("key", [None, "id"], ids="key={}".format)
 def test_changed_rows_replace_their_latest_records(
     convert: Any, key: str | None, levels: str
 ) -> None:
@@ -187,7 +191,7 @@ def test_a_correction_is_not_dropped_without_a_word(topic_with: TopicWith, admin
     ]
 
 
-@pytest.mark.parametrize("value", ["{}", None])
+@pytest.mark.parametrize("value", ["{}", None], ids=["value", "tombstone"])
 def test_latest_warns_of_a_key_in_two_partitions(value: str | None, topic_with: TopicWith) -> None:
     others = [
         Record("{}", key="gone", partition=1),

@@ -53,7 +53,7 @@ def avro_topic(topic_with: TopicWith, admin: Admin, tmp_path: Path) -> Callable[
     return create
 
 
-@pytest.mark.parametrize("scale", [2, 30, 50])
+@pytest.mark.parametrize("scale", [2, 30, 50], ids="scale={}".format)
 def test_a_decimal_with_too_many_digits_is_a_number(
     scale: int, avro_topic: Callable[..., str]
 ) -> None:

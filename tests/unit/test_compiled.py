@@ -66,9 +66,9 @@ def test_only_a_complete_build_of_this_source_is_used(home: pathlib.Path) -> Non
 @pytest.mark.parametrize(
     "damage",
     [
-        lambda path: path.write_text("sh"),
-        pathlib.Path.unlink,
-        lambda path: shutil.rmtree(path.parent / "raftlog"),
+        pytest.param(lambda path: path.write_text("sh"), id="overwritten-file"),
+        pytest.param(pathlib.Path.unlink, id="removed-file"),
+        pytest.param(lambda path: shutil.rmtree(path.parent / "raftlog"), id="removed-package"),
     ],
 )
 def test_a_damaged_build_is_not_used_and_is_built_again(

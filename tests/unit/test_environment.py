@@ -25,7 +25,7 @@ class SetClock(Clock):
         return self.trusted_wall_ms() - 10**12 - self.now_ms
 
 
-@pytest.mark.parametrize("every_minutes", [1, 7, 45, 90])
+@pytest.mark.parametrize("every_minutes", [1, 7, 45, 90], ids="every_minutes={}".format)
 def test_a_clock_that_is_set_ahead_is_trusted_an_hour_later(every_minutes: int):
     clock = SetClock()
     seen = []

@@ -10,10 +10,10 @@ from raftlog.protocol.log_ends import LogEnd
 @pytest.mark.parametrize(
     ("winner", "other", "lost_from_offset"),
     [
-        (LogEnd(1, 60), LogEnd(1, 50), 60),
-        (LogEnd(1, 60), LogEnd(2, 55), None),
-        (LogEnd(1, 60), LogEnd(2, 70), None),
-        (LogEnd(-1, 60), LogEnd(2, 55), 60),
+        pytest.param(LogEnd(1, 60), LogEnd(1, 50), 60, id="same-epoch"),
+        pytest.param(LogEnd(1, 60), LogEnd(2, 55), None, id="newer-epoch-and-shorter"),
+        pytest.param(LogEnd(1, 60), LogEnd(2, 70), None, id="newer-epoch-and-longer"),
+        pytest.param(LogEnd(-1, 60), LogEnd(2, 55), 60, id="winner-without-epoch"),
     ],
 )
 def test_the_loss_is_unknown_if_a_newer_epoch_is_passed_over(winner, other, lost_from_offset):

@@ -260,7 +260,9 @@ def test_a_deleted_topic_needs_no_marker() -> None:
 
 
 @pytest.mark.parametrize(
-    "code", [ErrorCode.invalid_producer_epoch, ErrorCode.transaction_coordinator_fenced]
+    "code",
+    [ErrorCode.invalid_producer_epoch, ErrorCode.transaction_coordinator_fenced],
+    ids=lambda code: code.name,
 )
 def test_a_marker_that_is_out_of_date_is_not_repeated(code: ErrorCode) -> None:
     async def main() -> None:

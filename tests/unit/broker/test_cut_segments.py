@@ -22,7 +22,13 @@ BATCH = batch("x" * 20_000)
     ids=["copy", "range", "follower"],
 )
 @pytest.mark.parametrize(
-    ("offset", "size_bytes_max"), [(10, 1), (10, 200_000), (10, 1 << 20), (12, 1 << 20)]
+    ("offset", "size_bytes_max"),
+    [
+        pytest.param(10, 1, id="one-byte"),
+        pytest.param(10, 200_000, id="medium-fetch"),
+        pytest.param(10, 1 << 20, id="large-fetch"),
+        pytest.param(12, 1 << 20, id="later-offset"),
+    ],
 )
 def test_a_fetch_of_the_lost_bytes_fails(
     tmp_path: Path,

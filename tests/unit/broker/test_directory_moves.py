@@ -299,7 +299,7 @@ def test_a_log_that_starts_in_a_gap_of_compaction_moves(
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("repeats", [0, 1, 3])
+@pytest.mark.parametrize("repeats", [0, 1, 3], ids="repeats={}".format)
 def test_a_throttled_move_is_taken_back_and_asked_for_again(
     tmp_path: pathlib.Path, repeats: int
 ) -> None:
@@ -426,7 +426,7 @@ def test_a_topic_that_is_created_again_waits_for_the_held_log_of_the_former_one(
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("is_created_again", [False, True])
+@pytest.mark.parametrize("is_created_again", [False, True], ids="is_created_again={}".format)
 def test_each_copy_of_a_deleted_topic_is_a_stray(
     tmp_path: pathlib.Path, is_created_again: bool
 ) -> None:

@@ -42,7 +42,7 @@ async def turns(count: int = 50) -> None:
         await asyncio.sleep(0.001)
 
 
-@pytest.mark.parametrize("acks", [1, -1])
+@pytest.mark.parametrize("acks", [1, -1], ids="acks={}".format)
 def test_one_fsync_serves_all_requests_that_wait(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, acks: int
 ) -> None:

@@ -430,7 +430,7 @@ def test_a_full_disk(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) ->
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("version", [12, NEWEST])
+@pytest.mark.parametrize("version", [12, NEWEST], ids="version={}".format)
 def test_a_deleted_topic_that_is_created_again(tmp_path: pathlib.Path, version: int) -> None:
     async def main() -> None:
         async with one(tmp_path) as (controller, broker):

@@ -12,7 +12,11 @@ from raftlog.broker.replication.follower.leader_responses import LeaderResponses
 from raftlog.errors import ErrorCode
 
 
-@pytest.mark.parametrize("code", [ErrorCode.kafka_storage_error, ErrorCode.not_leader_or_follower])
+@pytest.mark.parametrize(
+    "code",
+    [ErrorCode.kafka_storage_error, ErrorCode.not_leader_or_follower],
+    ids=lambda code: code.name,
+)
 def test_a_follower_backs_off_if_the_leader_can_not_name_its_offsets(code: ErrorCode) -> None:
     fetcher, followed, peer, on_storage_error = (
         mock.Mock(),

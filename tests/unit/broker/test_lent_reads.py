@@ -69,7 +69,9 @@ async def content_of(records: Any) -> bytes:
     return bytes(await records.read() if isinstance(records, FileRange) else records)
 
 
-@pytest.mark.parametrize("sizes", [(1, 100, 100, 9000), (100, 3000, 5000)])
+@pytest.mark.parametrize(
+    "sizes", [(1, 100, 100, 9000), (100, 3000, 5000)], ids=["mostly-small", "mostly-large"]
+)
 def test_a_range_has_the_batches_that_a_copy_has(tmp_path: Path, sizes: tuple[int, ...]) -> None:
     async def main() -> None:
         rng = random.Random(1)
@@ -171,7 +173,7 @@ def test_large_batches_are_found_by_two_headers(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("has_session", [False, True])
+@pytest.mark.parametrize("has_session", [False, True], ids="has_session={}".format)
 def test_a_waiting_fetch_keeps_no_file(tmp_path: Path, has_session: bool) -> None:
     async def main() -> None:
         async with filled(tmp_path) as broker:
@@ -236,7 +238,7 @@ def test_nothing_is_loaded_or_taken_back_where_nothing_can_be_lent(
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("is_parked", [False, True])
+@pytest.mark.parametrize("is_parked", [False, True], ids="is_parked={}".format)
 def test_a_session_does_not_keep_its_last_response(tmp_path: Path, is_parked: bool) -> None:
     async def main() -> None:
         async with filled(tmp_path) as broker:
@@ -359,7 +361,7 @@ async def ahead_alone(path: Path) -> AsyncIterator[tuple[Controller, Broker]]:
         yield controller, one
 
 
-@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize("is_restarted", [False, True], ids="is_restarted={}".format)
 def test_an_unclean_election_does_not_change_a_response_in_the_consumers_socket(
     tmp_path: Path, is_restarted: bool
 ) -> None:
@@ -388,7 +390,7 @@ def test_an_unclean_election_does_not_change_a_response_in_the_consumers_socket(
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("is_kept", [True, False])
+@pytest.mark.parametrize("is_kept", [True, False], ids="is_kept={}".format)
 def test_a_replica_waits_for_room_before_it_copies_its_segment(
     tmp_path: Path, is_kept: bool
 ) -> None:

@@ -125,6 +125,7 @@ def test_followed_partitions_are_loaded_one_at_a_time_after_the_led_ones() -> No
 @pytest.mark.parametrize(
     ("urgency", "is_awaited", "duration_s"),
     [(Urgency.ELECTED, False, 1), (Urgency.PREFERRED, True, 1), (Urgency.PREFERRED, False, 2)],
+    ids=["elected", "preferred-and-awaited", "preferred-and-not-awaited"],
 )
 def test_a_load_that_nothing_waits_for_rests_half_of_the_time(
     urgency: Urgency, is_awaited: bool, duration_s: int

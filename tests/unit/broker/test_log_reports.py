@@ -11,7 +11,11 @@ from replica_harness import T0, batch, one_broker
 from tests.waiting import until
 
 
-@pytest.mark.parametrize(("last_leader", "epochs"), [(2, [(0, 0), (1, 2)]), (1, [])])
+@pytest.mark.parametrize(
+    ("last_leader", "epochs"),
+    [(2, [(0, 0), (1, 2)]), (1, [])],
+    ids=["another-led-last", "this-broker-led-last"],
+)
 def test_a_log_that_was_out_of_sync_reports_its_committed_epochs(
     tmp_path: pathlib.Path, last_leader: int, epochs: list[tuple[int, int]]
 ) -> None:

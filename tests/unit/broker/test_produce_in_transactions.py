@@ -141,7 +141,7 @@ def test_old_clients_must_have_added_the_partition(tmp_path: pathlib.Path) -> No
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("is_verified", [True, False])
+@pytest.mark.parametrize("is_verified", [True, False], ids="is_verified={}".format)
 def test_a_write_that_arrives_after_the_end_is_refused(
     tmp_path: pathlib.Path, is_verified: bool
 ) -> None:
@@ -221,6 +221,7 @@ def test_the_coordinator_can_be_unknown(tmp_path: pathlib.Path) -> None:
         (ErrorCode.producer_fenced, ErrorCode.invalid_producer_epoch),
         (ErrorCode.invalid_producer_id_mapping, ErrorCode.invalid_producer_id_mapping),
     ],
+    ids=lambda code: code.name,
 )
 def test_the_coordinator_may_refuse(
     tmp_path: pathlib.Path, refusal: ErrorCode, code: ErrorCode

@@ -89,7 +89,11 @@ def test_the_leader_sends_consumers_to_the_follower_in_their_rack(tmp_path: path
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("settings", [{}, {"replica.selector.class": LEADER_SELECTOR}])
+@pytest.mark.parametrize(
+    "settings",
+    [{}, {"replica.selector.class": LEADER_SELECTOR}],
+    ids=["default", "leader-selector"],
+)
 def test_by_default_the_leader_serves_all(tmp_path: pathlib.Path, settings: dict[str, str]) -> None:
     async def main() -> None:
         async with brokers(tmp_path, 2, settings) as (controller, (one, two)):

@@ -119,7 +119,13 @@ class Consumer:
 
 @pytest.mark.parametrize(
     ("version", "has_session", "isolation"),
-    [(11, False, 0), (11, True, 0), (12, True, 1), (13, False, 0), (18, True, 0)],
+    [
+        pytest.param(11, False, 0, id="v11"),
+        pytest.param(11, True, 0, id="v11-session"),
+        pytest.param(12, True, 1, id="v12-session-read-committed"),
+        pytest.param(13, False, 0, id="v13"),
+        pytest.param(18, True, 0, id="v18-session"),
+    ],
 )
 def test_the_responses_are_those_of_the_general_path(
     tmp_path: Path, version: int, has_session: bool, isolation: int
@@ -252,7 +258,9 @@ def test_a_new_quota_counts_at_once_and_so_does_its_end(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize(("waited_s", "questions"), [(0.0, 0), (0.002, 1)])
+@pytest.mark.parametrize(
+    ("waited_s", "questions"), [(0.0, 0), (0.002, 1)], ids=["young-answer", "old-answer"]
+)
 def test_the_next_range_is_found_in_advance_and_only_a_young_answer_of_the_cache_counts(
     tmp_path: Path, waited_s: float, questions: int
 ) -> None:

@@ -161,7 +161,7 @@ def test_a_leader_that_has_lost_its_log_does_not_empty_the_follower_for_good(
 
 
 @pytest.mark.parametrize("start_offset", [1, 2, 3], ids=["inside", "at the end", "beyond"])
-@pytest.mark.parametrize("is_unclean", [False, True])
+@pytest.mark.parametrize("is_unclean", [False, True], ids="is_unclean={}".format)
 def test_a_log_that_has_no_record_in_common_with_the_leaders(
     tmp_path: pathlib.Path, is_unclean: bool, start_offset: int
 ) -> None:
@@ -215,8 +215,8 @@ def test_without_room_nothing_is_truncated_until_there_is_room(
     run(tmp_path, story)
 
 
-@pytest.mark.parametrize("is_running", [False, True])
-@pytest.mark.parametrize("is_unclean", [False, True])
+@pytest.mark.parametrize("is_running", [False, True], ids="is_running={}".format)
+@pytest.mark.parametrize("is_unclean", [False, True], ids="is_unclean={}".format)
 def test_a_replica_that_is_moved_away_keeps_the_only_copy(
     tmp_path: pathlib.Path, is_unclean: bool, is_running: bool
 ) -> None:
@@ -268,7 +268,7 @@ def test_a_cancelled_move_deletes_its_copy_only_if_the_single_replica_has_the_re
     run(tmp_path, story)
 
 
-@pytest.mark.parametrize("is_answered", [False, True])
+@pytest.mark.parametrize("is_answered", [False, True], ids="is_answered={}".format)
 def test_a_stop_right_after_a_cancelled_move_leaves_nothing_set_aside(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, is_answered: bool
 ) -> None:
@@ -304,7 +304,7 @@ def test_a_replica_that_has_caught_up_after_an_unclean_election_is_deleted_when_
     run(tmp_path, story)
 
 
-@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize("is_running", [False, True], ids="is_running={}".format)
 @pytest.mark.parametrize("event", ["deleted", "forgotten", "forgotten and created again"])
 def test_only_a_request_deletes_a_topics_logs(
     tmp_path: pathlib.Path, event: str, is_running: bool
@@ -329,7 +329,7 @@ def test_only_a_request_deletes_a_topics_logs(
 
 
 @pytest.mark.parametrize("copy", ["t-0", f"t-0.{'0' * 32}-future"])
-@pytest.mark.parametrize("is_lost", [False, True])
+@pytest.mark.parametrize("is_lost", [False, True], ids="is_lost={}".format)
 def test_a_second_copy_on_another_disk_is_kept_if_the_replica_lacks_its_records(
     tmp_path: pathlib.Path, copy: str, is_lost: bool
 ) -> None:

@@ -85,7 +85,7 @@ def test_a_replica_with_a_log_does_not_stay_lost_in_the_metadata(tmp_path: pathl
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("restarts", [False, True], ids="restarts={}".format)
 def test_a_replica_is_offline_while_a_held_log_has_its_name(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, restarts: bool
 ) -> None:

@@ -385,7 +385,7 @@ def test_transactions_stay_open_through_changes_of_the_role() -> None:
     with_follower(scenario)
 
 
-@pytest.mark.parametrize("is_whole_log", [False, True])
+@pytest.mark.parametrize("is_whole_log", [False, True], ids="is_whole_log={}".format)
 def test_the_state_is_dropped_if_committed_records_are_truncated(is_whole_log: bool) -> None:
     async def scenario(one: Follower) -> None:
         one.receive({0: 1})
@@ -652,7 +652,7 @@ def test_the_state_goes_with_its_replica() -> None:
     with_follower(scenario)
 
 
-@pytest.mark.parametrize("has_led", [False, True])
+@pytest.mark.parametrize("has_led", [False, True], ids="has_led={}".format)
 def test_a_topic_that_is_created_again_has_a_new_state(has_led: bool) -> None:
     async def scenario(one: Follower) -> None:
         one.receive({0: 1})

@@ -47,7 +47,7 @@ def test_waiting_for_the_store_is_no_break() -> None:
     run(main())
 
 
-@pytest.mark.parametrize("turn_ms", [0, 2, 50])
+@pytest.mark.parametrize("turn_ms", [0, 2, 50], ids="turn_ms={}".format)
 def test_uploads_that_are_behind_get_as_much_time_as_the_clients(turn_ms: int) -> None:
     class BusyClock(VirtualClock):
         turn_count = 0

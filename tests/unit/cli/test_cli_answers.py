@@ -74,7 +74,7 @@ def test_scripts_go_on(script: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("items", [["a", "no", "b"], ["a", "n"]])
+@pytest.mark.parametrize("items", [["a", "no", "b"], ["a", "n"]], ids="-".join)
 def test_a_loop_keeps_its_list(items: list[str], tmp_path: Path) -> None:
     loop = "while read -r item; do ASK $item; done"
     expected = [f"deleted {item}" for item in items]

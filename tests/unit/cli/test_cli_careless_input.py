@@ -43,7 +43,7 @@ def consumed(value: bytes) -> Consumed:
     ],
     ids=len,
 )
-@pytest.mark.parametrize("count", [1, 100])
+@pytest.mark.parametrize("count", [1, 100], ids="count={}".format)
 def test_a_broken_first_line_is_refused_alone(first: bytes, count: int) -> None:
     good = [b'{"id": %d}' % number for number in range(count)]
     refused = []

@@ -13,8 +13,12 @@ TABLE = (
 @pytest.mark.parametrize(
     ("width", "lines"),
     [
-        (60, ["name default meaning", "a.rather.long.setting 100 What it does.", "b Nothing."]),
-        (
+        pytest.param(
+            60,
+            ["name default meaning", "a.rather.long.setting 100 What it does.", "b Nothing."],
+            id="table",
+        ),
+        pytest.param(
             30,
             [
                 "a.rather.long.setting",
@@ -23,6 +27,7 @@ TABLE = (
                 "b",
                 "meaning: Nothing.",
             ],
+            id="list",
         ),
     ],
 )

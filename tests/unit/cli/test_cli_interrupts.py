@@ -32,7 +32,7 @@ def test_a_step_is_finished_before_the_interrupt() -> None:
     assert signal.getsignal(signal.SIGINT) is before
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
 def test_an_interrupt_is_not_forgotten(number: signal.Signals) -> None:
     with pytest.raises(KeyboardInterrupt), Interrupts():
         interrupt(number)

@@ -145,6 +145,7 @@ def test_help_has_examples_and_no_names_of_python_types(capsys: pytest.CaptureFi
         ),
         ["quorum", "init", "--node-id", "1"],
     ],
+    ids=" ".join,
 )
 def test_wrong_usage_gives_one_line_and_exit_status_2(
     arguments: list[str],
@@ -188,6 +189,7 @@ def test_wrong_usage_gives_one_line_and_exit_status_2(
         ["topics", "elect-leaders", "t"],
         ["topics", "reassign"],
     ],
+    ids=" ".join,
 )
 def test_the_error_for_an_unreachable_cluster(
     arguments: list[str], capsys: pytest.CaptureFixture[str], closed_port: int

@@ -167,16 +167,16 @@ def test_parse_resources() -> None:
 @pytest.mark.parametrize(
     ("choice", "committed", "expected"),
     [
-        (OffsetChoice(to_offset=0), 15, 10),
-        (OffsetChoice(to_offset=OFFSET_MAX), 15, 20),
-        (OffsetChoice(to_offset=12), 15, 12),
-        (OffsetChoice(shift_by=0), 15, 15),
-        (OffsetChoice(shift_by=0), None, 20),
-        (OffsetChoice(shift_by=0), 5, 10),
-        (OffsetChoice(shift_by=-2), 15, 13),
-        (OffsetChoice(shift_by=-2), None, 18),
-        (OffsetChoice(shift_by=-9), 15, 10),
-        (OffsetChoice(time_ms=7), 15, 17),
+        pytest.param(OffsetChoice(to_offset=0), 15, 10, id="before-the-start"),
+        pytest.param(OffsetChoice(to_offset=OFFSET_MAX), 15, 20, id="beyond-the-end"),
+        pytest.param(OffsetChoice(to_offset=12), 15, 12, id="within-the-log"),
+        pytest.param(OffsetChoice(shift_by=0), 15, 15, id="no-shift"),
+        pytest.param(OffsetChoice(shift_by=0), None, 20, id="no-shift-without-commit"),
+        pytest.param(OffsetChoice(shift_by=0), 5, 10, id="no-shift-from-deleted-offset"),
+        pytest.param(OffsetChoice(shift_by=-2), 15, 13, id="shift-back"),
+        pytest.param(OffsetChoice(shift_by=-2), None, 18, id="shift-back-without-commit"),
+        pytest.param(OffsetChoice(shift_by=-9), 15, 10, id="shift-before-the-start"),
+        pytest.param(OffsetChoice(time_ms=7), 15, 17, id="time"),
     ],
 )
 def test_new_offsets(choice: OffsetChoice, committed: int | None, expected: int) -> None:

@@ -77,7 +77,7 @@ def test_a_long_list() -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-@pytest.mark.parametrize("is_newest_first", [True, False])
+@pytest.mark.parametrize("is_newest_first", [True, False], ids="is_newest_first={}".format)
 def test_pages_have_each_record_once(
     monkeypatch: pytest.MonkeyPatch, seed: int, is_newest_first: bool
 ) -> None:
@@ -194,22 +194,34 @@ def test_a_preview() -> None:
 @pytest.mark.parametrize(
     ("properties", "has_passwords", "needs"),
     [
-        ("", False, False),
-        ("security.protocol=SSL", False, False),
-        ("security.protocol=SSL\nssl.keystore.location=/own.pem", False, True),
-        (
+        pytest.param("", False, False, id="plaintext"),
+        pytest.param("security.protocol=SSL", False, False, id="tls"),
+        pytest.param(
+            "security.protocol=SSL\nssl.keystore.location=/own.pem",
+            False,
+            True,
+            id="client-certificate",
+        ),
+        pytest.param(
             "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=u\n"
             "sasl.password=p",
             True,
             True,
+            id="plain",
         ),
-        (
+        pytest.param(
             "security.protocol=SASL_PLAINTEXT\nsasl.mechanisms=SCRAM-SHA-256\nsasl.username=u\n"
             "sasl.password=p",
             True,
             True,
+            id="scram",
         ),
-        ("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER", False, True),
+        pytest.param(
+            "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER",
+            False,
+            True,
+            id="oauthbearer",
+        ),
     ],
 )
 def test_who_must_sign_in(

@@ -36,8 +36,8 @@ def vote(
     return votes.count(request, now_ms=now_ms + transit_ms)
 
 
-@pytest.mark.parametrize("ahead_ms", [DAY_MS, -DAY_MS])
-@pytest.mark.parametrize("right_count", [2, 3, 4])
+@pytest.mark.parametrize("ahead_ms", [DAY_MS, -DAY_MS], ids=["ahead", "behind"])
+@pytest.mark.parametrize("right_count", [2, 3, 4], ids="right_count={}".format)
 def test_one_wrong_clock_is_outvoted_and_named(ahead_ms: int, right_count: int):
     votes = ClockVotes()
     for node_id in range(right_count):
@@ -59,7 +59,7 @@ def test_the_nodes_of_a_machine_have_one_vote():
     )
 
 
-@pytest.mark.parametrize("ahead_ms", [DAY_MS, -DAY_MS])
+@pytest.mark.parametrize("ahead_ms", [DAY_MS, -DAY_MS], ids=["ahead", "behind"])
 def test_an_earlier_majority_decides_between_two(ahead_ms: int):
     votes = ClockVotes()
     vote(votes, 1, is_confirmed=True)

@@ -113,11 +113,15 @@ def test_early_requests_are_refused() -> None:
 @pytest.mark.parametrize(
     ("changes", "error"),
     [
-        ({"client_instance_id": uuid.UUID(int=0)}, InvalidRequest),
-        ({"subscription_id": 5}, UnknownSubscriptionId),
-        ({"compression_type": 5}, UnsupportedCompressionType),
-        ({"compression_type": -1}, UnsupportedCompressionType),
-        ({"metrics": b"x" * 101}, TelemetryTooLarge),
+        pytest.param(
+            {"client_instance_id": uuid.UUID(int=0)}, InvalidRequest, id="zero-instance-id"
+        ),
+        pytest.param({"subscription_id": 5}, UnknownSubscriptionId, id="unknown-subscription"),
+        pytest.param({"compression_type": 5}, UnsupportedCompressionType, id="unknown-compression"),
+        pytest.param(
+            {"compression_type": -1}, UnsupportedCompressionType, id="negative-compression"
+        ),
+        pytest.param({"metrics": b"x" * 101}, TelemetryTooLarge, id="too-large"),
     ],
 )
 def test_refused_pushes(changes: dict[str, Any], error: type[ApiError]) -> None:

@@ -243,7 +243,7 @@ def test_settings_without_effect_are_named(
     assert "broker.rack" not in (directory / "raftlog.properties").read_text()
 
 
-@pytest.mark.parametrize("magic", [0, 1])
+@pytest.mark.parametrize("magic", [0, 1], ids="magic={}".format)
 def test_old_message_formats_are_named(
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
@@ -459,6 +459,7 @@ def test_an_archive_that_kafka_cannot_continue(
 @pytest.mark.parametrize(
     ("length", "is_directory", "is_refused"),
     [(233, True, True), (232, True, False), (249, False, False)],
+    ids=["too-long", "longest", "in-a-bucket"],
 )
 def test_kafka_cannot_read_a_long_name_in_a_directory(
     tmp_path: Path,
@@ -529,13 +530,15 @@ def with_deleted_segment(
 @pytest.mark.parametrize(
     ("state", "last_offset"),
     [
-        ({}, 9),
-        ({"has_snapshot": False}, 9),
-        ({"again_end": 9}, 9),
-        ({"again_end": 10}, None),
-        ({"again_end": 12, "is_marked": True}, 11),
-        ({"start_offset": 10}, None),
-        ({"epochs": "2\n0 0\n1 6"}, 5),  # An unclean election has cut the epoch short.
+        pytest.param({}, 9, id="not-uploaded-again"),
+        pytest.param({"has_snapshot": False}, 9, id="no-snapshot"),
+        pytest.param({"again_end": 9}, 9, id="partly-uploaded-again"),
+        pytest.param({"again_end": 10}, None, id="uploaded-again"),
+        pytest.param({"again_end": 12, "is_marked": True}, 11, id="marked"),
+        pytest.param({"start_offset": 10}, None, id="records-deleted"),
+        pytest.param(
+            {"epochs": "2\n0 0\n1 6"}, 5, id="epoch-cut-short"
+        ),  # An unclean election has cut the epoch short.
     ],
 )
 def test_kafka_would_not_upload_records_again(

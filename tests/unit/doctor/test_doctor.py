@@ -638,7 +638,7 @@ def test_nothing_is_found_in_a_healthy_cluster() -> None:
     assert examine(Facts()) == []
 
 
-@pytest.mark.parametrize("sizes", [(4,), (4, 1, 1)])
+@pytest.mark.parametrize("sizes", [(4,), (4, 1, 1)], ids=["one-machine", "three-machines"])
 def test_no_advice_needs_more_machines_than_there_are(sizes: tuple[int, ...]) -> None:
     machines = [
         [10 * machine + number for number in range(size)] for machine, size in enumerate(sizes, 1)
@@ -742,6 +742,7 @@ def test_the_figure_of_the_archive_promises_only_what_is_known(
 @pytest.mark.parametrize(
     ("answer", "level"),
     [(Answer(error="it is gone"), Level.PROBLEM), (Answer(is_pending=True), Level.WARNING)],
+    ids=["failed", "pending"],
 )
 def test_a_store_that_has_just_failed_is_not_up_to_date(answer: Answer, level: Level) -> None:
     archives = dict.fromkeys((1, 2, 3), ArchiveReport(url="/a", interval_ms=300_000))
@@ -817,7 +818,9 @@ def test_two_clocks_that_disagree_blame_neither() -> None:
 
 
 @pytest.mark.parametrize(
-    ("is_confirmed", "clocks"), [(False, [Clock("broker 1", -60_000)]), (True, None)]
+    ("is_confirmed", "clocks"),
+    [(False, [Clock("broker 1", -60_000)]), (True, None)],
+    ids=["unconfirmed", "confirmed"],
 )
 def test_an_unconfirmed_clock_is_compared_with_this_machine(
     is_confirmed: bool, clocks: list[Clock] | None
@@ -837,7 +840,7 @@ def test_every_check_has_a_case() -> None:
 
 
 @pytest.mark.parametrize("name", WRONG)
-@pytest.mark.parametrize("is_raftlog", [True, False])
+@pytest.mark.parametrize("is_raftlog", [True, False], ids="is_raftlog={}".format)
 def test_what_each_check_finds(name: str, is_raftlog: bool) -> None:
     changes, texts = WRONG[name]
     found = examine(changed(**{"is_raftlog": is_raftlog} | changes), ignored=CHECKS.keys() - {name})
@@ -882,11 +885,11 @@ def test_what_is_unknown_costs_only_its_checks() -> None:
 @pytest.mark.parametrize(
     ("levels", "is_complete", "status"),
     [
-        ([], True, 0),
-        ([], False, 4),
-        ([Level.WARNING], True, 4),
-        ([Level.WARNING, Level.PROBLEM], True, 1),
-        ([Level.PROBLEM], False, 1),
+        pytest.param([], True, 0, id="healthy"),
+        pytest.param([], False, 4, id="incomplete"),
+        pytest.param([Level.WARNING], True, 4, id="warning"),
+        pytest.param([Level.WARNING, Level.PROBLEM], True, 1, id="warning-and-problem"),
+        pytest.param([Level.PROBLEM], False, 1, id="incomplete-with-problem"),
     ],
 )
 def test_exit_status(levels: list[Level], is_complete: bool, status: int) -> None:
@@ -896,15 +899,15 @@ def test_exit_status(levels: list[Level], is_complete: bool, status: int) -> Non
 @pytest.mark.parametrize(
     ("free", "growths", "seconds"),
     [
-        (100, [], float("inf")),
-        (100, [Growth(1, 0)], float("inf")),
-        (100, [Growth(1, 10)], 10),
+        pytest.param(100, [], float("inf"), id="no-logs"),
+        pytest.param(100, [Growth(1, 0)], float("inf"), id="no-growth"),
+        pytest.param(100, [Growth(1, 10)], 10, id="steady-growth"),
         # Retention begins to delete after 5 s, when 50 bytes are left.
-        (100, [Growth(1, 10, 5)], float("inf")),
-        (100, [Growth(1, 10, 5), Growth(1, 10, 20)], 5),
+        pytest.param(100, [Growth(1, 10, 5)], float("inf"), id="retention-begins-in-time"),
+        pytest.param(100, [Growth(1, 10, 5), Growth(1, 10, 20)], 5, id="full-before-retention"),
         # 80 bytes in the first 4 s, the others at half the pace.
-        (100, [Growth(1, 10, 4), Growth(1, 10, 20)], 6),
-        (0, [Growth(1, 10)], 0),
+        pytest.param(100, [Growth(1, 10, 4), Growth(1, 10, 20)], 6, id="growth-slows-down"),
+        pytest.param(0, [Growth(1, 10)], 0, id="already-full"),
     ],
 )
 def test_when_a_disk_is_full(free: int, growths: list[Growth], seconds: float) -> None:

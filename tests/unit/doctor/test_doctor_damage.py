@@ -50,15 +50,22 @@ def damaged(*, has_no_copy: bool = False, obstacle: str = "") -> ScrubReport:
 @pytest.mark.parametrize(
     ("report", "on_broker", "level", "commands"),
     [
-        (damaged(), 1, Level.WARNING, []),
-        (damaged(obstacle="no room"), 2, Level.WARNING, []),
-        (
+        pytest.param(damaged(), 1, Level.WARNING, [], id="repairable"),
+        pytest.param(damaged(obstacle="no room"), 2, Level.WARNING, [], id="blocked-on-a-follower"),
+        pytest.param(
             damaged(obstacle="no room"),
             1,
             Level.PROBLEM,
             ["raftlog topics accept-loss orders:0 --force"],
+            id="blocked-on-the-leader",
         ),
-        (damaged(has_no_copy=True), 1, Level.PROBLEM, ["raftlog topics accept-loss orders:0"]),
+        pytest.param(
+            damaged(has_no_copy=True),
+            1,
+            Level.PROBLEM,
+            ["raftlog topics accept-loss orders:0"],
+            id="no-other-replica",
+        ),
     ],
 )
 def test_damage_is_a_problem_if_readers_wait_for_the_operator(
@@ -80,7 +87,11 @@ def test_the_archive_is_named_before_records_are_given_up() -> None:
     ]
 
 
-@pytest.mark.parametrize("report", [damaged(has_no_copy=True), damaged(obstacle="no answer")])
+@pytest.mark.parametrize(
+    "report",
+    [damaged(has_no_copy=True), damaged(obstacle="no answer")],
+    ids=["no-other-replica", "blocked"],
+)
 def test_a_compacted_log_is_restored_before_records_are_given_up(report: ScrubReport) -> None:
     compacted = tuple(replace(found, needs_whole_copy=True) for found in report.damage)
     facts = facts_with(replace(report, damage=compacted))
@@ -100,7 +111,9 @@ def test_a_follower_is_not_blamed_for_the_damage_of_its_leader() -> None:
 
 
 @pytest.mark.parametrize(
-    ("interval_days", "age_days", "checks"), [(7, 13, []), (7, 15, ["scrubs"]), (0, 50, [])]
+    ("interval_days", "age_days", "checks"),
+    [(7, 13, []), (7, 15, ["scrubs"]), (0, 50, [])],
+    ids=["in-time", "overdue", "disabled"],
 )
 def test_a_scrub_is_overdue_after_two_intervals(
     interval_days: int, age_days: int, checks: list[str]
@@ -198,8 +211,8 @@ def test_the_recovery_point_of_a_former_topic_is_no_loss(node: Path) -> None:
         assert any("offsets 10 to 19" in text for text in texts(node)) == is_lost
 
 
-@pytest.mark.parametrize("is_stopped_cleanly", [True, False])
-@pytest.mark.parametrize("offset", [2, 7])
+@pytest.mark.parametrize("is_stopped_cleanly", [True, False], ids="is_stopped_cleanly={}".format)
+@pytest.mark.parametrize("offset", [2, 7], ids="offset={}".format)
 def test_an_empty_segment_inside_another_one_is_no_loss(
     node: Path,
     offset: int,

@@ -66,7 +66,7 @@ def findings(home: Path) -> list[Finding]:
     return list(diagnose_directory(home, ignore="disk-space"))
 
 
-@pytest.mark.parametrize("voters", [[1], [1, 2, 3]])
+@pytest.mark.parametrize("voters", [[1], [1, 2, 3]], ids=["one-voter", "three-voters"])
 @pytest.mark.parametrize("name", NAMES)
 def test_each_file_is_named_without_its_bytes(tmp_path: Path, name: str, voters: list[int]) -> None:
     path = prepare(tmp_path, voters) / name

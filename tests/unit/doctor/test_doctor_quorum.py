@@ -49,7 +49,9 @@ def findings(path: Path) -> list[Finding]:
     return examine(read_directory(path), ignored=["disk-space"])
 
 
-@pytest.mark.parametrize("lost", [(), (1,), (1, 2), (1, 2, 3)])
+@pytest.mark.parametrize(
+    "lost", [(), (1,), (1, 2), (1, 2, 3)], ids=["none-lost", "one-lost", "two-lost", "all-lost"]
+)
 def test_the_directories_of_all_controllers(tmp_path: Path, lost: tuple[int, ...]) -> None:
     home = tmp_path / "my cluster"
     for node_id in (1, 2, 3):

@@ -12,10 +12,10 @@ from raftlog.ids import TopicPartition
 @pytest.mark.parametrize(
     ("host", "free_bytes", "replicas", "count"),
     [
-        ("north", 500, (1, 2), 1),
-        ("127.0.0.1", 500, (1, 2), 0),
-        ("north", 300, (1, 2), 0),
-        ("north", 500, (1, 3), 0),
+        pytest.param("north", 500, (1, 2), 1, id="same-disk"),
+        pytest.param("127.0.0.1", 500, (1, 2), 0, id="loopback-host"),
+        pytest.param("north", 300, (1, 2), 0, id="different-free-space"),
+        pytest.param("north", 500, (1, 3), 0, id="replica-elsewhere"),
     ],
 )
 def test_replicas_on_one_disk_are_found(

@@ -240,7 +240,7 @@ def test_a_secret_in_a_variable_stays_out_of_the_files(
     )
 
 
-@pytest.mark.parametrize("is_protected", [False, True])
+@pytest.mark.parametrize("is_protected", [False, True], ids="is_protected={}".format)
 def test_a_node_that_joins_asks_for_the_keys(is_protected: bool) -> None:
     with pytest.raises(ClientError, match=f"give {', '.join(KEYS)} with --set"):
         _copied_settings(

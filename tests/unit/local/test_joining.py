@@ -73,7 +73,9 @@ def test_the_id_of_a_removed_broker_can_be_given_again(brokers: Brokers, tmp_pat
     assert add_node(brokers, tmp_path / "new", node_id=old.node_id).node_id == old.node_id
 
 
-@pytest.mark.parametrize("noted", ["[1", "7", "[null]", None])
+@pytest.mark.parametrize(
+    "noted", ["[1", "7", "[null]", None], ids=["cut-json", "number", "null-in-list", "no-file"]
+)
 def test_neighbours_are_found_without_the_file_of_the_user(
     brokers: Brokers, tmp_path: Path, noted: str | None
 ) -> None:
@@ -151,7 +153,7 @@ def test_the_first_node_of_a_machine_is_prepared_again_beside_its_further_broker
     assert len({read_properties(config)["metrics.listener"] for config in configs_in(home)}) == 2
 
 
-@pytest.mark.parametrize("given", [None, "a", "a/node-5"])
+@pytest.mark.parametrize("given", [None, "a", "a/node-5"], ids="given={}".format)
 def test_a_replaced_first_node_stays_on_the_disks_of_its_machine(
     brokers: Brokers, tmp_path: Path, given: str | None
 ) -> None:

@@ -26,14 +26,16 @@ ARCHIVE = "archive.url=/a\n"
 @pytest.mark.parametrize(
     ("settings", "before", "at_stop", "warns"),
     [
-        ("", None, None, False),
-        ("", LACKING, None, False),  # The archive was given up.
-        ("", None, LACKING, True),  # The archive is in a variable.
-        (ARCHIVE, LACKING, "", False),
-        (ARCHIVE, "", LACKING, True),
-        (ARCHIVE, "", None, True),  # The node was killed.
-        (ARCHIVE + "archive.read.only=true", None, None, False),
-        (ARCHIVE + "process.roles=controller", None, None, False),
+        pytest.param("", None, None, False, id="no-archive"),
+        pytest.param("", LACKING, None, False, id="archive-given-up"),  # The archive was given up.
+        pytest.param(
+            "", None, LACKING, True, id="archive-in-a-variable"
+        ),  # The archive is in a variable.
+        pytest.param(ARCHIVE, LACKING, "", False, id="complete-at-stop"),
+        pytest.param(ARCHIVE, "", LACKING, True, id="incomplete-at-stop"),
+        pytest.param(ARCHIVE, "", None, True, id="killed"),  # The node was killed.
+        pytest.param(ARCHIVE + "archive.read.only=true", None, None, False, id="read-only"),
+        pytest.param(ARCHIVE + "process.roles=controller", None, None, False, id="controller"),
     ],
 )
 def test_down_warns_of_what_the_archive_may_lack(

@@ -213,7 +213,9 @@ def test_the_advice_for_any_broker_of_a_machine_starts_them_all(tmp_path: Path) 
     assert start_command(alone) == shell_command("raftlog", "start", "-c", alone)
 
 
-@pytest.mark.parametrize("command", [["start", "-c"], *([["service"]] if HAS_SYSTEMD else [])])
+@pytest.mark.parametrize(
+    "command", [["start", "-c"], *([["service"]] if HAS_SYSTEMD else [])], ids=" ".join
+)
 def test_one_file_of_a_machine_gets_a_warning(
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
@@ -399,7 +401,7 @@ def test_a_folder_without_settings_is_a_failed_broker(tmp_path: Path) -> None:
     assert Machine(_without_settings(tmp_path)).state() == "node 2002: failed"
 
 
-@pytest.mark.parametrize("brokers", [1, 2])
+@pytest.mark.parametrize("brokers", [1, 2], ids="brokers={}".format)
 def test_all_machines_on_one_host_name_the_same_addresses(tmp_path: Path, brokers: int) -> None:
     def listeners(node_id: int, listener: str | None) -> dict[int, str]:
         commands = prepare_node(

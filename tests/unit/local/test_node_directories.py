@@ -82,8 +82,8 @@ def check_paths(directory: Path, original: Path) -> None:
     assert read_properties(directory / "security" / "admin.conf")["ssl.ca.location"] == authority
 
 
-@pytest.mark.parametrize("is_kept", [True, False])
-@pytest.mark.parametrize("is_node_started", [True, False])
+@pytest.mark.parametrize("is_kept", [True, False], ids="is_kept={}".format)
+@pytest.mark.parametrize("is_node_started", [True, False], ids="is_node_started={}".format)
 def test_a_copied_or_moved_cluster_uses_its_own_files(
     tmp_path: Path, *, is_kept: bool, is_node_started: bool
 ) -> None:

@@ -126,7 +126,7 @@ def test_what_a_person_wrote_stays(tmp_path: Path, up: Up) -> None:
     )
 
 
-@pytest.mark.parametrize("is_noted", [True, False])
+@pytest.mark.parametrize("is_noted", [True, False], ids="is_noted={}".format)
 def test_a_port_and_a_directory_that_were_changed_stay(
     tmp_path: Path, up: Up, *, is_noted: bool
 ) -> None:
@@ -150,7 +150,7 @@ def test_a_port_and_a_directory_that_were_changed_stay(
     "lost",
     ["node-1", "node-3", "node-2/data", "node-2/data/meta.properties", "node-3/server.properties"],
 )
-@pytest.mark.parametrize("is_noted", [True, False])
+@pytest.mark.parametrize("is_noted", [True, False], ids="is_noted={}".format)
 def test_a_vanished_node_is_prepared_only_on_request(
     tmp_path: Path, up: Up, capsys: pytest.CaptureFixture[str], lost: str, *, is_noted: bool
 ) -> None:

@@ -188,7 +188,7 @@ def check_much_later(server: Server) -> None:
         server.listener._check_idle()
 
 
-@pytest.mark.parametrize("kind", [RANGE, COPY])
+@pytest.mark.parametrize("kind", [RANGE, COPY], ids=["zero-copy", "copied"])
 def test_an_idle_client_that_never_reads_loses_its_connection(
     run: Any, file: OsFile, kind: bytes
 ) -> None:
@@ -205,7 +205,7 @@ def test_an_idle_client_that_never_reads_loses_its_connection(
     run(main())
 
 
-@pytest.mark.parametrize("kind", [RANGE, COPY])
+@pytest.mark.parametrize("kind", [RANGE, COPY], ids=["zero-copy", "copied"])
 def test_a_client_that_reads_slowly_is_not_idle(run: Any, file: OsFile, kind: bytes) -> None:
     async def main() -> None:
         async with connected(file, connections_max_idle_ms=300_000) as (server, reader, writer):

@@ -200,9 +200,13 @@ def test_an_unreachable_node_and_a_silent_one(run: Any) -> None:
 @pytest.mark.parametrize(
     "content",
     [
-        b"",  # Too short for a correlation id.
-        struct.pack(">i", 12345),  # An unknown correlation id.
-        struct.pack(">ih", 0, 0) + b"garbage",  # The right correlation id, but not a response.
+        pytest.param(b"", id="empty"),  # Too short for a correlation id.
+        pytest.param(
+            struct.pack(">i", 12345), id="wrong-correlation-id"
+        ),  # An unknown correlation id.
+        pytest.param(
+            struct.pack(">ih", 0, 0) + b"garbage", id="garbage"
+        ),  # The right correlation id, but not a response.
     ],
 )
 def test_an_invalid_response_closes_the_connection(run: Any, content: bytes) -> None:

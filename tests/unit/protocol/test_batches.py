@@ -126,13 +126,13 @@ def test_validate_accepts_several_batches() -> None:
     assert [header.record_count for header in headers] == [2, 1]
 
 
-@pytest.mark.parametrize("size", [0, 1, 16, 17, 60, 61, 65])
+@pytest.mark.parametrize("size", [0, 1, 16, 17, 60, 61, 65], ids="size={}".format)
 def test_cut_batch_is_corrupt(size: int) -> None:
     with pytest.raises(CorruptMessage):
         batches.validate(batch_of(b"flight")[:size], batch_bytes_max=NOBODY_MINDS)
 
 
-@pytest.mark.parametrize("magic", [0, 1])
+@pytest.mark.parametrize("magic", [0, 1], ids="magic={}".format)
 def test_old_format_is_unsupported(magic: int) -> None:
     batch = batch_of(b"a")
     batch[16] = magic
@@ -166,12 +166,12 @@ def test_too_large() -> None:
 @pytest.mark.parametrize(
     ("layout", "position", "value"),
     [
-        (">i", 57, 3),  # More records than offsets.
-        (">i", 57, 0),
-        (">i", 57, -1),
-        (">i", 23, 0),  # Fewer offsets than records.
-        (">h", 21, batches.CONTROL),
-        (">h", 21, 5),  # An unknown compression type.
+        pytest.param(">i", 57, 3, id="more-records-than-offsets"),  # More records than offsets.
+        pytest.param(">i", 57, 0, id="no-records"),
+        pytest.param(">i", 57, -1, id="negative-count"),
+        pytest.param(">i", 23, 0, id="fewer-offsets-than-records"),  # Fewer offsets than records.
+        pytest.param(">h", 21, batches.CONTROL, id="control-batch"),
+        pytest.param(">h", 21, 5, id="unknown-compression"),  # An unknown compression type.
     ],
 )
 def test_inconsistent_header_is_invalid(layout: str, position: int, value: int) -> None:

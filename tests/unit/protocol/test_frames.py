@@ -97,7 +97,7 @@ def test_a_returned_frame_keeps_its_bytes_when_the_buffer_grows() -> None:
     assert bytes(frame) == b"first"
 
 
-@pytest.mark.parametrize("size", [-1, 1001, 0x7FFFFFFF])
+@pytest.mark.parametrize("size", [-1, 1001, 0x7FFFFFFF], ids="size={}".format)
 def test_invalid_frame_sizes(size: int) -> None:
     buffer = FrameBuffer(1000)
     space = buffer.space()

@@ -176,7 +176,14 @@ def test_messages_that_kio_lacks(
 
 
 @pytest.mark.parametrize(
-    ("version", "client_id"), [(0, "client"), (0, None), (12, "käfka"), (12, ""), (12, None)]
+    ("version", "client_id"),
+    [
+        pytest.param(0, "client", id="v0"),
+        pytest.param(0, None, id="v0-null"),
+        pytest.param(12, "käfka", id="v12-non-ascii"),
+        pytest.param(12, "", id="v12-empty"),
+        pytest.param(12, None, id="v12-null"),
+    ],
 )
 def test_request_header(version: int, client_id: str | None) -> None:
     frame = messages.encode_request(ApiKey.METADATA, version, 12, client_id, {"topics": ()})
@@ -200,12 +207,12 @@ def test_request_header_skips_tagged_fields_it_does_not_know() -> None:
 @pytest.mark.parametrize(
     "frame",
     [
-        b"",
-        b"\0\3\0\x0c\0\0",
-        b"\0\3\0\x0c\0\0\0\1\0\5ab",
-        b"\0\3\0\x0c\0\0\0\1\0\2\xff\xfe\0",
-        b"\0\3\0\x0c\0\0\0\1\xff\xff",
-        b"\0\3\0\x0c\0\0\0\1\xff\xff\1\0\5a",
+        pytest.param(b"", id="empty"),
+        pytest.param(b"\0\3\0\x0c\0\0", id="cut-correlation-id"),
+        pytest.param(b"\0\3\0\x0c\0\0\0\1\0\5ab", id="cut-client-id"),
+        pytest.param(b"\0\3\0\x0c\0\0\0\1\0\2\xff\xfe\0", id="client-id-not-utf8"),
+        pytest.param(b"\0\3\0\x0c\0\0\0\1\xff\xff", id="no-tagged-fields"),
+        pytest.param(b"\0\3\0\x0c\0\0\0\1\xff\xff\1\0\5a", id="cut-tagged-field"),
     ],
 )
 def test_malformed_request_headers(frame: bytes) -> None:
@@ -319,7 +326,7 @@ def test_errors_about_wrong_types_name_the_field() -> None:
         messages.encode_request_body(ApiKey.HEARTBEAT, 4, {"group_id": None})
 
 
-@pytest.mark.parametrize("version", [1, 12])
+@pytest.mark.parametrize("version", [1, 12], ids="version={}".format)
 def test_the_number_of_items_in_a_request_is_limited(version: int) -> None:
     def body(count: int) -> bytes:
         named = {"name": ""} if version < 10 else {"name": None, "topic_id": uuid.UUID(int=5)}

@@ -45,7 +45,7 @@ def random_records(rng: random.Random, count: int) -> list[Record]:
 
 
 @pytest.mark.parametrize("compression", list(Compression))
-@pytest.mark.parametrize("stamped", [False, True])
+@pytest.mark.parametrize("stamped", [False, True], ids="stamped={}".format)
 def test_kept_records_do_not_change(compression: Compression, stamped: bool) -> None:
     rng = random.Random(f"{compression} {stamped}")
     for _ in range(30):
@@ -167,7 +167,7 @@ def test_unreadable_batches_are_refused() -> None:
         content_of(parse_header(bomb), bomb, size_bytes_max=1 << 10)
 
 
-@pytest.mark.parametrize("key_bytes", [2**62, 2**63, 2**68])
+@pytest.mark.parametrize("key_bytes", [2**62, 2**63, 2**68], ids="key_bytes={}".format)
 def test_a_huge_length_of_a_key_is_malformed(key_bytes: int) -> None:
     """In compiled code, an index that does not fit into 64 bits raises another error than in
     Python.

@@ -230,7 +230,9 @@ def test_records_of_a_produce_request_are_views_of_it() -> None:
     assert bytes(records) == b"xbc"
 
 
-@pytest.mark.parametrize(("api_key", "versions"), [(0, (3, 8, 9, 13)), (1, (4, 7, 11, 12, 18))])
+@pytest.mark.parametrize(
+    ("api_key", "versions"), [(0, (3, 8, 9, 13)), (1, (4, 7, 11, 12, 18))], ids=["produce", "fetch"]
+)
 def test_incomplete_messages_are_malformed_and_extra_bytes_are_ignored(
     api_key: int, versions: tuple[int, ...]
 ) -> None:
@@ -262,7 +264,7 @@ def test_random_bytes_are_malformed_or_parsed() -> None:
     assert len(refused) == 3 and min(refused.values()) > 1600, "few random bytes are a message"
 
 
-@pytest.mark.parametrize("version", [3, 9, 13])
+@pytest.mark.parametrize("version", [3, 9, 13], ids="version={}".format)
 @needs_source
 def test_the_number_of_partitions_in_produce_is_limited(version: int) -> None:
     def body(topics: int, partitions: int) -> memoryview:
@@ -281,7 +283,7 @@ def test_the_number_of_partitions_in_produce_is_limited(version: int) -> None:
                 produce.parse_produce_request(body(topics, partitions), version)
 
 
-@pytest.mark.parametrize("version", [4, 12, 17])
+@pytest.mark.parametrize("version", [4, 12, 17], ids="version={}".format)
 @needs_source
 def test_the_number_of_partitions_in_fetch_is_limited(version: int) -> None:
     def body(topics: int, partitions: int, forgotten: int = 0) -> memoryview:

@@ -59,7 +59,7 @@ def found_in(repeated: RepeatedRequest, frame: bytes) -> tuple[int, list[tuple[i
     return found and (found[0], [(index, frame[start:end]) for index, start, end in found[1]])
 
 
-@pytest.mark.parametrize("batches", [1, 3])
+@pytest.mark.parametrize("batches", [1, 3], ids="batches={}".format)
 @pytest.mark.parametrize("version", VERSIONS)
 def test_finds_what_the_parser_finds(version: int, batches: int) -> None:
     rng = random.Random(version)

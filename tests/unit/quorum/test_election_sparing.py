@@ -52,7 +52,7 @@ def test_a_reconnected_voter_does_not_depose_a_running_leader() -> None:
     assert bench.voters[3].raft.term == term
 
 
-@pytest.mark.parametrize("late_s", [ELECTION_S_MAX, ASLEEP_S])
+@pytest.mark.parametrize("late_s", [ELECTION_S_MAX, ASLEEP_S], ids=["one-timeout-late", "asleep"])
 def test_a_resumed_voter_without_a_leader_starts_an_election_after_one_more_timeout(
     late_s: float,
 ) -> None:

@@ -71,7 +71,7 @@ def test_a_voter_in_a_later_term_joins_again() -> None:
     assert terms(bench) == {10}
 
 
-@pytest.mark.parametrize("old", [(1, 2), (1,)])
+@pytest.mark.parametrize("old", [(1, 2), (1,)], ids=["two-old-voters", "one-old-voter"])
 def test_voters_of_the_first_release_are_not_asked(old: tuple[int, ...]) -> None:
     """They would close the connection. With them there are elections as in their release."""
     bench = led()

@@ -125,7 +125,7 @@ def test_connecting_to_the_first_release() -> None:
     assert first_message(version) == {"type": "keepalive"}, "it knows no other first frame"
 
 
-@pytest.mark.parametrize("later", [0, 1])
+@pytest.mark.parametrize("later", [0, 1], ids="later={}".format)
 def test_two_voters_use_the_lower_version(later: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """`later` is how many versions the accepting voter is ahead."""
     dialling = handshake(3)

@@ -76,7 +76,7 @@ def add_snapshot(files: MemoryFiles, end_offset: int, epoch: int) -> str:
     return path
 
 
-@pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.long)], ids="step={}".format)
 def test_each_flipped_bit_of_a_segment_or_snapshot_is_corrected(step: int) -> None:
     files = killed()
     for path in (SEGMENT, add_snapshot(files, 7, 1)):
@@ -154,7 +154,9 @@ def test_a_snapshot_with_the_content_of_an_older_one_is_damaged() -> None:
 
 
 @pytest.mark.parametrize(
-    ("voters", "is_set_aside"), [([1], False), ([1, 2], True), ([1, 2, 3], False)]
+    ("voters", "is_set_aside"),
+    [([1], False), ([1, 2], True), ([1, 2, 3], False)],
+    ids=["one-voter", "two-voters", "three-voters"],
 )
 def test_only_one_of_two_voters_gives_up_its_log_with_its_id(
     voters: list[int], is_set_aside: bool

@@ -193,7 +193,7 @@ def test_entries_with_a_gap_are_refused() -> None:
 
 
 @pytest.mark.parametrize("position", range(1, 12))
-@pytest.mark.parametrize("synced", [True, False])
+@pytest.mark.parametrize("synced", [True, False], ids="synced={}".format)
 def test_truncation_at_any_place(position: int, synced: bool) -> None:
     files = MemoryFiles()
     journal = opened(files, segment_bytes=200)

@@ -33,7 +33,7 @@ def pace_on(bytes_per_s: float, latency_s: float) -> Pace:
     return pace
 
 
-@pytest.mark.parametrize("latency_s", [0.001, 0.05, 0.3])
+@pytest.mark.parametrize("latency_s", [0.001, 0.05, 0.3], ids="latency_s={}".format)
 def test_the_window_follows_the_bandwidth_and_not_the_latency(latency_s: float) -> None:
     """A slow disk or a long way needs no small messages."""
     assert pace_on(1e9, latency_s).window_bytes == WINDOW_BYTES_MAX

@@ -175,7 +175,7 @@ def test_a_single_voter_leads_at_once_and_reads_its_log_again(directory: Path) -
     run(1, directory, test)
 
 
-@pytest.mark.parametrize("count", [3, 5])
+@pytest.mark.parametrize("count", [3, 5], ids="count={}".format)
 def test_voters_agree_and_survive_the_loss_of_their_leader(directory: Path, count: int) -> None:
     async def test(voters: Voters) -> None:
         for number in range(5):
@@ -200,7 +200,7 @@ def test_voters_agree_and_survive_the_loss_of_their_leader(directory: Path, coun
     run(count, directory, test)
 
 
-@pytest.mark.parametrize("node_id", [1, 2])
+@pytest.mark.parametrize("node_id", [1, 2], ids="node_id={}".format)
 def test_a_voter_says_why_it_waits(
     directory: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, node_id: int
 ) -> None:
@@ -326,7 +326,7 @@ def test_a_voter_far_behind_gets_a_snapshot(directory: Path) -> None:
     run(3, directory, test, **{"metadata.log.max.record.bytes.between.snapshots": "2048"})
 
 
-@pytest.mark.parametrize("node_id", [1, 3])
+@pytest.mark.parametrize("node_id", [1, 3], ids="node_id={}".format)
 def test_a_voter_that_lost_its_disk_returns(
     directory: Path, caplog: pytest.LogCaptureFixture, node_id: int
 ) -> None:
@@ -439,7 +439,7 @@ def test_a_voter_of_another_cluster_is_refused(
     run(3, directory, test)
 
 
-@pytest.mark.parametrize("node_id", [1, 3])
+@pytest.mark.parametrize("node_id", [1, 3], ids="node_id={}".format)
 def test_a_directory_that_was_replaced_is_refused(
     directory: Path, caplog: pytest.LogCaptureFixture, node_id: int
 ) -> None:
@@ -566,7 +566,7 @@ def test_a_malformed_frame_closes_the_connection_and_the_voters_reconnect(
     run(3, directory, test)
 
 
-@pytest.mark.parametrize("node_id", [1, 2])
+@pytest.mark.parametrize("node_id", [1, 2], ids="node_id={}".format)
 def test_voters_connect_once_a_full_disk_has_room_again(
     directory: Path, caplog: pytest.LogCaptureFixture, node_id: int
 ) -> None:

@@ -50,7 +50,7 @@ def test_a_leader_without_a_majority_of_disks_steps_down() -> None:
     assert bench.voters[3].applier.leadership.leader_id == NO_NODE, "voter 3 must know it, too"
 
 
-@pytest.mark.parametrize("lost", [(4, 5), (5,)])
+@pytest.mark.parametrize("lost", [(4, 5), (5,)], ids=["two-lost", "one-lost"])
 def test_all_voters_without_their_disks_return(lost: tuple[int, ...]) -> None:
     """They do not wait for each other. Afterwards a majority may need all of them."""
     bench = led(5)

@@ -23,10 +23,11 @@ def batch(offset: int, count: int, size_bytes: int = 1) -> bytes:
 @pytest.mark.parametrize(
     ("count", "expected"),
     [
-        (1, [(1, 1, REJECTED), (2, 2, RELEASED), (4, 11, RELEASED)]),
-        (
+        pytest.param(1, [(1, 1, REJECTED), (2, 2, RELEASED), (4, 11, RELEASED)], id="first-record"),
+        pytest.param(
             9,
             [(1, 2, REJECTED), (4, 4, REJECTED), (5, 7, RELEASED), (8, 9, REJECTED), (10, 11, GAP)],
+            id="all-readable-records",
         ),
     ],
 )
@@ -71,7 +72,11 @@ def test_a_damaged_batch_is_released_and_reported(position: int, released: tuple
     assert "the batch at offset 2 can't be read" in str(acquired.problem)
 
 
-@pytest.mark.parametrize(("end", "size"), [(3, 17), (20, 0), (21, 0)])
+@pytest.mark.parametrize(
+    ("end", "size"),
+    [(3, 17), (20, 0), (21, 0)],
+    ids=["ends-early", "ends-before-the-record", "includes-the-record"],
+)
 def test_the_offsets_before_the_next_record_are_a_hole(end: int, size: int) -> None:
     acquired = Acquired(TopicPartition("t", 0), batch(20, 2), [(2, end)])
     for record in acquired.records():

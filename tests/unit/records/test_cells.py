@@ -49,84 +49,160 @@ def stored(schema: Schema, cell: str) -> Any:
 @pytest.mark.parametrize(
     ("schema", "cells", "value"),
     [
-        (avro(["null", "double"]), ("", "\\N", "NULL", "NA", "#N/A", " "), None),
-        (avro(["string", "null"]), ("", "\\N"), None),
-        (avro(["null", "string"]), ("NA",), "NA"),
-        (avro("string"), ("",), ""),
-        (avro(["null", "int"]), ("12", "12.0", " 12", "+12", "1.2E+01"), 12),
-        (avro("long"), ("9007199254740993.0",), 9007199254740993),
-        (avro(["double", "long"]), ("12",), 12),
-        (avro(["null", "boolean"]), ("t", "TRUE", "True", "1", "yes"), True),
-        (avro("boolean"), ("f", "FALSE", "0"), False),
-        (
+        pytest.param(
+            avro(["null", "double"]),
+            ("", "\\N", "NULL", "NA", "#N/A", " "),
+            None,
+            id="avro-null-spellings",
+        ),
+        pytest.param(avro(["string", "null"]), ("", "\\N"), None, id="avro-null-string"),
+        pytest.param(avro(["null", "string"]), ("NA",), "NA", id="avro-na-is-a-string"),
+        pytest.param(avro("string"), ("",), "", id="avro-empty-string"),
+        pytest.param(
+            avro(["null", "int"]),
+            ("12", "12.0", " 12", "+12", "1.2E+01"),
+            12,
+            id="avro-int-spellings",
+        ),
+        pytest.param(
+            avro("long"), ("9007199254740993.0",), 9007199254740993, id="avro-long-keeps-digits"
+        ),
+        pytest.param(avro(["double", "long"]), ("12",), 12, id="avro-long-before-double"),
+        pytest.param(
+            avro(["null", "boolean"]), ("t", "TRUE", "True", "1", "yes"), True, id="avro-true"
+        ),
+        pytest.param(avro("boolean"), ("f", "FALSE", "0"), False, id="avro-false"),
+        pytest.param(
             avro({"type": "int", "logicalType": "date"}),
             ("2026-01-31", "2026-01-31 00:00:00", "2026/1/31"),
             "2026-01-31",
+            id="avro-date",
         ),
-        (
+        pytest.param(
             avro({"type": "long", "logicalType": "timestamp-millis"}),
             ("2026-01-31 13:00:00+01", "1769860800000.0"),
             "2026-01-31T12:00:00Z",
+            id="avro-timestamp",
         ),
-        (
+        pytest.param(
             avro({"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2}),
             ("1.5", "1.5000"),
             "1.50",
+            id="avro-decimal",
         ),
-        (avro(["null", {"type": "array", "items": "int"}]), ("[1, 2]",), [1, 2]),
-        (
+        pytest.param(
+            avro(["null", {"type": "array", "items": "int"}]), ("[1, 2]",), [1, 2], id="avro-array"
+        ),
+        pytest.param(
             avro({"type": "bytes", "logicalType": "decimal", "precision": 24, "scale": 16}),
             ("0",),
             "0.0000000000000000",
+            id="avro-decimal-zero",
         ),
-        (avro(["null", "boolean", "int"]), ("1",), 1),
-        (avro(["null", "bytes"]), ("\\xdead", "0xDEAD"), "\xde\xad"),
-        (avro(["null", "bytes"]), ("NULL",), None),
-        (logical("int", "time-millis"), ("10000000", "02:46:40.000000", "02:46:40Z"), "02:46:40"),
-        (logical("int", "time-millis"), ("24:00:00",), 86_400_000),
-        (logical("int", "date"), ("19753", "20240131"), "2024-01-31"),
-        (logical("long", "timestamp-millis"), ("31536000000",), "1971-01-01T00:00:00Z"),
-        (logical("long", "timestamp-millis"), ("1012026120000",), "2002-01-26T06:22:00Z"),
-        (logical("long", "timestamp-millis"), ("0",), "1970-01-01T00:00:00Z"),
-        (
+        pytest.param(avro(["null", "boolean", "int"]), ("1",), 1, id="avro-int-before-boolean"),
+        pytest.param(
+            avro(["null", "bytes"]), ("\\xdead", "0xDEAD"), "\xde\xad", id="avro-hex-bytes"
+        ),
+        pytest.param(avro(["null", "bytes"]), ("NULL",), None, id="avro-null-bytes"),
+        pytest.param(
+            logical("int", "time-millis"),
+            ("10000000", "02:46:40.000000", "02:46:40Z"),
+            "02:46:40",
+            id="avro-time",
+        ),
+        pytest.param(
+            logical("int", "time-millis"), ("24:00:00",), 86_400_000, id="avro-end-of-day"
+        ),
+        pytest.param(
+            logical("int", "date"), ("19753", "20240131"), "2024-01-31", id="avro-date-in-digits"
+        ),
+        pytest.param(
+            logical("long", "timestamp-millis"),
+            ("31536000000",),
+            "1971-01-01T00:00:00Z",
+            id="avro-early-timestamp",
+        ),
+        pytest.param(
+            logical("long", "timestamp-millis"),
+            ("1012026120000",),
+            "2002-01-26T06:22:00Z",
+            id="avro-timestamp-like-a-date",
+        ),
+        pytest.param(
+            logical("long", "timestamp-millis"),
+            ("0",),
+            "1970-01-01T00:00:00Z",
+            id="avro-timestamp-zero",
+        ),
+        pytest.param(
             logical("long", "local-timestamp-millis"),
             ("20260131", "20260131.0"),
             "2026-01-31T00:00:00",
+            id="avro-local-timestamp-in-digits",
         ),
-        (logical("long", "timestamp-nanos"), ("1769860800000000000",), 1769860800000000000),
-        (logical("long", "time-micros"), ("30600000000", "8:30"), "08:30:00"),
-        (logical("int", "time-millis"), ("0", "000000"), "00:00:00"),
-        (
+        pytest.param(
+            logical("long", "timestamp-nanos"),
+            ("1769860800000000000",),
+            1769860800000000000,
+            id="avro-nanoseconds",
+        ),
+        pytest.param(
+            logical("long", "time-micros"),
+            ("30600000000", "8:30"),
+            "08:30:00",
+            id="avro-time-in-microseconds",
+        ),
+        pytest.param(
+            logical("int", "time-millis"), ("0", "000000"), "00:00:00", id="avro-midnight"
+        ),
+        pytest.param(
             logical("long", "timestamp-micros"),
             ("253402300799999999",),
             "9999-12-31T23:59:59.999999Z",
+            id="avro-latest-timestamp",
         ),
-        (protobuf("bytes"), ("0xDEADBEEF", "\\xdeadbeef", "3q2+7w=="), "3q2+7w=="),
-        (protobuf("optional bytes"), ("NULL",), "left out"),
-        (
+        pytest.param(
+            protobuf("bytes"),
+            ("0xDEADBEEF", "\\xdeadbeef", "3q2+7w=="),
+            "3q2+7w==",
+            id="protobuf-bytes",
+        ),
+        pytest.param(protobuf("optional bytes"), ("NULL",), "left out", id="protobuf-null-bytes"),
+        pytest.param(
             protobuf("google.protobuf.Timestamp"),
             ("2026-01-31 12:00:00.123456789+00",),
             "2026-01-31T12:00:00.123456789Z",
+            id="protobuf-nanoseconds",
         ),
-        (protobuf("optional double"), ("", "\\N", "NULL"), "left out"),
-        (protobuf("google.protobuf.Int32Value"), ("", "NA"), "left out"),
-        (protobuf("google.protobuf.Int32Value"), ("0.0",), 0),
-        (protobuf("int64"), ("12.0",), "12"),
-        (protobuf("bool"), ("t",), True),
-        (protobuf("repeated int32"), ("[1, 2]",), [1, 2]),
-        (
+        pytest.param(
+            protobuf("optional double"), ("", "\\N", "NULL"), "left out", id="protobuf-null-double"
+        ),
+        pytest.param(
+            protobuf("google.protobuf.Int32Value"),
+            ("", "NA"),
+            "left out",
+            id="protobuf-null-wrapper",
+        ),
+        pytest.param(
+            protobuf("google.protobuf.Int32Value"), ("0.0",), 0, id="protobuf-zero-wrapper"
+        ),
+        pytest.param(protobuf("int64"), ("12.0",), "12", id="protobuf-int64"),
+        pytest.param(protobuf("bool"), ("t",), True, id="protobuf-bool"),
+        pytest.param(protobuf("repeated int32"), ("[1, 2]",), [1, 2], id="protobuf-repeated"),
+        pytest.param(
             protobuf("google.protobuf.Timestamp"),
             ("2026-01-31 13:00:00+01",),
             "2026-01-31T12:00:00Z",
+            id="protobuf-timestamp-with-zone",
         ),
-        (json_schema(["number", "null"]), ("", "\\N", "NULL"), None),
-        (json_schema("number"), ("", "\\N"), "left out"),
-        (json_schema("number"), ("2.5",), 2.5),
-        (json_schema("integer"), ("12", "12.0"), 12),
-        (json_schema("string"), ("007",), "007"),
-        (json_schema("string"), ("",), ""),
-        (json_schema("boolean"), ("t", "1"), True),
-        (json_schema("array"), ("[1, 2]",), [1, 2]),
+        pytest.param(json_schema(["number", "null"]), ("", "\\N", "NULL"), None, id="json-null"),
+        pytest.param(json_schema("number"), ("", "\\N"), "left out", id="json-left-out"),
+        pytest.param(json_schema("number"), ("2.5",), 2.5, id="json-number"),
+        pytest.param(json_schema("integer"), ("12", "12.0"), 12, id="json-integer"),
+        pytest.param(json_schema("string"), ("007",), "007", id="json-leading-zeros"),
+        pytest.param(json_schema("string"), ("",), "", id="json-empty-string"),
+        pytest.param(json_schema("boolean"), ("t", "1"), True, id="json-boolean"),
+        pytest.param(json_schema("array"), ("[1, 2]",), [1, 2], id="json-array"),
     ],
 )
 def test_cells(schema: Schema, cells: tuple[str, ...], value: Any) -> None:

@@ -145,8 +145,8 @@ def read_until_error(broker: Broker, pattern: str, **options: bool) -> list[int]
     return offsets
 
 
-@pytest.mark.parametrize("record_count", [1, 5])
-@pytest.mark.parametrize("per_fetch", [1, 3, BATCH_COUNT])
+@pytest.mark.parametrize("record_count", [1, 5], ids="record_count={}".format)
+@pytest.mark.parametrize("per_fetch", [1, 3, BATCH_COUNT], ids="per_fetch={}".format)
 def test_a_flipped_base_offset_skips_nothing(
     monkeypatch: pytest.MonkeyPatch, record_count: int, per_fetch: int
 ) -> None:
@@ -175,8 +175,8 @@ def test_a_flipped_base_offset_skips_nothing(
             assert offsets == list(range(offset))
 
 
-@pytest.mark.parametrize("bit", [0, 3, 5, 12, 31])
-@pytest.mark.parametrize("follows_other", [False, True])
+@pytest.mark.parametrize("bit", [0, 3, 5, 12, 31], ids="bit={}".format)
+@pytest.mark.parametrize("follows_other", [False, True], ids="follows_other={}".format)
 def test_a_flipped_length_does_not_hang(
     monkeypatch: pytest.MonkeyPatch, bit: int, follows_other: bool
 ) -> None:
@@ -189,7 +189,7 @@ def test_a_flipped_length_does_not_hang(
     ) == [0, 1, 2]
 
 
-@pytest.mark.parametrize("follows_other", [False, True])
+@pytest.mark.parametrize("follows_other", [False, True], ids="follows_other={}".format)
 def test_a_broker_that_sends_nothing_is_named(
     monkeypatch: pytest.MonkeyPatch, follows_other: bool
 ) -> None:
@@ -204,8 +204,8 @@ def test_a_broker_that_sends_nothing_is_named(
     assert len(broker.warnings) == 1
 
 
-@pytest.mark.parametrize("per_fetch", [1, 2, BATCH_COUNT])
-@pytest.mark.parametrize("per_entry", [1, 3])
+@pytest.mark.parametrize("per_fetch", [1, 2, BATCH_COUNT], ids="per_fetch={}".format)
+@pytest.mark.parametrize("per_entry", [1, 3], ids="per_entry={}".format)
 def test_the_gaps_of_compaction_are_valid(
     monkeypatch: pytest.MonkeyPatch, per_fetch: int, per_entry: int
 ) -> None:
@@ -246,7 +246,9 @@ def test_a_storage_error_is_retried_while_the_broker_repairs(
     assert list(broker.read()) == [0, 1]
 
 
-@pytest.mark.parametrize("code", [Code.KAFKA_STORAGE_ERROR, Code.CORRUPT_MESSAGE])
+@pytest.mark.parametrize(
+    "code", [Code.KAFKA_STORAGE_ERROR, Code.CORRUPT_MESSAGE], ids=lambda code: code.name
+)
 def test_a_lasting_error_also_ends_a_reader_that_follows(
     monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:

@@ -54,7 +54,7 @@ def test_a_batch_is_unpacked_only_if_it_is_wanted_and_small_enough(
         list(single_fetch.read_windows(BROKERS, {PARTITION: (0, 5)}))
 
 
-@pytest.mark.parametrize("is_known", [False, True])
+@pytest.mark.parametrize("is_known", [False, True], ids="is_known={}".format)
 def test_damage_is_passed_only_on_request(is_known: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     damaged = range(2, 1002)
     batches = {
@@ -84,7 +84,11 @@ def test_damage_is_passed_only_on_request(is_known: bool, monkeypatch: pytest.Mo
     assert len(asked) < 20
 
 
-@pytest.mark.parametrize(("window", "values"), [((0, 3), [b"b", b"c"]), ((0, 1), []), ((3, 9), [])])
+@pytest.mark.parametrize(
+    ("window", "values"),
+    [((0, 3), [b"b", b"c"]), ((0, 1), []), ((3, 9), [])],
+    ids=["partly-deleted", "wholly-deleted", "beyond-the-end"],
+)
 def test_a_window_loses_only_its_deleted_records(
     window: tuple[int, int], values: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -28,38 +28,70 @@ def logical(kind: str, name: str, /, **more: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("schema", "value", "found"),
     [
-        ("int", "7", 7),
-        ("double", "1.5", 1.5),
-        ("float", 0.1, 0.1),
-        (["null", "float"], "3.1415927", 3.1415927),
-        ({"type": "array", "items": "float"}, [0.1, 1e-7, 3.4028235e38], [0.1, 1e-7, 3.4028235e38]),
-        ("bytes", "a\xff", "a\xff"),
-        (["null", "string"], "7", "7"),
-        (["null", "int"], None, None),
-        (["null", "int"], "7", 7),
-        (["null", "shop.Seal"], "ab", "ab"),
-        (
+        pytest.param("int", "7", 7, id="int-from-string"),
+        pytest.param("double", "1.5", 1.5, id="double-from-string"),
+        pytest.param("float", 0.1, 0.1, id="float"),
+        pytest.param(["null", "float"], "3.1415927", 3.1415927, id="optional-float"),
+        pytest.param(
+            {"type": "array", "items": "float"},
+            [0.1, 1e-7, 3.4028235e38],
+            [0.1, 1e-7, 3.4028235e38],
+            id="array-of-floats",
+        ),
+        pytest.param("bytes", "a\xff", "a\xff", id="bytes"),
+        pytest.param(["null", "string"], "7", "7", id="optional-string"),
+        pytest.param(["null", "int"], None, None, id="null"),
+        pytest.param(["null", "int"], "7", 7, id="optional-int"),
+        pytest.param(["null", "shop.Seal"], "ab", "ab", id="named-type"),
+        pytest.param(
             {"type": "map", "values": {"type": "array", "items": "shop.Seal"}},
             {"a": ["ab"]},
             {"a": ["ab"]},
+            id="map-of-arrays",
         ),
-        (logical("bytes", "decimal", precision=9, scale=2), 1.5, "1.50"),
-        (logical("bytes", "decimal", precision=9, scale=2), "-1.50", "-1.50"),
-        (logical("int", "date"), "2026-01-31", "2026-01-31"),
-        (logical("int", "time-millis"), "12:00:00.5", "12:00:00.500000"),
-        (
+        pytest.param(
+            logical("bytes", "decimal", precision=9, scale=2), 1.5, "1.50", id="decimal-from-number"
+        ),
+        pytest.param(
+            logical("bytes", "decimal", precision=9, scale=2),
+            "-1.50",
+            "-1.50",
+            id="negative-decimal",
+        ),
+        pytest.param(logical("int", "date"), "2026-01-31", "2026-01-31", id="date"),
+        pytest.param(logical("int", "time-millis"), "12:00:00.5", "12:00:00.500000", id="time"),
+        pytest.param(
             logical("long", "timestamp-micros"),
             "2026-01-31T13:00:00.000001+01:00",
             "2026-01-31T12:00:00.000001Z",
+            id="timestamp-with-zone",
         ),
-        (logical("long", "timestamp-millis"), 0, "1970-01-01T00:00:00Z"),
-        (logical("long", "timestamp-millis"), "1612010100000", "2021-01-30T12:35:00Z"),
-        (["null", logical("long", "timestamp-micros")], 1612010100000000, "2021-01-30T12:35:00Z"),
-        (logical("long", "local-timestamp-millis"), "2026-01-31T12:00:00", "2026-01-31T12:00:00"),
-        (
+        pytest.param(
+            logical("long", "timestamp-millis"), 0, "1970-01-01T00:00:00Z", id="timestamp-zero"
+        ),
+        pytest.param(
+            logical("long", "timestamp-millis"),
+            "1612010100000",
+            "2021-01-30T12:35:00Z",
+            id="timestamp-in-digits",
+        ),
+        pytest.param(
+            ["null", logical("long", "timestamp-micros")],
+            1612010100000000,
+            "2021-01-30T12:35:00Z",
+            id="optional-timestamp",
+        ),
+        pytest.param(
+            logical("long", "local-timestamp-millis"),
+            "2026-01-31T12:00:00",
+            "2026-01-31T12:00:00",
+            id="local-timestamp",
+        ),
+        pytest.param(
             logical("string", "uuid"),
             "c9f0f895-fb98-4b91-9f1d-5c1b1c1d1e1f",
             "c9f0f895-fb98-4b91-9f1d-5c1b1c1d1e1f",
+            id="uuid",
         ),
     ],
 )
@@ -219,19 +251,22 @@ message Order {
 @pytest.mark.parametrize(
     ("data", "shown"),
     [
-        (b"\4\0\0\n\3tea\x10\3", '{"sku": "tea", "count": 3}'),
-        (b"\0\x78\7", '{"labels": {}, "@unknown": "eAc="}'),
-        (
+        pytest.param(b"\4\0\0\n\3tea\x10\3", '{"sku": "tea", "count": 3}', id="nested-message"),
+        pytest.param(b"\0\x78\7", '{"labels": {}, "@unknown": "eAc="}', id="unknown-field"),
+        pytest.param(
             b"\0\x12\x08\n\3a/B\x12\1x",
             '{"more": {"@type": "a/B", "@unknown": "eA=="}, "labels": {}}',
+            id="any-of-unknown-type",
         ),
-        (
+        pytest.param(
             b"\0\x12\x12\n\x0ca/Order.Line\x12\2\x10\3",
             '{"more": {"@type": "a/Order.Line", "count": 3, "sku": ""}, "labels": {}}',
+            id="any-of-known-type",
         ),
-        (
+        pytest.param(
             b"\0\x1a\7\x08\x80\x80\x80\x80\x80\x20",
             '{"at": {"seconds": "1099511627776", "nanos": 0}, "labels": {}}',
+            id="timestamp-out-of-range",
         ),
     ],
 )

@@ -187,7 +187,7 @@ def test_a_server_that_refuses_metadata_does_not_end_the_reader(
         assert script.fetcher.next(0) is None
 
 
-@pytest.mark.parametrize("high_watermark", [4, 11])
+@pytest.mark.parametrize("high_watermark", [4, 11], ids="high_watermark={}".format)
 def test_a_committed_epoch_does_not_move_a_group_but_is_reported_once(
     monkeypatch: pytest.MonkeyPatch, high_watermark: int
 ) -> None:
@@ -209,7 +209,7 @@ def test_a_committed_offset_beyond_a_cut_log_is_only_lost(monkeypatch: pytest.Mo
     assert script.fetcher.next(0) is None
 
 
-@pytest.mark.parametrize("end_offset", [7, 10, 15])
+@pytest.mark.parametrize("end_offset", [7, 10, 15], ids="end_offset={}".format)
 def test_a_leader_that_lacks_the_committed_epoch_is_reported_without_a_place(
     monkeypatch: pytest.MonkeyPatch, end_offset: int
 ) -> None:
@@ -219,7 +219,7 @@ def test_a_leader_that_lacks_the_committed_epoch_is_reported_without_a_place(
     assert script.fetched() == SuspectedTruncation(KEY, 10, EARLIEST)
 
 
-@pytest.mark.parametrize("end_offset", [7, 15])
+@pytest.mark.parametrize("end_offset", [7, 15], ids="end_offset={}".format)
 def test_a_leader_that_lacks_the_epoch_of_the_last_batch_is_reported(
     monkeypatch: pytest.MonkeyPatch, end_offset: int
 ) -> None:
@@ -238,7 +238,12 @@ def test_a_leader_that_lacks_the_epoch_of_the_last_batch_is_reported(
 
 @pytest.mark.parametrize(
     ("epoch", "end_offset", "found"),
-    [(1, 3, Lost(KEY, 3, 3)), (0, 3, Lost(KEY, 3, 3)), (0, 10, None), (0, 15, None)],
+    [
+        pytest.param(1, 3, Lost(KEY, 3, 3), id="cut-in-this-epoch"),
+        pytest.param(0, 3, Lost(KEY, 3, 3), id="cut-in-an-earlier-epoch"),
+        pytest.param(0, 10, None, id="ends-at-the-position"),
+        pytest.param(0, 15, None, id="ends-after-the-position"),
+    ],
 )
 def test_a_reader_that_began_at_the_end_notices_a_cut(
     monkeypatch: pytest.MonkeyPatch, epoch: int, end_offset: int, found: object

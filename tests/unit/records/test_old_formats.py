@@ -43,9 +43,11 @@ def stored(magic: int, compression: Compression, attributes: int = 0) -> bytes:
     return struct.pack(">qiI", max(CONTENTS), len(body) + 4, zlib.crc32(body)) + body
 
 
-@pytest.mark.parametrize("magic", [0, 1])
+@pytest.mark.parametrize("magic", [0, 1], ids="magic={}".format)
 @pytest.mark.parametrize(
-    "compression", [Compression.NONE, Compression.GZIP, Compression.SNAPPY, Compression.LZ4]
+    "compression",
+    [Compression.NONE, Compression.GZIP, Compression.SNAPPY, Compression.LZ4],
+    ids=lambda compression: compression.name,
 )
 def test_old_messages_are_read_between_any_offsets(magic: int, compression: Compression) -> None:
     old = stored(magic, compression)

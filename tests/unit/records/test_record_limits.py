@@ -170,7 +170,7 @@ def test_ten_times_the_record_is_ten_times_the_work(
     assert work(150) < 11 * work(15)
 
 
-@pytest.mark.parametrize("deepest", [None, "wrong"])
+@pytest.mark.parametrize("deepest", [None, "wrong"], ids="deepest={}".format)
 def test_branches_that_fail_late_are_not_tried_again_and_again(deepest: Any) -> None:
     codec, value = (
         codec_of(

@@ -296,20 +296,26 @@ ORDER = CONSUMED._replace(
 @pytest.mark.parametrize(
     ("conditions", "is_wanted"),
     [
-        ({}, True),
-        ({"key": "7"}, True),
-        ({"key": ""}, False),
-        ({"grep": "A[n]+"}, True),
-        ({"grep": "^Ann"}, False),
-        ({"where": ["user.id=7", "user.name=Ann", "lines.0.price=1.5", "a.b=true"]}, True),
-        ({"where": ["lines.0.price=1.50", "user.id=7.0"]}, True),
-        ({"where": ["lines.0.price=1.5000000000000000001"]}, False),
-        ({"where": ["a.b=1"]}, False),
-        ({"where": ["user.id=7", "user.name=ann"]}, False),
-        ({"where": ["user.id.x=7"]}, False),
-        ({"where": ["lines.1.price=1.5"]}, False),
-        ({"where": ["missing=null"]}, False),
-        (
+        pytest.param({}, True, id="no-filter"),
+        pytest.param({"key": "7"}, True, id="key"),
+        pytest.param({"key": ""}, False, id="other-key"),
+        pytest.param({"grep": "A[n]+"}, True, id="grep"),
+        pytest.param({"grep": "^Ann"}, False, id="grep-anchored"),
+        pytest.param(
+            {"where": ["user.id=7", "user.name=Ann", "lines.0.price=1.5", "a.b=true"]},
+            True,
+            id="several-fields",
+        ),
+        pytest.param({"where": ["lines.0.price=1.50", "user.id=7.0"]}, True, id="equal-numbers"),
+        pytest.param(
+            {"where": ["lines.0.price=1.5000000000000000001"]}, False, id="almost-equal-number"
+        ),
+        pytest.param({"where": ["a.b=1"]}, False, id="true-is-not-1"),
+        pytest.param({"where": ["user.id=7", "user.name=ann"]}, False, id="case-matters"),
+        pytest.param({"where": ["user.id.x=7"]}, False, id="field-of-a-number"),
+        pytest.param({"where": ["lines.1.price=1.5"]}, False, id="missing-item"),
+        pytest.param({"where": ["missing=null"]}, False, id="missing-is-not-null"),
+        pytest.param(
             {
                 "where": [
                     "user.id>6.5",
@@ -320,14 +326,15 @@ ORDER = CONSUMED._replace(
                 ]
             },
             True,
+            id="comparisons",
         ),
-        ({"where": ["user.id>7"]}, False),
-        ({"where": ["user.id!=7.0"]}, False),
-        ({"where": ["missing!=1"]}, False),
-        ({"where": ["user.name>Anm", "user.name<B"]}, True),
-        ({"where": ["user.name>5"]}, False),
-        ({"where": ["user>5"]}, False),
-        ({"key": "7", "grep": "Bob"}, False),
+        pytest.param({"where": ["user.id>7"]}, False, id="not-greater"),
+        pytest.param({"where": ["user.id!=7.0"]}, False, id="not-different"),
+        pytest.param({"where": ["missing!=1"]}, False, id="missing-is-not-different"),
+        pytest.param({"where": ["user.name>Anm", "user.name<B"]}, True, id="string-order"),
+        pytest.param({"where": ["user.name>5"]}, False, id="string-and-number"),
+        pytest.param({"where": ["user>5"]}, False, id="object-and-number"),
+        pytest.param({"key": "7", "grep": "Bob"}, False, id="key-but-not-grep"),
     ],
 )
 def test_filters(conditions: dict[str, Any], is_wanted: bool) -> None:

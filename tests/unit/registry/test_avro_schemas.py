@@ -99,6 +99,19 @@ def test_comments_are_allowed() -> None:
         with_field(type="int", default=2**31),
         with_field(type={"type": "array", "items": record("Item", n="int")}, default=[{}]),
     ],
+    ids=[
+        "hyphen",
+        "leading-digit",
+        "space",
+        "non-ascii",
+        "dot",
+        "line-break",
+        "namespace",
+        "aliases-as-string",
+        "symbol",
+        "default-too-large",
+        "incomplete-default",
+    ],
 )
 def test_mistakes_are_refused_only_in_new_schemas(schema: Any) -> None:
     with pytest.raises(ValueError, match=r"valid name|aliases|default"):
@@ -110,11 +123,11 @@ def test_mistakes_are_refused_only_in_new_schemas(schema: Any) -> None:
 @pytest.mark.parametrize(
     ("kind", "default"),
     [
-        ("double", "NaN"),
-        ("float", "1.5"),
-        (["null", "string", "int"], 7),
-        (COLOR, "RED"),
-        ("long", -(2**63)),
+        pytest.param("double", "NaN", id="nan"),
+        pytest.param("float", "1.5", id="float-as-string"),
+        pytest.param(["null", "string", "int"], 7, id="later-branch"),
+        pytest.param(COLOR, "RED", id="enum-symbol"),
+        pytest.param("long", -(2**63), id="smallest-long"),
     ],
 )
 def test_defaults_that_java_takes(kind: Any, default: Any) -> None:

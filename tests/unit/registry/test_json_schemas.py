@@ -73,7 +73,7 @@ def test_mistakes_are_refused_only_in_new_schemas(value: Any, reason: str) -> No
     assert not schema(value, is_new=False).problems_reading(schema(value, is_new=False))
 
 
-@pytest.mark.parametrize("more", [{}, MODERN])
+@pytest.mark.parametrize("more", [{}, MODERN], ids=["no-draft", "modern-draft"])
 @pytest.mark.parametrize(
     "address", ["https://shop.invalid/schemas/person.json", "urn:shop:person", "person.json"]
 )
@@ -157,30 +157,45 @@ def test_random_patterns_match_as_in_python() -> None:
 @pytest.mark.parametrize(
     ("value", "allowed", "refused"),
     [
-        ({"type": "integer"}, 2.0, True),
-        ({"enum": [1, [{"a": 0}]]}, [{"a": 0.0}], True),
-        ({"multipleOf": 0.01}, 19.99, Decimal("0.001")),
-        (
+        pytest.param({"type": "integer"}, 2.0, True, id="integer"),
+        pytest.param({"enum": [1, [{"a": 0}]]}, [{"a": 0.0}], True, id="enum"),
+        pytest.param({"multipleOf": 0.01}, 19.99, Decimal("0.001"), id="multiple-of"),
+        pytest.param(
             {"$schema": "http://json-schema.org/schema#", "minimum": 1, "exclusiveMinimum": True},
             2,
             1,
+            id="draft-4-exclusive-minimum",
         ),
-        ({"uniqueItems": True}, [1, True], [1, 1.0]),
-        ({"oneOf": [{"minimum": 1}, {"maximum": 5}]}, 7, 3),
-        ({"if": TEXT, "then": {"minLength": 2}, "else": {"const": 0}}, 0, "a"),
-        ({"items": [TEXT], "additionalItems": False, "contains": TEXT}, ["a"], ["a", 1]),
-        (
+        pytest.param({"uniqueItems": True}, [1, True], [1, 1.0], id="unique-items"),
+        pytest.param({"oneOf": [{"minimum": 1}, {"maximum": 5}]}, 7, 3, id="one-of"),
+        pytest.param(
+            {"if": TEXT, "then": {"minLength": 2}, "else": {"const": 0}}, 0, "a", id="if-then-else"
+        ),
+        pytest.param(
+            {"items": [TEXT], "additionalItems": False, "contains": TEXT},
+            ["a"],
+            ["a", 1],
+            id="tuple-items",
+        ),
+        pytest.param(
             {"dependencies": {"a": ["b"]}, "propertyNames": {"maxLength": 1}},
             {"a": 1, "b": 1},
             {"a": 1},
+            id="dependencies",
         ),
-        ({"$ref": "#/definitions/a", "maxLength": 1, "definitions": {"a": TEXT}}, "ab", 1),
-        (
+        pytest.param(
+            {"$ref": "#/definitions/a", "maxLength": 1, "definitions": {"a": TEXT}},
+            "ab",
+            1,
+            id="ref-hides-siblings",
+        ),
+        pytest.param(
             {**MODERN, "$ref": "#a", "maxLength": 1, "$defs": {"a": {"$anchor": "a", **TEXT}}},
             "a",
             "ab",
+            id="ref-with-siblings",
         ),
-        (
+        pytest.param(
             {
                 **MODERN,
                 "anyOf": [{"properties": {"a": TEXT}}, True],
@@ -188,8 +203,11 @@ def test_random_patterns_match_as_in_python() -> None:
             },
             {"a": "x"},
             {"a": 1},
+            id="unevaluated-properties",
         ),
-        ({"$ref": "http://json-schema.org/draft-07/schema#"}, TEXT, {"type": 1}),
+        pytest.param(
+            {"$ref": "http://json-schema.org/draft-07/schema#"}, TEXT, {"type": 1}, id="meta-schema"
+        ),
     ],
 )
 def test_values_are_checked(value: Any, allowed: Any, refused: Any) -> None:

@@ -58,7 +58,7 @@ def counted(monkeypatch: pytest.MonkeyPatch, name: str) -> list[Any]:
     return calls
 
 
-@pytest.mark.parametrize("count", [9, 90])
+@pytest.mark.parametrize("count", [9, 90], ids="count={}".format)
 def test_each_shared_reference_is_followed_once(
     count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -78,6 +78,7 @@ def test_each_shared_reference_is_followed_once(
 @pytest.mark.parametrize(
     ("needs", "first"),
     [(lambda n: [n - 1] if n else [], range(101)), (lambda n: [n - 1] if n else [], [100])],
+    ids=["all-referenced", "last-referenced"],
 )
 def test_long_chains_of_references_are_refused(
     needs: Callable[[int], list[int]], first: list[int]
@@ -92,7 +93,7 @@ def test_long_chains_of_references_are_refused(
         needed_by(state, "a", references(*first))
 
 
-@pytest.mark.parametrize("count", [20, 200])
+@pytest.mark.parametrize("count", [20, 200], ids="count={}".format)
 def test_each_version_of_a_history_is_parsed_once(
     count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

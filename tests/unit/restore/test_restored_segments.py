@@ -159,7 +159,7 @@ def test_segments_may_overlap_and_an_unfinished_one_is_ignored(tmp_path: Path) -
     assert [tmp_path / key for key in found.unused_keys] == [unfinished]
 
 
-@pytest.mark.parametrize("epoch", [1, 2_000_001])
+@pytest.mark.parametrize("epoch", [1, 2_000_001], ids="epoch={}".format)
 def test_the_highest_epoch_wins_over_a_longer_log(tmp_path: Path, epoch: int) -> None:
     """As after an unclean election, or if the former cluster has added a segment after a restore."""
     put(tmp_path, 0, 20)
@@ -234,7 +234,7 @@ def test_what_lies_below_the_start_is_not_missed(tmp_path: Path) -> None:
     assert (ends(found), found.losses) == ((40, 50), [])
 
 
-@pytest.mark.parametrize("goal", [None, at_moment(5, 30)])
+@pytest.mark.parametrize("goal", [None, at_moment(5, 30)], ids=["latest", "at-a-moment"])
 def test_missing_first_segments_are_always_a_loss(tmp_path: Path, goal: Goal | None) -> None:
     put(tmp_path, 20, 30)
     found = read(tmp_path, 5, goal=goal)
@@ -291,8 +291,8 @@ def test_a_transaction_that_reaches_into_a_hole_is_aborted(tmp_path: Path) -> No
     assert "the offsets 1 to 1" in found.losses[0]
 
 
-@pytest.mark.parametrize("offset", [10, 11, 12, 13])
-@pytest.mark.parametrize("wrong_offset", [0, 9, 10, 12, 14, 2**40])
+@pytest.mark.parametrize("offset", [10, 11, 12, 13], ids="offset={}".format)
+@pytest.mark.parametrize("wrong_offset", [0, 9, 10, 12, 14, 2**40], ids="wrong_offset={}".format)
 def test_a_wrong_offset_is_corrected_or_its_batch_is_named_as_lost(
     tmp_path: Path, offset: int, wrong_offset: int
 ) -> None:
@@ -333,16 +333,20 @@ def salvaged(content: bytes, manifest: Manifest) -> bytes:
 @pytest.mark.parametrize(
     ("offsets", "kept"),
     [
-        ([12, 13, 14, 18, 21], [12, 13, 14, 18, 21]),  # Only the first read was wrong.
-        ([12, 13, 14, 16, 21], [12, 13, 14, 18, 21]),
-        ([12, 13, 14, 15, 21], [12, 13, 14, 18, 21]),
-        ([12, 13, 14, 18, 24], [12, 13, 14, 18, 21]),
-        ([10, 13, 14, 18, 21], [12, 13, 14, 18, 21]),
-        ([12, 13, 14, 22, 21], [12, 13, 14, 18, 21]),
-        ([12, 13, 14, 2**40, 21], [12, 13, 14, 21]),
-        ([12, 13, 14, 16, 23], [13]),  # Nothing tells which of the others have moved.
-        ([12, 13, 2, 18, 99], [12, 13, 18]),
-        ([99, 97, 95, 93, 91], []),
+        pytest.param(
+            [12, 13, 14, 18, 21], [12, 13, 14, 18, 21], id="intact"
+        ),  # Only the first read was wrong.
+        pytest.param([12, 13, 14, 16, 21], [12, 13, 14, 18, 21], id="fourth-too-low"),
+        pytest.param([12, 13, 14, 15, 21], [12, 13, 14, 18, 21], id="fourth-at-start-of-gap"),
+        pytest.param([12, 13, 14, 18, 24], [12, 13, 14, 18, 21], id="last-too-high"),
+        pytest.param([10, 13, 14, 18, 21], [12, 13, 14, 18, 21], id="first-too-low"),
+        pytest.param([12, 13, 14, 22, 21], [12, 13, 14, 18, 21], id="fourth-too-high"),
+        pytest.param([12, 13, 14, 2**40, 21], [12, 13, 14, 21], id="fourth-far-too-high"),
+        pytest.param(
+            [12, 13, 14, 16, 23], [13], id="two-moved"
+        ),  # Nothing tells which of the others have moved.
+        pytest.param([12, 13, 2, 18, 99], [12, 13, 18], id="two-out-of-range"),
+        pytest.param([99, 97, 95, 93, 91], [], id="all-wrong"),
     ],
 )
 def test_no_batch_moves_within_a_gap_of_compaction(offsets: list[int], kept: list[int]) -> None:
@@ -360,7 +364,9 @@ def test_each_wrong_bit_of_an_offset_or_a_leader_epoch_is_corrected() -> None:
             assert salvaged(bytes(content), manifest) == whole, (start, position, bit)
 
 
-@pytest.mark.parametrize("position", [BLOCK_BYTES - 1, BLOCK_BYTES])
+@pytest.mark.parametrize(
+    "position", [BLOCK_BYTES - 1, BLOCK_BYTES], ids=["across-the-border", "at-the-border"]
+)
 def test_an_offset_that_lies_in_two_blocks_is_corrected(position: int) -> None:
     value_bytes = BLOCK_BYTES - 1000
     value_bytes += BLOCK_BYTES - 7 - len(compacted([0], value_bytes))
@@ -391,7 +397,7 @@ def test_each_wrong_byte_costs_one_batch_at_most() -> None:
             } <= set(found), (position, bit)
 
 
-@pytest.mark.parametrize("node_count", [1, 2, 3, 5])
+@pytest.mark.parametrize("node_count", [1, 2, 3, 5], ids="node_count={}".format)
 def test_replicas_are_spread(node_count: int) -> None:
     placed = place(
         [NewTopic(name, UUID(int=0), (3,) * 30, {}) for name in "ab"], range(1, node_count + 1)

@@ -90,8 +90,12 @@ def test_a_later_transaction_of_another_producer_does_not_skip_the_lost_input() 
     assert found.rewinds == {1: Rewind(0, 15), 2: Rewind(0, 30), 3: Rewind(0, 40)}
 
 
-@pytest.mark.parametrize("is_before_marker", [False, True])
-@pytest.mark.parametrize(("later", "expected"), [(20, 10), (21, 10), (3, 3)])
+@pytest.mark.parametrize("is_before_marker", [False, True], ids="is_before_marker={}".format)
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [(20, 10), (21, 10), (3, 3)],
+    ids=["same-offset", "higher-offset", "reset-to-earlier"],
+)
 def test_a_later_commit_outside_a_transaction_does_not_skip_the_lost_input(
     later: int, expected: int, is_before_marker: bool
 ) -> None:

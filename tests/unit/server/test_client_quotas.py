@@ -25,6 +25,7 @@ PRODUCER, CONSUMER, REQUEST, CONTROLLER = (
         (CONSUMER, PRODUCER),
         ("connection_creation_rate",),
     ],
+    ids=",".join,
 )
 def test_the_values_of_an_entity_have_kafkas_order(expected: tuple[str, ...]) -> None:
     """Whatever the order in which they were set."""

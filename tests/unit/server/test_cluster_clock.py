@@ -54,7 +54,7 @@ def test_a_short_stop_of_a_single_machine_delays_nothing():
     assert started(machine, machine_count=3).trusted_wall_ms() == machine.right_ms()
 
 
-@pytest.mark.parametrize("run_minutes", [1, 20, 60])
+@pytest.mark.parametrize("run_minutes", [1, 20, 60], ids="run_minutes={}".format)
 def test_a_long_stop_is_trusted_after_one_to_two_hours_of_running(run_minutes: int):
     machine = Machine()
     saved = None
@@ -85,7 +85,7 @@ def test_a_node_that_hears_no_other_machine_waits_for_days():
     assert early_ms_after(24 * 60, clock, machine) == MONTH_MS
 
 
-@pytest.mark.parametrize("ahead_ms", [MONTH_MS, -MONTH_MS])
+@pytest.mark.parametrize("ahead_ms", [MONTH_MS, -MONTH_MS], ids=["ahead", "behind"])
 def test_a_confirmed_time_outlasts_any_jump_and_silence(ahead_ms: int):
     machine = Machine()
     jumps = []

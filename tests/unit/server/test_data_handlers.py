@@ -258,7 +258,9 @@ def test_produce_with_acks_1_gets_its_response_at_once(version: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("version", "code"), [(6, ErrorCode.unsupported_compression_type), (7, ErrorCode.none)]
+    ("version", "code"),
+    [(6, ErrorCode.unsupported_compression_type), (7, ErrorCode.none)],
+    ids=["v6", "v7"],
 )
 def test_zstd_needs_a_new_produce_version(version: int, code: ErrorCode) -> None:
     batch = encode_batch([Record(0, 1, None, b"v", ())], compression=Compression.ZSTD)
@@ -500,11 +502,11 @@ def test_a_waiting_fetch_with_a_new_leader_and_a_diverging_epoch() -> None:
 @pytest.mark.parametrize(
     ("session_id", "session_epoch", "code"),
     [
-        (0, -1, "none"),
-        (0, 0, "none"),
-        (8, 4, "fetch_session_id_not_found"),
-        (9, 4, "none"),
-        (9, 5, "invalid_fetch_session_epoch"),
+        pytest.param(0, -1, "none", id="no-session"),
+        pytest.param(0, 0, "none", id="new-session"),
+        pytest.param(8, 4, "fetch_session_id_not_found", id="unknown-session"),
+        pytest.param(9, 4, "none", id="known-session"),
+        pytest.param(9, 5, "invalid_fetch_session_epoch", id="wrong-epoch"),
     ],
 )
 def test_fetch_sessions(session_id: int, session_epoch: int, code: str) -> None:
@@ -657,7 +659,7 @@ def test_list_offsets() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("version", [2, 3, 4])
+@pytest.mark.parametrize("version", [2, 3, 4], ids="version={}".format)
 def test_offset_for_leader_epoch(version: int) -> None:
     items = [{"partition": index, "leader_epoch": 6, "current_leader_epoch": 8} for index in (0, 1)]
     answer = asyncio.run(

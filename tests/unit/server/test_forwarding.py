@@ -170,10 +170,16 @@ def repeated(
 @pytest.mark.parametrize(
     ("api_key", "fields"),
     [
-        (ApiKey.CREATE_TOPICS, creation(topic("new"), topic("other", partitions=-1, factor=-1))),
-        (ApiKey.CREATE_TOPICS, creation(placed("new", [1], [1]))),
-        (ApiKey.DELETE_TOPICS, deletion(name="old")),
-        (ApiKey.CREATE_PARTITIONS, widening("old", 5)),
+        pytest.param(
+            ApiKey.CREATE_TOPICS,
+            creation(topic("new"), topic("other", partitions=-1, factor=-1)),
+            id="create-topics",
+        ),
+        pytest.param(
+            ApiKey.CREATE_TOPICS, creation(placed("new", [1], [1])), id="create-with-assignment"
+        ),
+        pytest.param(ApiKey.DELETE_TOPICS, deletion(name="old"), id="delete-topics"),
+        pytest.param(ApiKey.CREATE_PARTITIONS, widening("old", 5), id="create-partitions"),
     ],
 )
 def test_the_result_of_the_first_request_is_not_an_error_of_the_second(
@@ -210,7 +216,9 @@ def test_an_earlier_result_is_an_error(image: MetadataImage) -> None:
 
 
 @pytest.mark.parametrize(
-    "other", [topic("new", partitions=4), topic("new", retention_ms="1000"), placed("new", [1])]
+    "other",
+    [topic("new", partitions=4), topic("new", retention_ms="1000"), placed("new", [1])],
+    ids=["partitions", "configs", "assignment"],
 )
 def test_a_different_topic_with_the_same_name_is_an_error(
     image: MetadataImage, other: dict[str, Any]
@@ -221,7 +229,7 @@ def test_a_different_topic_with_the_same_name_is_an_error(
     assert [item.error_code for item in answer.topics] == [ErrorCode.topic_already_exists]
 
 
-@pytest.mark.parametrize("is_repeat", [False, True])
+@pytest.mark.parametrize("is_repeat", [False, True], ids="is_repeat={}".format)
 def test_a_broker_corrects_only_errors_of_repeated_requests(
     image: MetadataImage, is_repeat: bool
 ) -> None:

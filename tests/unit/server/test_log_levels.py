@@ -52,11 +52,11 @@ def test_a_level_applies_to_child_loggers_until_it_is_deleted() -> None:
 @pytest.mark.parametrize(
     ("wrong", "error"),
     [
-        (change(CHILD, "LOUD"), InvalidConfig),
-        (change("no.such", "INFO"), InvalidConfig),
-        (change(CHILD, "INFO", APPEND), InvalidRequest),
-        (change(CHILD, "INFO", 9), InvalidRequest),
-        (change(log_levels.ROOT, None, DELETE), InvalidRequest),
+        pytest.param(change(CHILD, "LOUD"), InvalidConfig, id="unknown-level"),
+        pytest.param(change("no.such", "INFO"), InvalidConfig, id="unknown-logger"),
+        pytest.param(change(CHILD, "INFO", APPEND), InvalidRequest, id="append"),
+        pytest.param(change(CHILD, "INFO", 9), InvalidRequest, id="unknown-operation"),
+        pytest.param(change(log_levels.ROOT, None, DELETE), InvalidRequest, id="delete-root"),
     ],
 )
 def test_all_or_nothing(wrong: Any, error: type[Exception]) -> None:

@@ -90,13 +90,13 @@ async def leader_of(observers: int) -> Leader:
 @pytest.mark.parametrize(
     ("observers", "request_has", "answer"),
     [
-        (31, {}, (0, ErrorCode.none, 1)),
-        (32, {}, (16, ErrorCode.none, 1)),
-        (100, {}, (50, ErrorCode.none, 1)),
-        (32, {"max_wait": 5}, (5, ErrorCode.none, 1)),
-        (32, {"offset": 1}, (500, ErrorCode.none, 0)),
-        (32, {"min_bytes": 0}, (0, ErrorCode.none, 1)),
-        (32, {"epoch": 4}, (0, ErrorCode.fenced_leader_epoch, 0)),
+        pytest.param(31, {}, (0, ErrorCode.none, 1), id="few-observers"),
+        pytest.param(32, {}, (16, ErrorCode.none, 1), id="enough-observers"),
+        pytest.param(100, {}, (50, ErrorCode.none, 1), id="many-observers"),
+        pytest.param(32, {"max_wait": 5}, (5, ErrorCode.none, 1), id="short-max-wait"),
+        pytest.param(32, {"offset": 1}, (500, ErrorCode.none, 0), id="nothing-new"),
+        pytest.param(32, {"min_bytes": 0}, (0, ErrorCode.none, 1), id="no-min-bytes"),
+        pytest.param(32, {"epoch": 4}, (0, ErrorCode.fenced_leader_epoch, 0), id="fenced"),
     ],
 )
 def test_only_fetches_of_a_crowd_wait_and_no_longer_than_they_allow(

@@ -35,7 +35,7 @@ from raftlog.storage.disk.files import OsFiles
 from raftlog.testing.cluster import Cluster
 
 
-@pytest.mark.parametrize("crash", [False, True])
+@pytest.mark.parametrize("crash", [False, True], ids="crash={}".format)
 def test_a_node_serves_its_data_again_after_a_restart(tmp_path: Path, crash: bool) -> None:
     async def main() -> None:
         node_settings = settings(tmp_path)

@@ -93,7 +93,7 @@ def test_the_only_copy_waits_for_its_disk_and_needs_no_consent_when_it_is_back(
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("is_back", [True, False])
+@pytest.mark.parametrize("is_back", [True, False], ids="is_back={}".format)
 def test_the_source_of_a_move_does_not_lead_without_consent(tmp_path: Path, is_back: bool) -> None:
     """The source is put back, as if a backup had held it until the stop."""
     source = tmp_path / "a" / "t-0"

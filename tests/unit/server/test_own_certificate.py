@@ -53,36 +53,51 @@ def flaws(config: Path, *, days: int = 0) -> list[Flaw]:
 @pytest.mark.parametrize(
     ("hosts", "changes", "stops"),
     [
-        (
+        pytest.param(
             ("*.example.com",),
             {
                 "advertised.listeners": "SASL_SSL://West.example.com:1",
                 "listeners": "SASL_SSL://0.0.0.0:1,CONTROLLER://:2",
             },
             [],
+            id="wildcard",
         ),
-        (("*.example.com",), {"advertised.listeners": "SASL_SSL://a.b.example.com:1"}, [True]),
-        (("::1",), {"advertised.listeners": "SASL_SSL://[::1]:1"}, []),
-        ((), {"advertised.listeners": "SASL_SSL://:1"}, []),
-        ((), {"advertised.listeners": "SASL_SSL://10.0.0.1:1"}, [True]),
-        (
+        pytest.param(
+            ("*.example.com",),
+            {"advertised.listeners": "SASL_SSL://a.b.example.com:1"},
+            [True],
+            id="wildcard-too-shallow",
+        ),
+        pytest.param(("::1",), {"advertised.listeners": "SASL_SSL://[::1]:1"}, [], id="ipv6"),
+        pytest.param((), {"advertised.listeners": "SASL_SSL://:1"}, [], id="no-host"),
+        pytest.param(
+            (), {"advertised.listeners": "SASL_SSL://10.0.0.1:1"}, [True], id="other-address"
+        ),
+        pytest.param(
             (),
             {
                 "advertised.listeners": "SASL_SSL://west:1",
                 "ssl.endpoint.identification.algorithm": "",
             },
             [],
+            id="check-disabled",
         ),
-        (
+        pytest.param(
             (),
             {
                 "advertised.listeners": "SASL_SSL://west:1",
                 "listener.name.sasl_ssl.ssl.endpoint.identification.algorithm": "",
             },
             [],
+            id="check-disabled-for-listener",
         ),
-        ((), {"advertised.listeners": "SASL_SSL://127.0.0.1:1,SSL://proxy:2"}, [False]),
-        ((), {"controller.quorum.voters": "1@west:7001"}, [True]),
+        pytest.param(
+            (),
+            {"advertised.listeners": "SASL_SSL://127.0.0.1:1,SSL://proxy:2"},
+            [False],
+            id="other-listener",
+        ),
+        pytest.param((), {"controller.quorum.voters": "1@west:7001"}, [True], id="voter-address"),
     ],
 )
 def test_certificates_of_another_authority(

@@ -99,7 +99,9 @@ async def waited_ms(peer: PeerConnection, began_s: float) -> float:
     return (asyncio.get_running_loop().time() - began_s) * 1000
 
 
-@pytest.mark.parametrize(("key", "use"), [(QuotaKey.PRODUCE, produce), (QuotaKey.FETCH, fetch)])
+@pytest.mark.parametrize(
+    ("key", "use"), [(QuotaKey.PRODUCE, produce), (QuotaKey.FETCH, fetch)], ids=["produce", "fetch"]
+)
 def test_a_client_that_sends_or_reads_too_much_has_to_wait(
     cluster: Cluster, key: QuotaKey, use: Any
 ) -> None:

@@ -217,7 +217,7 @@ def test_api_versions_lists_the_apis_with_a_handler(version: int) -> None:
         assert answer.finalized_features[0].max_version_level == 25
 
 
-@pytest.mark.parametrize("version", [6, 99, -1])
+@pytest.mark.parametrize("version", [6, 99, -1], ids="version={}".format)
 def test_api_versions_in_an_unknown_version_gets_a_version_0_response(version: int) -> None:
     frame = (
         messages.encode_request_header(ApiKey.API_VERSIONS, version, 5, "future")
@@ -251,7 +251,13 @@ def test_api_versions_with_an_invalid_client_name() -> None:
 
 @pytest.mark.parametrize(
     ("api_key", "version"),
-    [(ApiKey.METADATA, 14), (ApiKey.METADATA, -1), (ApiKey.HEARTBEAT, 4), (777, 0), (-1, 0)],
+    [
+        pytest.param(ApiKey.METADATA, 14, id="too-new"),
+        pytest.param(ApiKey.METADATA, -1, id="negative-version"),
+        pytest.param(ApiKey.HEARTBEAT, 4, id="unsupported-heartbeat"),
+        pytest.param(777, 0, id="unknown-key"),
+        pytest.param(-1, 0, id="negative-key"),
+    ],
 )
 def test_an_unsupported_version_closes_the_connection(api_key: int, version: int) -> None:
     frame = messages.encode_request_header(api_key, version, 5, "me") + b"\0"
@@ -266,7 +272,7 @@ def test_an_undecodable_body_closes_the_connection() -> None:
         )
 
 
-@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("is_async", [False, True], ids="is_async={}".format)
 def test_handlers_may_be_synchronous_or_asynchronous(is_async: bool) -> None:
     async def later(context: RequestContext, request: Fields) -> Mapping[str, Any]:
         return metadata(context, request)
@@ -275,7 +281,7 @@ def test_handlers_may_be_synchronous_or_asynchronous(is_async: bool) -> None:
     assert ask(target, ApiKey.METADATA, 12).cluster_id == "me"
 
 
-@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("is_async", [False, True], ids="is_async={}".format)
 def test_errors_of_handlers_become_responses(is_async: bool, caplog: Any) -> None:
     def failing(error: Exception) -> Any:
         async def later(context: RequestContext, request: Fields) -> Mapping[str, Any]:

@@ -414,32 +414,160 @@ def working(node_id: int, voters: frozenset[int] = VOTERS) -> Answer:
 @pytest.mark.parametrize(
     ("node_id", "replies", "evidence", "while_founding", "later"),
     [
-        (0, [Waiting(1), Waiting(2)], Evidence(has_listened=False), "new", None),
-        (0, [Waiting(1), SILENT], Evidence(), None, None),
+        pytest.param(
+            0,
+            [Waiting(1), Waiting(2)],
+            Evidence(has_listened=False),
+            "new",
+            None,
+            id="first-bootstraps",
+        ),
+        pytest.param(
+            0, [Waiting(1), SILENT], Evidence(), None, None, id="first-waits-for-silent-voter"
+        ),
         # An outdated name leads to another node.
-        (0, [Waiting(1), Waiting(1)], Evidence(), None, None),
-        (0, [Waiting(1), Waiting(2)], Evidence(seen_working="A"), None, None),
-        (0, [Waiting(1), Waiting(2)], Evidence(is_dialled=True), None, None),
-        (1, [Waiting(0), Waiting(2)], Evidence(), None, None),
-        (1, [founded(0), Waiting(2)], Evidence(is_dialled=True), "A", None),
-        (1, [founded(0), SILENT], Evidence(), None, None),
-        (1, [founded(0, "B"), Waiting(2)], Evidence(seen_working="A"), None, None),
-        (1, [founded(0, "B"), SILENT], Evidence(seen_working="A", is_accepted=True), None, None),
-        (1, [SILENT, SILENT], Evidence(seen_working="A", is_accepted=True), "A", "A"),
-        (1, [working(0), SILENT], Evidence(is_accepted=True), "A", "A"),
-        (1, [working(0), SILENT], Evidence(is_accepted=True, accepted_cluster_id="B"), None, None),
-        (0, [founded(1), Waiting(2)], Evidence(), "A", None),
-        (0, [working(1), SILENT], Evidence(), None, None),
-        (1, [founded(0), working(2)], Evidence(is_known=False), None, None),
-        (1, [founded(0, "B"), working(2)], Evidence(), None, None),
-        (1, [working(0, frozenset({0})), founded(2)], Evidence(is_known=False), "A", "A"),
-        (1, [working(0, frozenset({0})), Waiting(2)], Evidence(), None, None),
-        (3, [Waiting(0), Waiting(1), Waiting(2)], Evidence(), None, None),
-        (3, [founded(0), founded(1), founded(2)], Evidence(), None, None),
-        (3, [working(0), SILENT, SILENT], Evidence(), None, None),
-        (3, [working(0), working(1), SILENT], Evidence(is_known=True), None, None),
-        (3, [working(0), working(1), SILENT], Evidence(is_known=False), "A", "A"),
-        (3, [working(0, VOTERS | {3})], Evidence(is_known=False), None, None),
+        pytest.param(
+            0, [Waiting(1), Waiting(1)], Evidence(), None, None, id="two-names-of-one-node"
+        ),
+        pytest.param(
+            0,
+            [Waiting(1), Waiting(2)],
+            Evidence(seen_working="A"),
+            None,
+            None,
+            id="first-has-seen-a-cluster",
+        ),
+        pytest.param(
+            0,
+            [Waiting(1), Waiting(2)],
+            Evidence(is_dialled=True),
+            None,
+            None,
+            id="first-was-dialled",
+        ),
+        pytest.param(
+            1, [Waiting(0), Waiting(2)], Evidence(), None, None, id="second-never-bootstraps"
+        ),
+        pytest.param(
+            1,
+            [founded(0), Waiting(2)],
+            Evidence(is_dialled=True),
+            "A",
+            None,
+            id="second-joins-new-cluster",
+        ),
+        pytest.param(
+            1, [founded(0), SILENT], Evidence(), None, None, id="second-waits-for-silent-voter"
+        ),
+        pytest.param(
+            1,
+            [founded(0, "B"), Waiting(2)],
+            Evidence(seen_working="A"),
+            None,
+            None,
+            id="other-cluster-than-seen",
+        ),
+        pytest.param(
+            1,
+            [founded(0, "B"), SILENT],
+            Evidence(seen_working="A", is_accepted=True),
+            None,
+            None,
+            id="accepted-but-other-cluster",
+        ),
+        pytest.param(
+            1,
+            [SILENT, SILENT],
+            Evidence(seen_working="A", is_accepted=True),
+            "A",
+            "A",
+            id="accepted-with-seen-cluster",
+        ),
+        pytest.param(
+            1,
+            [working(0), SILENT],
+            Evidence(is_accepted=True),
+            "A",
+            "A",
+            id="accepted-with-working-cluster",
+        ),
+        pytest.param(
+            1,
+            [working(0), SILENT],
+            Evidence(is_accepted=True, accepted_cluster_id="B"),
+            None,
+            None,
+            id="accepted-for-another-cluster",
+        ),
+        pytest.param(
+            0, [founded(1), Waiting(2)], Evidence(), "A", None, id="first-joins-new-cluster"
+        ),
+        pytest.param(0, [working(1), SILENT], Evidence(), None, None, id="first-lost-its-volume"),
+        pytest.param(
+            1,
+            [founded(0), working(2)],
+            Evidence(is_known=False),
+            None,
+            None,
+            id="voter-of-working-cluster",
+        ),
+        pytest.param(
+            1, [founded(0, "B"), working(2)], Evidence(), None, None, id="conflicting-clusters"
+        ),
+        pytest.param(
+            1,
+            [working(0, frozenset({0})), founded(2)],
+            Evidence(is_known=False),
+            "A",
+            "A",
+            id="not-yet-a-voter",
+        ),
+        pytest.param(
+            1,
+            [working(0, frozenset({0})), Waiting(2)],
+            Evidence(),
+            None,
+            None,
+            id="not-a-voter-but-maybe-known",
+        ),
+        pytest.param(
+            3,
+            [Waiting(0), Waiting(1), Waiting(2)],
+            Evidence(),
+            None,
+            None,
+            id="broker-before-bootstrap",
+        ),
+        pytest.param(
+            3,
+            [founded(0), founded(1), founded(2)],
+            Evidence(),
+            None,
+            None,
+            id="broker-before-cluster-works",
+        ),
+        pytest.param(
+            3, [working(0), SILENT, SILENT], Evidence(), None, None, id="broker-maybe-known"
+        ),
+        pytest.param(
+            3,
+            [working(0), working(1), SILENT],
+            Evidence(is_known=True),
+            None,
+            None,
+            id="broker-known",
+        ),
+        pytest.param(
+            3, [working(0), working(1), SILENT], Evidence(is_known=False), "A", "A", id="broker-new"
+        ),
+        pytest.param(
+            3,
+            [working(0, VOTERS | {3})],
+            Evidence(is_known=False),
+            None,
+            None,
+            id="broker-is-a-voter",
+        ),
     ],
 )
 def test_who_prepares_a_volume(
@@ -560,7 +688,7 @@ def test_a_waiting_voter_answers_waiting_nodes_and_notices_controllers(manager: 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 
 
-@pytest.mark.parametrize("is_accepted", [False, True])
+@pytest.mark.parametrize("is_accepted", [False, True], ids="is_accepted={}".format)
 def test_a_controller_whose_loss_was_accepted_is_no_founder(
     manager: Manager, is_accepted: bool
 ) -> None:
@@ -585,7 +713,9 @@ def test_a_controller_whose_loss_was_accepted_is_no_founder(
     assert eventually(answer).has_worked == is_accepted
 
 
-@pytest.mark.parametrize(("epoch", "is_up_to_date"), [(4, False), (5, True)])
+@pytest.mark.parametrize(
+    ("epoch", "is_up_to_date"), [(4, False), (5, True)], ids=["earlier-epoch", "current-epoch"]
+)
 def test_the_snapshot_of_a_leader_that_has_committed_nothing_is_not_all_metadata(
     epoch: int, is_up_to_date: bool
 ) -> None:

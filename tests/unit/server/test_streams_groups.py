@@ -139,7 +139,7 @@ def played(scenario: Callable[[Client], Awaitable[None]], **options: int) -> Non
     run(main())
 
 
-@pytest.mark.parametrize("version", [0, 1])
+@pytest.mark.parametrize("version", [0, 1], ids="version={}".format)
 def test_a_member_joins_gets_its_tasks_and_leaves(version: int) -> None:
     async def scenario(client: Client) -> None:
         joined = await client.beat(version, **JOIN)

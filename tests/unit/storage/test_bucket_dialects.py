@@ -154,7 +154,9 @@ def test_keys_are_deleted_one_by_one_if_the_server_needs_that(
 
 
 @pytest.mark.parametrize(
-    "answer", [(400, "InvalidArgument"), (400, "InvalidRequest"), (405, "MethodNotAllowed")]
+    "answer",
+    [(400, "InvalidArgument"), (400, "InvalidRequest"), (405, "MethodNotAllowed")],
+    ids=lambda answer: answer[1],
 )
 def test_any_refusal_of_the_bulk_request_leads_to_single_deletions(
     server: Any, store: ObjectStore, answer: tuple[int, str]
@@ -213,6 +215,7 @@ def test_an_object_in_cold_storage_is_explained(server: Any, store: ObjectStore)
 @pytest.mark.parametrize(
     "answer",
     [(403, "QuotaExceeded"), (507, "XMinioStorageFull"), (400, "XMinioAdminBucketQuotaExceeded")],
+    ids=lambda answer: answer[1],
 )
 def test_a_full_bucket_is_no_outage(
     server: Any, store: ObjectStore, answer: tuple[int, str]
@@ -225,10 +228,12 @@ def test_a_full_bucket_is_no_outage(
 @pytest.mark.parametrize(
     ("answer", "is_full"),
     [
-        ((400, "InvalidRequest: Bucket quota exceeded"), True),
-        ((403, "AccessDenied: Cannot upload files, storage cap exceeded"), True),
-        ((403, "AccessDenied: Bucket size quota is reached"), True),
-        ((403, "AccessDenied: Transaction cap exceeded"), False),
+        pytest.param((400, "InvalidRequest: Bucket quota exceeded"), True, id="bucket-quota"),
+        pytest.param(
+            (403, "AccessDenied: Cannot upload files, storage cap exceeded"), True, id="storage-cap"
+        ),
+        pytest.param((403, "AccessDenied: Bucket size quota is reached"), True, id="size-quota"),
+        pytest.param((403, "AccessDenied: Transaction cap exceeded"), False, id="transaction-cap"),
     ],
 )
 def test_a_quota_may_be_named_only_in_the_message(

@@ -116,7 +116,7 @@ def test_a_read_within_a_batch_does_not_skip_its_rest() -> None:
     assert run(fetch(log, 1, 3, size_bytes_max=100)) == b""
 
 
-@pytest.mark.parametrize("offset", [0, 1, 4])
+@pytest.mark.parametrize("offset", [0, 1, 4], ids="offset={}".format)
 def test_a_consumer_reaches_a_high_watermark_in_a_gap(offset: int) -> None:
     log = new_log(MemoryFiles(), cleanup_policy="compact")
     log.append_as_follower(without_records(parse_header(batch(b"a"))))

@@ -68,7 +68,7 @@ def damaged(suffix: str, damage: Damage, *, is_rolled: bool = True) -> Log:
     return open_log(files, config=config_of(**config), clean_shutdown=True)
 
 
-@pytest.mark.parametrize("is_rolled", [True, False])
+@pytest.mark.parametrize("is_rolled", [True, False], ids="is_rolled={}".format)
 @pytest.mark.parametrize("name", OFFSETS)
 def test_reads_find_their_batches(
     name: str, is_rolled: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
@@ -121,8 +121,8 @@ def test_no_aborted_transaction_of_a_read_is_left_out(name: str) -> None:
         assert {first for _, first in log.aborted_in(data)} >= set(range(offset, offset + 10))
 
 
-@pytest.mark.parametrize("is_prepared", [True, False])
-@pytest.mark.parametrize("is_rolled", [True, False])
+@pytest.mark.parametrize("is_prepared", [True, False], ids="is_prepared={}".format)
+@pytest.mark.parametrize("is_rolled", [True, False], ids="is_rolled={}".format)
 @pytest.mark.parametrize("name", TIMES)
 def test_retention_deletes_no_young_records(name: str, is_rolled: bool, is_prepared: bool) -> None:
     log = damaged(".timeindex", TIMES[name], is_rolled=is_rolled)
@@ -134,7 +134,7 @@ def test_retention_deletes_no_young_records(name: str, is_rolled: bool, is_prepa
 
 
 @pytest.mark.parametrize("name", ["zeros", "cut", "earlier times"])
-@pytest.mark.parametrize("offset", [0, COUNT - 1])
+@pytest.mark.parametrize("offset", [0, COUNT - 1], ids="offset={}".format)
 def test_a_segment_whose_age_is_not_proven_expires_by_its_last_write(name, offset) -> None:
     log = damaged(".timeindex", TIMES[name], is_rolled=True)
     files = log._directory.files
@@ -145,7 +145,7 @@ def test_a_segment_whose_age_is_not_proven_expires_by_its_last_write(name, offse
         assert log.delete_old_segments(now_ms, COUNT) == count
 
 
-@pytest.mark.parametrize("is_rolled", [True, False])
+@pytest.mark.parametrize("is_rolled", [True, False], ids="is_rolled={}".format)
 @pytest.mark.parametrize("name", TIMES)
 def test_a_search_by_time_skips_no_records(
     name: str, is_rolled: bool, caplog: pytest.LogCaptureFixture
@@ -228,7 +228,7 @@ def test_retention_reads_no_segment_that_was_not_checked_before(
 
 
 @pytest.mark.parametrize("time_index", ["intact", "zeros", "cut"])
-@pytest.mark.parametrize("kept_count", [1, COUNT // 2, COUNT - 1])
+@pytest.mark.parametrize("kept_count", [1, COUNT // 2, COUNT - 1], ids="kept_count={}".format)
 def test_a_segment_that_was_cut_between_batches_has_no_known_age(time_index, kept_count) -> None:
     log = damaged(".log", lambda content: content[: kept_count * SIZE])
     files = log._directory.files
@@ -305,7 +305,7 @@ def with_a_lost_young_segment() -> MemoryFiles:
     return files
 
 
-@pytest.mark.parametrize("clean_shutdown", [True, False])
+@pytest.mark.parametrize("clean_shutdown", [True, False], ids="clean_shutdown={}".format)
 @pytest.mark.parametrize("old_segment", ["intact", "flipped", "repaired in vain"])
 def test_an_old_segment_does_not_expire_with_a_lost_young_one(clean_shutdown, old_segment) -> None:
     files = with_a_lost_young_segment()

@@ -71,7 +71,7 @@ def remove_snapshots(files: MemoryFiles) -> None:
             files.remove(f"{DIRECTORY}/{name}")
 
 
-@pytest.mark.parametrize("high_watermark", [0, 7])
+@pytest.mark.parametrize("high_watermark", [0, 7], ids="high_watermark={}".format)
 def test_an_epoch_keeps_its_start_if_its_first_batch_is_cut_off(high_watermark: int) -> None:
     files = MemoryFiles()
     written(files).abandon()
@@ -82,7 +82,7 @@ def test_an_epoch_keeps_its_start_if_its_first_batch_is_cut_off(high_watermark: 
     assert not log.unconfirmed_epoch_starts
 
 
-@pytest.mark.parametrize("offset", [2, 3])
+@pytest.mark.parametrize("offset", [2, 3], ids="offset={}".format)
 def test_the_checkpoint_overrules_one_flushed_batch(offset: int) -> None:
     files = MemoryFiles()
     written(files).abandon()
@@ -101,7 +101,11 @@ def test_two_batches_overrule_an_outdated_checkpoint() -> None:
     assert open_log(files, recovery_point=5, high_watermark=5).epochs.entries() == EPOCHS
 
 
-@pytest.mark.parametrize(("offset", "false_start", "true_epoch"), [(2, 2, 2), (3, 4, 3)])
+@pytest.mark.parametrize(
+    ("offset", "false_start", "true_epoch"),
+    [(2, 2, 2), (3, 4, 3)],
+    ids=["starts-at-the-batch", "starts-after-the-batch"],
+)
 def test_an_epoch_that_was_not_flushed_can_be_corrected(
     offset: int, false_start: int, true_epoch: int
 ) -> None:
@@ -138,7 +142,7 @@ def test_a_log_does_not_keep_a_first_epoch_that_the_next_batch_contradicts() -> 
     assert len(files.read(f"{DIRECTORY}/{kept_name}")) == 5 * SIZE
 
 
-@pytest.mark.parametrize("is_index_missing", [False, True])
+@pytest.mark.parametrize("is_index_missing", [False, True], ids="is_index_missing={}".format)
 def test_a_start_that_reads_producers_from_a_cut_segment_asks_for_a_replay(
     is_index_missing: bool,
 ) -> None:
@@ -186,7 +190,7 @@ def test_a_placeholder_for_deleted_offsets_does_not_end_the_log() -> None:
     assert log.epochs.entries() == [(2, 2), (3, 3)]
 
 
-@pytest.mark.parametrize("offset", [0, 1])
+@pytest.mark.parametrize("offset", [0, 1], ids="offset={}".format)
 def test_a_flushed_batch_above_the_high_watermark_does_not_begin_an_epoch(offset: int) -> None:
     files = MemoryFiles()
     written(files).abandon()
@@ -259,8 +263,12 @@ def test_a_truncation_that_reads_producers_from_a_cut_segment_asks_for_a_replay(
 @pytest.mark.parametrize(
     ("bases", "pieces"),
     [
-        ((0, 11, 10, 30), [0, range(3, 30), 30]),  # Either 11 or 10 is wrong.
-        ((0, 28, 27, 30), [0, range(3, 27), 27, 30]),  # The last batch vouches for 27.
+        pytest.param(
+            (0, 11, 10, 30), [0, range(3, 30), 30], id="both-uncertain"
+        ),  # Either 11 or 10 is wrong.
+        pytest.param(
+            (0, 28, 27, 30), [0, range(3, 27), 27, 30], id="confirmed-by-the-next"
+        ),  # The last batch vouches for 27.
     ],
 )
 def test_neither_of_two_overlapping_batches_among_gaps_is_believed(bases, pieces) -> None:
@@ -313,7 +321,7 @@ def test_a_scan_ends_wherever_its_file_was_cut() -> None:
         assert scan.problem == "the file is shorter than it was"
 
 
-@pytest.mark.parametrize("start_offset", [2, 4, 5, 7])
+@pytest.mark.parametrize("start_offset", [2, 4, 5, 7], ids="start_offset={}".format)
 @pytest.mark.parametrize("is_start_saved", [True, False], ids=["start saved", "start outdated"])
 def test_a_false_epoch_of_deleted_records_costs_no_others(start_offset, is_start_saved) -> None:
     for offset, bit in product(range(min(start_offset, 5)), (0, 1, 2, 31)):
@@ -337,7 +345,7 @@ def test_a_false_epoch_of_deleted_records_costs_no_others(start_offset, is_start
         assert log.epochs.entries() == true_epochs, (offset, bit)
 
 
-@pytest.mark.parametrize("bit", [0, 1])
+@pytest.mark.parametrize("bit", [0, 1], ids="bit={}".format)
 def test_a_low_epoch_at_the_start_of_a_segment_does_not_remove_earlier_ones(bit: int) -> None:
     files = MemoryFiles()
     written(files, flushed_count=2).abandon()
@@ -407,7 +415,11 @@ def test_a_false_last_offset_does_not_make_a_lost_segment_look_compacted(policy:
     assert found.is_layout_wrong == (policy == "delete")
 
 
-@pytest.mark.parametrize(("count", "flushed_count"), [(4, 4), (5, 3), (6, 5)])
+@pytest.mark.parametrize(
+    ("count", "flushed_count"),
+    [(4, 4), (5, 3), (6, 5)],
+    ids=["all-flushed", "two-unflushed", "one-unflushed"],
+)
 def test_a_log_keeps_the_lower_epoch_of_its_new_topic(count: int, flushed_count: int) -> None:
     files = MemoryFiles()
     log = new_log(files)
@@ -439,8 +451,8 @@ def test_two_false_epochs_of_deleted_records_do_not_replace_the_later_ones() -> 
     assert log.epochs.entries() == [(3, 4)]
 
 
-@pytest.mark.parametrize("offset", [0, 1])
-@pytest.mark.parametrize("high_watermark", [0, 2])
+@pytest.mark.parametrize("offset", [0, 1], ids="offset={}".format)
+@pytest.mark.parametrize("high_watermark", [0, 2], ids="high_watermark={}".format)
 def test_deleted_epochs_do_not_count_above_an_old_high_watermark(offset, high_watermark) -> None:
     files = MemoryFiles()
     log = written(files)
@@ -455,8 +467,8 @@ def test_deleted_epochs_do_not_count_above_an_old_high_watermark(offset, high_wa
     assert log.epochs.entries() == [(2, 2), (3, 3)]
 
 
-@pytest.mark.parametrize("high_watermark", [None, 0, 5])
-@pytest.mark.parametrize("kept_bytes", [0, 3 * SIZE, 3 * SIZE + 20])
+@pytest.mark.parametrize("high_watermark", [None, 0, 5], ids="high_watermark={}".format)
+@pytest.mark.parametrize("kept_bytes", [0, 3 * SIZE, 3 * SIZE + 20], ids="kept_bytes={}".format)
 def test_a_compacted_segment_that_was_cut_does_not_pass_for_cleaned(high_watermark, kept_bytes):
     files = MemoryFiles()
     log = new_log(files, cleanup_policy=("compact",))

@@ -61,6 +61,7 @@ def test_a_mark_above_the_recovery_point_is_ignored() -> None:
 @pytest.mark.parametrize(
     "fields",
     [{"size_bytes": 1}, {"end_offset": -(2**63)}, {"last_position": 2**31, "last_header_crc": 0}],
+    ids=["wrong-size", "wrong-end-offset", "wrong-position"],
 )
 def test_a_mark_that_does_not_end_with_its_last_batch_is_ignored(fields: dict[str, int]) -> None:
     files = MemoryFiles()
@@ -108,7 +109,7 @@ def test_a_log_works_although_its_mark_can_be_neither_written_nor_read() -> None
         assert open_log(files, clean_shutdown=is_clean, recovery_point=5).log_end_offset == 5
 
 
-@pytest.mark.parametrize("high_watermark", [None, 0, 500])
+@pytest.mark.parametrize("high_watermark", [None, 0, 500], ids="high_watermark={}".format)
 def test_a_repeated_batch_below_the_mark_is_recognized(high_watermark: int | None) -> None:
     files = MemoryFiles()
     log = new_log(files, index_interval_bytes=INTERVAL_BYTES)
@@ -187,7 +188,9 @@ def test_a_mark_does_not_replace_the_producer_snapshot_of_a_roll() -> None:
     assert files.exists(MARK)
 
 
-@pytest.mark.parametrize(("cut", "read_from"), [(298, []), (250, [200])])
+@pytest.mark.parametrize(
+    ("cut", "read_from"), [(298, []), (250, [200])], ids=["near-the-end", "further-back"]
+)
 def test_a_cut_below_the_mark_does_not_read_the_whole_segment(
     cut: int, read_from: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -254,7 +257,7 @@ def test_a_cut_below_the_mark_is_prepared_in_slices(
         )
 
 
-@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("fails", [False, True], ids="fails={}".format)
 def test_many_recovered_logs_are_synced_together_or_else_one_by_one(fails: bool) -> None:
     files = MemoryFiles()
     synced = []

@@ -51,7 +51,7 @@ def test_a_scrub_writes_nothing_to_a_bare_mount_point() -> None:
     assert files.list("/d") == []
 
 
-@pytest.mark.parametrize("number", [errno.EACCES, errno.EMFILE])
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EMFILE], ids=["EACCES", "EMFILE"])
 def test_an_error_of_the_process_is_no_damage(files: MemoryFiles, number: int) -> None:
     def fail(operation: str, path: str) -> None:
         if path.endswith(".json"):

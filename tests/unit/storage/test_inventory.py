@@ -24,7 +24,11 @@ def written(path: Path, *, minutes_ago: int, content: str = "") -> str:
     return str(path.parent)
 
 
-@pytest.mark.parametrize(("minutes_ago", "cluster_id"), [(59, "abc"), (61, None), (-61, None)])
+@pytest.mark.parametrize(
+    ("minutes_ago", "cluster_id"),
+    [(59, "abc"), (61, None), (-61, None)],
+    ids=["recent", "expired", "in-the-future"],
+)
 def test_an_acceptance_of_the_only_disk_expires(tmp_path, minutes_ago, cluster_id):
     disk = written(tmp_path / inventory.ACCEPTANCE, minutes_ago=minutes_ago, content="abc")
     assert inventory.accepted_cluster_id(OsFiles(), disk, now_ms=NOW_MS) == cluster_id
@@ -33,6 +37,7 @@ def test_an_acceptance_of_the_only_disk_expires(tmp_path, minutes_ago, cluster_i
 @pytest.mark.parametrize(
     ("name", "minutes_ago", "counts"),
     [("x", 0, False), (inventory.ACCEPTANCE, 59, True), (inventory.ACCEPTANCE, 61, False)],
+    ids=["other-file", "recent", "expired"],
 )
 def test_a_node_that_has_lost_all_disks_formats_only_those_that_were_just_accepted(
     tmp_path, name, minutes_ago, counts
@@ -48,7 +53,12 @@ def test_a_node_that_has_lost_all_disks_formats_only_those_that_were_just_accept
 
 @pytest.mark.parametrize(
     ("started", "accepted", "counts"),
-    [(500, 400, True), (10, 20, False), (-500, 20, True), (-500, 400, False)],
+    [
+        pytest.param(500, 400, True, id="after-the-start"),
+        pytest.param(10, 20, False, id="before-the-start"),
+        pytest.param(-500, 20, True, id="clock-set-back"),
+        pytest.param(-500, 400, False, id="clock-set-back-and-expired"),
+    ],
 )
 def test_an_acceptance_must_be_newer_than_the_last_start_unless_the_clock_was_set_back(
     tmp_path, started, accepted, counts
@@ -63,6 +73,7 @@ def test_an_acceptance_must_be_newer_than_the_last_start_unless_the_clock_was_se
 @pytest.mark.parametrize(
     ("other", "is_doubtful", "stays"),
     [((), False, False), (("t-0",), False, True), ((), True, True)],
+    ids=["one-directory", "both-directories", "still-untrusted"],
 )
 def test_the_acceptance_of_a_blocked_replica_needs_all_directories(
     other: tuple[str, ...], is_doubtful: bool, stays: bool

@@ -35,6 +35,7 @@ def test_each_flipped_bit_is_corrected() -> None:
 @pytest.mark.parametrize(
     "content",
     [b"", bytes(len(CONTENT)), CONTENT[:-4], CONTENT.replace(b"17", b"98"), b"\xffsecret", b"[]"],
+    ids=["empty", "zeros", "cut", "changed-digits", "not-utf8", "list"],
 )
 def test_other_damage_is_an_error_without_bytes_of_the_file(content: bytes) -> None:
     with pytest.raises(ValueError, match=r"^its? [a-zA-Z ]+$"):

@@ -38,7 +38,9 @@ def test_a_range_begins_with_the_wanted_batch_if_an_index_entry_covers_several()
 
 
 @pytest.mark.skipif(not page_cache.is_visible(), reason="only Linux shows its page cache")
-@pytest.mark.parametrize(("limit_bytes", "is_kept"), [(-1, True), (2**31, False)])
+@pytest.mark.parametrize(
+    ("limit_bytes", "is_kept"), [(-1, True), (2**31, False)], ids=["unlimited", "limited"]
+)
 def test_no_mapping_is_kept_if_addresses_are_limited(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit_bytes: int, is_kept: bool
 ) -> None:

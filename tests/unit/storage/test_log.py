@@ -553,7 +553,7 @@ def test_after_a_failed_sync_a_restart_writes_the_tail_and_the_topic_id_again() 
             assert log.topic_id == TOPIC_ID
 
 
-@pytest.mark.parametrize("end_offset", [0, 2])
+@pytest.mark.parametrize("end_offset", [0, 2], ids="end_offset={}".format)
 @pytest.mark.parametrize("then", ["append", "flush", "kill"])
 def test_a_power_loss_does_not_bring_back_records_that_were_cut(end_offset: int, then: str) -> None:
     """The new ones have the same size, so only their leader epoch tells the old ones from them."""

@@ -105,7 +105,7 @@ def _reopened(log: Log, files: MemoryFiles) -> Log:
     return open_log(files, clean_shutdown=True)
 
 
-@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize("count", [1, 2], ids="count={}".format)
 def test_new_configs_apply_from_the_next_append(count: int) -> None:
     log = new_log(MemoryFiles())
     append(log, batch(*[b"x"] * count))

@@ -252,7 +252,7 @@ def test_a_directory_that_fails_while_it_is_closed_is_not_marked_clean() -> None
     run(main())
 
 
-@pytest.mark.parametrize("is_disk_gone", [False, True])
+@pytest.mark.parametrize("is_disk_gone", [False, True], ids="is_disk_gone={}".format)
 def test_a_flush_takes_a_missing_segment_for_damage(tmp_path: Path, is_disk_gone: bool) -> None:
     async def main() -> None:
         files = OsFiles()
@@ -275,8 +275,8 @@ def test_a_flush_takes_a_missing_segment_for_damage(tmp_path: Path, is_disk_gone
     run(main())
 
 
-@pytest.mark.parametrize("preallocate", [False, True])
-@pytest.mark.parametrize("lost_count", [0, 3])
+@pytest.mark.parametrize("preallocate", [False, True], ids="preallocate={}".format)
+@pytest.mark.parametrize("lost_count", [0, 3], ids="lost_count={}".format)
 def test_an_append_takes_a_missing_active_segment_for_damage(
     tmp_path: Path, lost_count: int, preallocate: bool
 ) -> None:
@@ -346,7 +346,7 @@ def reopened(files: MemoryFiles) -> Log:
     return run(main())
 
 
-@pytest.mark.parametrize("lost", [False, True])
+@pytest.mark.parametrize("lost", [False, True], ids="lost={}".format)
 def test_a_cut_log_is_checked_from_the_cut_on_after_a_crash(lost: bool) -> None:
     """The checkpoints of the longer log must not vouch for the records that were written later."""
 

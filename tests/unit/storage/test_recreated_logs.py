@@ -44,7 +44,7 @@ async def started(files: MemoryFiles) -> LogManager:
     return manager
 
 
-@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("is_cancelled", [False, True], ids="is_cancelled={}".format)
 def test_a_log_is_forgotten_although_a_write_without_it_has_begun(is_cancelled: bool) -> None:
     async def main() -> None:
         files = MemoryFiles()

@@ -45,8 +45,8 @@ class Damaged:
         assert offsets == list(range(sum(RECORD_COUNTS)))
 
 
-@pytest.mark.parametrize("first_batch", [0, 1, 2])
-@pytest.mark.parametrize("zeroed_count", [1, 2])
+@pytest.mark.parametrize("first_batch", [0, 1, 2], ids="first_batch={}".format)
+@pytest.mark.parametrize("zeroed_count", [1, 2], ids="zeroed_count={}".format)
 def test_zeros_that_end_in_a_header_move_no_batch(first_batch, zeroed_count) -> None:
     for header_bytes in range(18):
         segment = Damaged()

@@ -43,13 +43,17 @@ def log_with(*bases, start=0, end=50):
 @pytest.mark.parametrize(
     ("log", "deleted", "lacks"),
     [
-        (log_with(10, 20, 30, 40), (), False),
-        (log_with(20, 30, 40), (), True),
-        (log_with(10, 30, 40), (), True),
-        (log_with(20, 30, 40), (10,), False),  # The node has deleted it just before a crash.
-        (log_with(20, 30, 40), (0,), True),  # The mark already allows for this one.
-        (log_with(10, 20, end=30), (), False),  # Only shortened.
-        (log_with(20, end=30), (), True),
+        pytest.param(log_with(10, 20, 30, 40), (), False, id="complete"),
+        pytest.param(log_with(20, 30, 40), (), True, id="first-removed"),
+        pytest.param(log_with(10, 30, 40), (), True, id="middle-removed"),
+        pytest.param(
+            log_with(20, 30, 40), (10,), False, id="deleted-before-a-crash"
+        ),  # The node has deleted it just before a crash.
+        pytest.param(
+            log_with(20, 30, 40), (0,), True, id="deleted-before-the-mark"
+        ),  # The mark already allows for this one.
+        pytest.param(log_with(10, 20, end=30), (), False, id="shortened"),  # Only shortened.
+        pytest.param(log_with(20, end=30), (), True, id="shortened-and-first-removed"),
     ],
 )
 def test_removed_segments_are_noticed(log, deleted, lacks):
@@ -61,7 +65,9 @@ def test_removed_segments_are_noticed(log, deleted, lacks):
 
 
 @pytest.mark.parametrize(
-    ("log", "lacks"), [(log_with(10, 20, 30, end=40), False), (log_with(10, 30, end=40), True)]
+    ("log", "lacks"),
+    [(log_with(10, 20, 30, end=40), False), (log_with(10, 30, end=40), True)],
+    ids=["one-missing", "two-missing"],
 )
 def test_after_a_clean_stop_a_lost_end_explains_only_one_segment(log, lacks):
     assert (
@@ -90,8 +96,8 @@ def test_a_start_without_a_registration_does_not_forget_a_hole(tmp_path, damage)
     assert [run(start_and_stop(NO_BROKER_EPOCH)) for _ in range(2)] == [{NAME}, {NAME}]
 
 
-@pytest.mark.parametrize("is_clean", [False, True])
-@pytest.mark.parametrize("gap", [None, "removed", "compacted"])
+@pytest.mark.parametrize("is_clean", [False, True], ids="is_clean={}".format)
+@pytest.mark.parametrize("gap", [None, "removed", "compacted"], ids="gap={}".format)
 def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, gap):
     async def main():
         manager = manager_in(tmp_path)
@@ -277,7 +283,9 @@ def test_only_a_start_that_no_deletion_explains_is_suspicious(tmp_path, cause):
 
 
 @pytest.mark.parametrize(
-    ("log", "lacks"), [(log_with(30, 40), False), (log_with(10, 20, 40), True)]
+    ("log", "lacks"),
+    [(log_with(30, 40), False), (log_with(10, 20, 40), True)],
+    ids=["only-deleted-records", "live-records"],
 )
 def test_segments_with_only_deleted_records_may_be_removed(log, lacks):
     assert (

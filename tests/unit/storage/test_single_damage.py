@@ -58,7 +58,15 @@ def damaged_copies(contents: dict, bases: tuple[int, ...]) -> Iterator[tuple]:
 
 
 @pytest.mark.parametrize("bases", [(0,), (0, 5), (0, 3, 6), (0, 9)], ids=str)
-@pytest.mark.parametrize(("start_offset", "flushed_offset"), [(0, 4), (2, 6), (0, 9), (6, 9)])
+@pytest.mark.parametrize(
+    ("start_offset", "flushed_offset"),
+    [
+        pytest.param(0, 4, id="from-0-flushed-to-4"),
+        pytest.param(2, 6, id="from-2-flushed-to-6"),
+        pytest.param(0, 9, id="from-0-flushed-to-9"),
+        pytest.param(6, 9, id="from-6-flushed-to-9"),
+    ],
+)
 def test_the_other_flushed_records_stay(bases, start_offset, flushed_offset) -> None:
     contents = crashed_log(start_offset=start_offset, flushed_offset=flushed_offset, bases=bases)
     for files, damaged_offset, flip in damaged_copies(contents, bases):

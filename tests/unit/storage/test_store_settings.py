@@ -272,7 +272,7 @@ def test_the_variables_of_aws_are_ignored(
     assert "credential=own-id/" in headers if settings is KEYS else "authorization" not in headers
 
 
-@pytest.mark.parametrize("status", [403, 404, 503])
+@pytest.mark.parametrize("status", [403, 404, 503], ids="status={}".format)
 def test_an_error_does_not_repeat_credentials_from_the_environment(
     status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

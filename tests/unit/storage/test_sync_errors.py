@@ -71,7 +71,7 @@ def test_a_segment_may_be_deleted_while_its_indexes_are_synced() -> None:
     assert len(log.segments) == 2
 
 
-@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("is_cancelled", [False, True], ids="is_cancelled={}".format)
 def test_all_syncs_of_a_file_learn_of_the_error_that_one_gets(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
 ) -> None:

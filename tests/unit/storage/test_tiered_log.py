@@ -206,7 +206,7 @@ def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(
     run(main())
 
 
-@pytest.mark.parametrize("block_bytes", [100, 2**20])
+@pytest.mark.parametrize("block_bytes", [100, 2**20], ids="block_bytes={}".format)
 def test_damage_on_the_disk_is_noticed_in_either_pass(
     block_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

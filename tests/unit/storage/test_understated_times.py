@@ -49,7 +49,7 @@ async def assert_found(log: Log, times_ms: Sequence[int]) -> None:
 
 
 @pytest.mark.parametrize("seed", seeds(20, short=3))
-@pytest.mark.parametrize("share", [0.1, 1])
+@pytest.mark.parametrize("share", [0.1, 1], ids="share={}".format)
 @pytest.mark.parametrize("start", ["none", "clean", "crash"])
 def test_searches_agree_with_the_records(
     monkeypatch: pytest.MonkeyPatch, seed: int, share: float, start: str
@@ -87,7 +87,7 @@ def test_a_search_follows_appends_and_truncations() -> None:
     run(assert_found(log, [T0, T0 + 5, T0 + 2, T0 + 20]))
 
 
-@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize("is_restarted", [False, True], ids="is_restarted={}".format)
 def test_retention_keeps_new_records_beside_old_ones(is_restarted: bool) -> None:
     files = MemoryFiles()
     log = new_log(files, retention_ms=DAY_MS)

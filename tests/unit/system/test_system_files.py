@@ -96,6 +96,7 @@ def test_a_lock_excludes_others_until_it_is_released(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("error_number", "calls"),
     [(0, ["full"]), (errno.ENOTSUP, ["full", "plain"]), (errno.EIO, ["full", "error"])],
+    ids=["full-sync", "not-supported", "io-error"],
 )
 def test_macos_syncs_past_the_cache_and_hides_no_error(
     monkeypatch: pytest.MonkeyPatch, error_number: int, calls: list[str]

@@ -28,7 +28,7 @@ while True:
 """
 
 
-@pytest.mark.parametrize("taken", [[], ["Global"]])
+@pytest.mark.parametrize("taken", [[], ["Global"]], ids=["none-taken", "global-taken"])
 def test_a_child_stops_only_at_its_own_event(taken: list[str]) -> None:
     with processes.start_detached(
         [sys.executable, "-c", CHILD, *taken], stdout=subprocess.PIPE

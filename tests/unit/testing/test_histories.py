@@ -266,15 +266,17 @@ def test_each_anomaly_is_documented() -> None:
 @pytest.mark.parametrize(
     ("invoked", "ended"),
     [
-        ({"f": "send", "partition": "t-0"}, {}),
-        ({"f": "send", "partition": "t-0", "value": [1]}, {}),
-        ({"f": "send", "partition": "t-0", "value": 1}, {"offset": "3"}),
-        ({"f": "poll"}, {"records": [["t-0", 1]]}),
-        ({"f": "poll"}, {"records": 3}),
-        ({"f": "commit", "group": "g"}, {}),
-        ({"f": "committed", "group": "g"}, {"offsets": [1]}),
-        ({"f": "final_read"}, {"records": []}),
-        ({"f": "steal"}, {}),
+        pytest.param({"f": "send", "partition": "t-0"}, {}, id="send-without-value"),
+        pytest.param({"f": "send", "partition": "t-0", "value": [1]}, {}, id="value-as-list"),
+        pytest.param(
+            {"f": "send", "partition": "t-0", "value": 1}, {"offset": "3"}, id="offset-as-string"
+        ),
+        pytest.param({"f": "poll"}, {"records": [["t-0", 1]]}, id="short-record"),
+        pytest.param({"f": "poll"}, {"records": 3}, id="records-as-number"),
+        pytest.param({"f": "commit", "group": "g"}, {}, id="commit-without-offsets"),
+        pytest.param({"f": "committed", "group": "g"}, {"offsets": [1]}, id="offsets-as-list"),
+        pytest.param({"f": "final_read"}, {"records": []}, id="final-read-without-partition"),
+        pytest.param({"f": "steal"}, {}, id="unknown-function"),
     ],
 )
 def test_errors_name_the_line_of_an_invalid_field(

@@ -28,14 +28,14 @@ def test_a_healthy_store_keeps_the_contract():
 @pytest.mark.parametrize(
     ("fault", "fails", "at_once", "later"),
     [
-        (StoreFault.DOWN, True, None, None),
-        (StoreFault.SLOW, False, b"1234", b"1234"),
-        (StoreFault.LOSES_REPLIES, True, b"1234", b"1234"),
-        (StoreFault.LATE, True, None, b"1234"),
-        (StoreFault.MISSING, True, None, None),
-        (StoreFault.EMPTY, False, None, None),
-        (StoreFault.DROPS_WRITES, False, None, None),
-        (StoreFault.CUTS_WRITES, False, b"12", b"12"),
+        pytest.param(StoreFault.DOWN, True, None, None, id="down"),
+        pytest.param(StoreFault.SLOW, False, b"1234", b"1234", id="slow"),
+        pytest.param(StoreFault.LOSES_REPLIES, True, b"1234", b"1234", id="loses-replies"),
+        pytest.param(StoreFault.LATE, True, None, b"1234", id="late"),
+        pytest.param(StoreFault.MISSING, True, None, None, id="missing"),
+        pytest.param(StoreFault.EMPTY, False, None, None, id="empty"),
+        pytest.param(StoreFault.DROPS_WRITES, False, None, None, id="drops-writes"),
+        pytest.param(StoreFault.CUTS_WRITES, False, b"12", b"12", id="cuts-writes"),
     ],
 )
 def test_a_write_meets_a_fault(fault, fails, at_once, later):

@@ -47,7 +47,9 @@ def test_other_bytes_are_refused_with_the_line_and_the_fix(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "data", [b"a\nb\0c", "a\nb".encode("utf-16") + b"\0", b"\x1f\x8b\x08\0\0", b"PK\x03\x04abc"]
+    "data",
+    [b"a\nb\0c", "a\nb".encode("utf-16") + b"\0", b"\x1f\x8b\x08\0\0", b"PK\x03\x04abc"],
+    ids=["nul-byte", "odd-utf16", "gzip", "zip"],
 )
 def test_files_that_are_not_text_are_refused_even_with_a_fallback(data):
     with pytest.raises(NotText, match=r"^file"):

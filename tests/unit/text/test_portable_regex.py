@@ -77,7 +77,7 @@ def test_large_expressions_for_names_are_accepted(source: str) -> None:
     assert compile_portable(source, is_whole=True)("topic-7")
 
 
-@pytest.mark.parametrize("has_re2", [True, False])
+@pytest.mark.parametrize("has_re2", [True, False], ids="has_re2={}".format)
 def test_a_search_finds_characters_beyond_ascii(
     has_re2: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -111,12 +111,12 @@ def test_a_year_of_slow_writes_to_100_partitions_needs_less_than_100_mib() -> No
 @pytest.mark.parametrize(
     ("configs", "count_max"),
     [
-        ({"retention_ms": -1}, PER_DAY),
-        ({"retention_ms": 100 * UPLOAD_MS}, 10),
-        ({"retention_ms": -1, "retention_bytes": 200_000}, 20),
-        ({"retention_ms": -1, "segment_bytes": 7000}, 7),
-        ({"retention_ms": -1, "segment_ms": 5 * UPLOAD_MS}, 5),
-        ({"retention_ms": -1, "segment_bytes": 3000}, 1),
+        pytest.param({"retention_ms": -1}, PER_DAY, id="no-limit"),
+        pytest.param({"retention_ms": 100 * UPLOAD_MS}, 10, id="retention-ms"),
+        pytest.param({"retention_ms": -1, "retention_bytes": 200_000}, 20, id="retention-bytes"),
+        pytest.param({"retention_ms": -1, "segment_bytes": 7000}, 7, id="segment-bytes"),
+        pytest.param({"retention_ms": -1, "segment_ms": 5 * UPLOAD_MS}, 5, id="segment-ms"),
+        pytest.param({"retention_ms": -1, "segment_bytes": 3000}, 1, id="tiny-segment-bytes"),
     ],
 )
 def test_a_merged_segment_stays_within_the_limits_of_its_topic(

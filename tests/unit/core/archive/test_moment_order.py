@@ -14,13 +14,13 @@ def moments_at(times_ms: list[int]) -> list[MomentId]:
 @pytest.mark.parametrize(
     ("times_ms", "chosen"),
     [
-        ([10, 20, 30], [10, 20]),
-        ([10, 20, 30, 5], [10, 20]),
-        ([10, 20, 5, 6, 30], [10, 20]),
-        ([10, 5, 20, 30], [10, 20]),
-        ([10, 90, 20, 30], [10]),
-        ([10, 90, 25, 30], [10, 25]),
-        ([30, 5], []),
+        pytest.param([10, 20, 30], [10, 20], id="in-order"),
+        pytest.param([10, 20, 30, 5], [10, 20], id="last-too-early"),
+        pytest.param([10, 20, 5, 6, 30], [10, 20], id="two-too-early"),
+        pytest.param([10, 5, 20, 30], [10, 20], id="second-too-early"),
+        pytest.param([10, 90, 20, 30], [10], id="second-too-late"),
+        pytest.param([10, 90, 25, 30], [10, 25], id="too-late-then-exact"),
+        pytest.param([30, 5], [], id="all-may-be-later"),
     ],
 )
 def test_a_time_chooses_no_moment_that_may_be_later(times_ms: list[int], chosen: list[int]) -> None:
@@ -30,13 +30,13 @@ def test_a_time_chooses_no_moment_that_may_be_later(times_ms: list[int], chosen:
 @pytest.mark.parametrize(
     ("times_ms", "old"),
     [
-        ([], []),
-        ([10], []),
-        ([10, 20, 30], [10]),
-        ([30, 5], []),
-        ([10, 20, 5, 30], [10]),
-        ([10, 5, 20, 30], [10, 5]),
-        ([10, 900, 20, 30], [10, 900]),
+        pytest.param([], [], id="none"),
+        pytest.param([10], [], id="one"),
+        pytest.param([10, 20, 30], [10], id="in-order"),
+        pytest.param([30, 5], [], id="all-may-be-later"),
+        pytest.param([10, 20, 5, 30], [10], id="third-too-early"),
+        pytest.param([10, 5, 20, 30], [10, 5], id="second-too-early"),
+        pytest.param([10, 900, 20, 30], [10, 900], id="second-too-late"),
     ],
 )
 def test_the_moment_that_a_time_chooses_is_kept(times_ms: list[int], old: list[int]) -> None:

@@ -239,7 +239,11 @@ def test_deletions_of_a_longer_history_move_the_start_after_an_unclean_election(
     )
 
 
-@pytest.mark.parametrize(("own_border", "remote_border"), [(10, 12), (12, 10)])
+@pytest.mark.parametrize(
+    ("own_border", "remote_border"),
+    [(10, 12), (12, 10)],
+    ids=["later-in-the-archive", "later-in-the-log"],
+)
 def test_a_segment_is_whole_although_compaction_has_moved_the_start_of_an_epoch(
     own_border: int, remote_border: int
 ) -> None:

@@ -160,23 +160,28 @@ PRESENT = (
 @pytest.mark.parametrize(
     ("changes", "found"),
     [
-        ({}, {0, 1, 2, 3, 4}),
-        ({"resource_name_filter": "orders"}, {0, 1, 4}),
-        (
+        pytest.param({}, {0, 1, 2, 3, 4}, id="any"),
+        pytest.param({"resource_name_filter": "orders"}, {0, 1, 4}, id="name"),
+        pytest.param(
             {
                 "resource_name_filter": "orders",
                 "pattern_type_filter": PatternType.MATCH,
                 "resource_type_filter": ResourceType.TOPIC,
             },
             {0, 1, 2, 3},
+            id="match-topic",
         ),
-        ({"resource_name_filter": "or", "pattern_type_filter": PatternType.MATCH}, {3}),
-        ({"pattern_type_filter": PatternType.PREFIXED}, {2}),
-        ({"principal_filter": "User:bob"}, {1}),
-        ({"host_filter": "*"}, {0, 1, 2, 4}),
-        ({"operation": Operation.WRITE}, {1}),
-        ({"permission_type": Permission.DENY}, {3}),
-        (
+        pytest.param(
+            {"resource_name_filter": "or", "pattern_type_filter": PatternType.MATCH},
+            {3},
+            id="match-wildcard",
+        ),
+        pytest.param({"pattern_type_filter": PatternType.PREFIXED}, {2}, id="prefixed"),
+        pytest.param({"principal_filter": "User:bob"}, {1}, id="principal"),
+        pytest.param({"host_filter": "*"}, {0, 1, 2, 4}, id="host"),
+        pytest.param({"operation": Operation.WRITE}, {1}, id="operation"),
+        pytest.param({"permission_type": Permission.DENY}, {3}, id="permission"),
+        pytest.param(
             {
                 "resource_type_filter": ResourceType.TOPIC,
                 "resource_name_filter": "orders",
@@ -187,6 +192,7 @@ PRESENT = (
                 "permission_type": Permission.ALLOW,
             },
             {0},
+            id="all-fields",
         ),
     ],
 )

@@ -444,13 +444,19 @@ class TestBrokers:
     @pytest.mark.parametrize(
         ("given", "interval_ms", "timeout_ms"),
         [
-            ({}, None, 9000),  # Kafka's brokers, and those of the first release.
-            ({}, 500, 2000),
-            ({}, 100, 2000),
-            ({}, 1000, 4000),
-            ({}, 5000, 9000),
-            ({"broker.session.timeout.ms": "9000"}, 500, 9000),
-            ({"broker.session.timeout.ms": "1000"}, 500, 1000),
+            pytest.param(
+                {}, None, 9000, id="unknown-interval"
+            ),  # Kafka's brokers, and those of the first release.
+            pytest.param({}, 500, 2000, id="four-intervals"),
+            pytest.param({}, 100, 2000, id="lower-bound"),
+            pytest.param({}, 1000, 4000, id="longer-interval"),
+            pytest.param({}, 5000, 9000, id="upper-bound"),
+            pytest.param(
+                {"broker.session.timeout.ms": "9000"}, 500, 9000, id="long-timeout-is-set"
+            ),
+            pytest.param(
+                {"broker.session.timeout.ms": "1000"}, 500, 1000, id="short-timeout-is-set"
+            ),
         ],
     )
     def test_how_long_a_broker_may_be_silent(

@@ -114,7 +114,7 @@ def refusal(image: MetadataImage, *update: tuple[str, int, int], version: int = 
     return str(answer.error_message.removeprefix(PREFIX))
 
 
-@pytest.mark.parametrize("version", [0, 1, 2])
+@pytest.mark.parametrize("version", [0, 1, 2], ids="version={}".format)
 def test_group_version_can_be_raised(version: int) -> None:
     answer, after, _ = ask(image_of(), (GROUPS, 1, UPGRADE), version=version)
     assert (answer.error_code, answer.error_message) == (ErrorCode.none, None)
@@ -151,7 +151,7 @@ def test_validate_only_and_present_levels_change_nothing() -> None:
         assert (answer.error_code, records) == (ErrorCode.none, [])
 
 
-@pytest.mark.parametrize("version", [0, 1, 2])
+@pytest.mark.parametrize("version", [0, 1, 2], ids="version={}".format)
 def test_a_downgrade_needs_its_upgrade_type(version: int) -> None:
     image = image_of(group_version=1)
     assert refusal(image, (GROUPS, 0, UPGRADE), version=version).endswith(

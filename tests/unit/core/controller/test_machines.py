@@ -53,11 +53,13 @@ def image_of(machines: Mapping[int, str | None]) -> MetadataImage:
 @pytest.mark.parametrize(
     ("machines", "isr", "elr"),
     [
-        ({1: "a", 2: "b", 3: "c", 4: "a"}, (1, 4), (3,)),
-        ({1: "a", 2: "b", 3: "c", 4: "d"}, (1, 4), ()),
-        ({1: "a", 2: "b", 3: "c", 4: "a"}, (1, 2, 4), (3,)),
+        pytest.param({1: "a", 2: "b", 3: "c", 4: "a"}, (1, 4), (3,), id="same-machine"),
+        pytest.param({1: "a", 2: "b", 3: "c", 4: "d"}, (1, 4), (), id="other-machine"),
+        pytest.param(
+            {1: "a", 2: "b", 3: "c", 4: "a"}, (1, 2, 4), (3,), id="same-machine-three-in-sync"
+        ),
         # Broker 2 may have an earlier release, which would commit as the leader.
-        ({1: "a", 2: None, 3: "c", 4: "a"}, (1, 2, 4), ()),
+        pytest.param({1: "a", 2: None, 3: "c", 4: "a"}, (1, 2, 4), (), id="broker-without-machine"),
     ],
 )
 def test_replicas_stay_eligible_while_a_move_within_a_machine_commits_nothing(

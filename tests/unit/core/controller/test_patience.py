@@ -8,7 +8,13 @@ from raftlog.core.controller.patience import MEMORY_MS, Patience
 
 
 @pytest.mark.parametrize(
-    ("delay_ms", "allowed_ms"), [(1999, 2000), (2100, 4200), (6000, 9000), (9000, 2000)]
+    ("delay_ms", "allowed_ms"),
+    [
+        pytest.param(1999, 2000, id="in-time"),
+        pytest.param(2100, 4200, id="twice-the-delay"),
+        pytest.param(6000, 9000, id="upper-bound"),
+        pytest.param(9000, 2000, id="outage"),
+    ],
 )
 def test_a_late_machine_gets_twice_its_delay_unless_that_was_an_outage(
     delay_ms: int, allowed_ms: int

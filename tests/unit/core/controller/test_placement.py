@@ -202,7 +202,7 @@ def test_replicas_are_on_different_machines_and_in_as_many_racks_as_possible(
     assert max(leaders.values()) - min(leaders.values()) <= 1
 
 
-@pytest.mark.parametrize("sizes", [(4, 4, 4), (2, 2, 2, 2, 2), (3, 3, 2, 2, 1, 1)])
+@pytest.mark.parametrize("sizes", [(4, 4, 4), (2, 2, 2, 2, 2), (3, 3, 2, 2, 1, 1)], ids=str)
 def test_small_topics_together_are_even_on_machines(sizes: tuple[int, ...]) -> None:
     image = on_machines(*sizes)
     rng = random.Random(1)
@@ -227,11 +227,13 @@ def test_each_replica_needs_a_machine() -> None:
 @pytest.mark.parametrize(
     ("before", "targets", "is_allowed"),
     [
-        ((10, 20), [(11, 20)], True),
-        ((10, 20), [(11, 10)], False),
+        pytest.param((10, 20), [(11, 20)], True, id="within-a-machine"),
+        pytest.param((10, 20), [(11, 10)], False, id="onto-a-used-machine"),
         # Both have a replica during the move, but they may not keep them.
-        ((10, 20), [(11, 20), (10, 11, 20)], False),
-        ((10, 11), [(11, 10, 20)], True),  # They had their replicas before the machine had a name.
+        pytest.param((10, 20), [(11, 20), (10, 11, 20)], False, id="during-another-move"),
+        pytest.param(
+            (10, 11), [(11, 10, 20)], True, id="already-shared"
+        ),  # They had their replicas before the machine had a name.
     ],
 )
 def test_a_reassignment_brings_no_second_replica_to_a_machine(

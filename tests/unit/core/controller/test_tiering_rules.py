@@ -126,29 +126,50 @@ def test_tiering_waits_for_all_nodes() -> None:
 @pytest.mark.parametrize(
     ("changes", "problem"),
     [
-        (
+        pytest.param(
             {"cleanup.policy": "compact,delete"},
             "compacted topics. To compact this one, also set remote.storage.enable=false",
+            id="compact-and-delete",
         ),
-        (
+        pytest.param(
             {
                 "cleanup.policy": "compact",
                 "remote.storage.enable": "false",
                 "remote.log.delete.on.disable": "true",
             },
             None,
+            id="compact-and-disable",
         ),
-        ({"remote.storage.enable": "false"}, "remote.log.delete.on.disable=true"),
-        ({"remote.storage.enable": None}, None),
-        ({"retention.ms": "10", "local.retention.ms": "11"}, "within retention.ms"),
-        ({"retention.bytes": "10", "local.retention.bytes": "-1"}, "within retention.bytes"),
-        (
+        pytest.param(
+            {"remote.storage.enable": "false"},
+            "remote.log.delete.on.disable=true",
+            id="disable-without-delete",
+        ),
+        pytest.param({"remote.storage.enable": None}, None, id="remove-the-switch"),
+        pytest.param(
+            {"retention.ms": "10", "local.retention.ms": "11"},
+            "within retention.ms",
+            id="local-ms-too-high",
+        ),
+        pytest.param(
+            {"retention.bytes": "10", "local.retention.bytes": "-1"},
+            "within retention.bytes",
+            id="local-bytes-too-high",
+        ),
+        pytest.param(
             {"remote.log.copy.disable": "true", "local.retention.ms": "1"},
             "the same as retention.ms",
+            id="no-uploads-with-local-retention",
         ),
-        ({"remote.log.copy.disable": "true"}, None),
-        ({"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}, None),
-        ({"retention.ms": "-1", "local.retention.ms": "1"}, None),
+        pytest.param({"remote.log.copy.disable": "true"}, None, id="no-uploads"),
+        pytest.param(
+            {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"},
+            None,
+            id="disable-and-delete",
+        ),
+        pytest.param(
+            {"retention.ms": "-1", "local.retention.ms": "1"}, None, id="unlimited-retention"
+        ),
     ],
 )
 def test_changes_of_a_tiered_topic(changes, problem) -> None:
@@ -159,9 +180,9 @@ def test_changes_of_a_tiered_topic(changes, problem) -> None:
 @pytest.mark.parametrize(
     ("configs", "kept"),
     [
-        ({"retention.ms": "5"}, BY_DEFAULT),
-        (DELETING, BY_DEFAULT),
-        (DELETING | {"remote.storage.enable": "false"}, {}),
+        pytest.param({"retention.ms": "5"}, BY_DEFAULT, id="switch-omitted"),
+        pytest.param(DELETING, BY_DEFAULT, id="only-delete-on-disable"),
+        pytest.param(DELETING | {"remote.storage.enable": "false"}, {}, id="disabled-and-deleted"),
     ],
 )
 def test_a_request_that_replaces_all_configs_ends_tiering_only_with_consent(configs, kept) -> None:
@@ -184,10 +205,10 @@ def test_a_request_that_replaces_all_configs_ends_tiering_only_with_consent(conf
 @pytest.mark.parametrize(
     ("features", "stored", "after"),
     [
-        (BOTH, TIERED, BY_DEFAULT),
-        (BOTH, BY_DEFAULT, BY_DEFAULT),
-        (BOTH[:1], BY_DEFAULT, BY_DEFAULT),
-        (BOTH[:1], TIERED, {}),
+        pytest.param(BOTH, TIERED, BY_DEFAULT, id="default-on-explicit"),
+        pytest.param(BOTH, BY_DEFAULT, BY_DEFAULT, id="default-on-inherited"),
+        pytest.param(BOTH[:1], BY_DEFAULT, BY_DEFAULT, id="default-off-inherited"),
+        pytest.param(BOTH[:1], TIERED, {}, id="default-off-explicit"),
     ],
 )
 def test_removing_the_config_returns_to_a_default_that_was_ever_on(features, stored, after) -> None:
@@ -233,7 +254,7 @@ def test_the_topic_of_remote_segments_keeps_its_records() -> None:
     )
 
 
-@pytest.mark.parametrize("has_archive", [True, False])
+@pytest.mark.parametrize("has_archive", [True, False], ids="has_archive={}".format)
 def test_the_topic_that_kafka_has_made_is_protected_when_a_broker_with_the_archive_registers(
     has_archive,
 ) -> None:

@@ -96,9 +96,13 @@ def test_a_token_does_not_live_longer_than_was_asked_for() -> None:
 @pytest.mark.parametrize(
     ("context", "error"),
     [
-        (at(0, ANONYMOUS), DelegationTokenRequestNotAllowed),
-        (at(0, Principal("User", "alice", is_token=True)), DelegationTokenRequestNotAllowed),
-        (
+        pytest.param(at(0, ANONYMOUS), DelegationTokenRequestNotAllowed, id="anonymous"),
+        pytest.param(
+            at(0, Principal("User", "alice", is_token=True)),
+            DelegationTokenRequestNotAllowed,
+            id="logged-in-with-token",
+        ),
+        pytest.param(
             at(0)._replace(
                 settings=load(
                     overrides={
@@ -109,6 +113,7 @@ def test_a_token_does_not_live_longer_than_was_asked_for() -> None:
                 )
             ),
             DelegationTokenAuthDisabled,
+            id="tokens-disabled",
         ),
     ],
 )

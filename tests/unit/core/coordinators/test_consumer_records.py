@@ -47,13 +47,19 @@ def c(text: str) -> bytes:
 @pytest.mark.parametrize(
     ("key", "expected"),
     [
-        (ConsumerGroupKey("grp"), b"\0\x03" + s("grp")),
-        (PartitionMetadataKey("grp"), b"\0\x04" + s("grp")),
-        (MemberMetadataKey("grp", "m"), b"\0\x05" + s("grp") + s("m")),
-        (TargetEpochKey("grp"), b"\0\x06" + s("grp")),
-        (TargetMemberKey("grp", "m"), b"\0\x07" + s("grp") + s("m")),
-        (CurrentAssignmentKey("grp", "m"), b"\0\x08" + s("grp") + s("m")),
-        (RegexKey("grp", "a.*"), b"\0\x10" + s("grp") + s("a.*")),
+        pytest.param(ConsumerGroupKey("grp"), b"\0\x03" + s("grp"), id="group"),
+        pytest.param(PartitionMetadataKey("grp"), b"\0\x04" + s("grp"), id="partition-metadata"),
+        pytest.param(
+            MemberMetadataKey("grp", "m"), b"\0\x05" + s("grp") + s("m"), id="member-metadata"
+        ),
+        pytest.param(TargetEpochKey("grp"), b"\0\x06" + s("grp"), id="target-epoch"),
+        pytest.param(
+            TargetMemberKey("grp", "m"), b"\0\x07" + s("grp") + s("m"), id="target-member"
+        ),
+        pytest.param(
+            CurrentAssignmentKey("grp", "m"), b"\0\x08" + s("grp") + s("m"), id="current-assignment"
+        ),
+        pytest.param(RegexKey("grp", "a.*"), b"\0\x10" + s("grp") + s("a.*"), id="regex"),
     ],
 )
 def test_keys(key, expected):
@@ -169,11 +175,13 @@ def test_unknown_fields_of_later_releases_are_skipped():
 @pytest.mark.parametrize(
     ("key", "value"),
     [
-        (ConsumerGroupKey("g"), b"\0\x01\0\0\0\x05\0"),
-        (ConsumerGroupKey("g"), b"\0\0\0\0"),
-        (MemberMetadataKey("g", "m"), b"\0\0\0\0\xff\xff\xff\xff\x7f"),
-        (TargetMemberKey("g", "m"), b"\0\0\x02" + T.bytes),
-        (RegexKey("g", "r"), b"\0\0\x02\x02"),
+        pytest.param(ConsumerGroupKey("g"), b"\0\x01\0\0\0\x05\0", id="unknown-version"),
+        pytest.param(ConsumerGroupKey("g"), b"\0\0\0\0", id="cut-epoch"),
+        pytest.param(
+            MemberMetadataKey("g", "m"), b"\0\0\0\0\xff\xff\xff\xff\x7f", id="huge-length"
+        ),
+        pytest.param(TargetMemberKey("g", "m"), b"\0\0\x02" + T.bytes, id="cut-assignment"),
+        pytest.param(RegexKey("g", "r"), b"\0\0\x02\x02", id="cut-regex"),
     ],
 )
 def test_damaged_records_are_refused(key, value):

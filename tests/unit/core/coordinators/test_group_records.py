@@ -72,21 +72,24 @@ def test_group_is_written_as_kafka_4_does():
 @pytest.mark.parametrize(
     ("raw", "expected"),
     [
-        (
+        pytest.param(
             b"\0\0" + struct.pack(">q", 9) + s("m") + struct.pack(">q", 50),
             OffsetValue(9, -1, "m", 50),
+            id="v0",
         ),
-        (
+        pytest.param(
             b"\0\x02" + struct.pack(">q", 9) + s("m") + struct.pack(">q", 50),
             OffsetValue(9, -1, "m", 50),
+            id="v2",
         ),
-        (
+        pytest.param(
             b"\0\x04"
             + struct.pack(">qi", 9, 2)
             + b"\x02m"
             + struct.pack(">q", 50)
             + b"\x01\x05\x01x",
             OffsetValue(9, 2, "m", 50),
+            id="v4",
         ),
     ],
 )
@@ -128,10 +131,10 @@ def test_tombstones_and_unknown_kinds():
 @pytest.mark.parametrize(
     ("key", "value"),
     [
-        (b"", b""),
-        (b"\0\x01\0\x05ab", None),
-        (encode_key(GroupKey("g")), b"\0\x09"),
-        (encode_key(GroupKey("g")), encode_value(GROUP)[:-1]),
+        pytest.param(b"", b"", id="empty-key"),
+        pytest.param(b"\0\x01\0\x05ab", None, id="cut-key"),
+        pytest.param(encode_key(GroupKey("g")), b"\0\x09", id="unknown-version"),
+        pytest.param(encode_key(GroupKey("g")), encode_value(GROUP)[:-1], id="cut-value"),
     ],
 )
 def test_damaged_records_are_refused(key: bytes, value: bytes | None):
@@ -191,15 +194,17 @@ def test_arbitrary_bytes_are_read_or_refused(key: bytes, value: bytes | None):
 @pytest.mark.parametrize(
     ("short_way", "plain_keys", "plain_value"),
     [
-        (
+        pytest.param(
             "_plain_offset",
             (OffsetKey("gré", "top", 7), OffsetKey("", "", 0)),
             OffsetValue(258, 3, "", 1000),
+            id="offset",
         ),
-        (
+        pytest.param(
             "_empty_group",
             (GroupKey("gré"), GroupKey("")),
             GroupValue("consumer", 258, None, None, 1000, ()),
+            id="empty-group",
         ),
     ],
 )

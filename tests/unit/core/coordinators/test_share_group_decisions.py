@@ -291,14 +291,16 @@ def test_late_members_are_removed_and_the_rest_goes_to_others(world: World) -> N
 @pytest.mark.parametrize(
     ("request_", "error"),
     [
-        (ShareHeartbeat("", 0, topics=("t",)), InvalidRequest),
-        (ShareHeartbeat("a", 0), InvalidRequest),
-        (ShareHeartbeat("a", 0, topics=()), InvalidRequest),
-        (ShareHeartbeat("a", 0, rack_id=" ", topics=("t",)), InvalidRequest),
-        (ShareHeartbeat("a", -2), InvalidRequest),
-        (ShareHeartbeat("x", 1), UnknownMemberId),
-        (ShareHeartbeat("x", -1), UnknownMemberId),
-        (ShareHeartbeat("a", 9), FencedMemberEpoch),
+        pytest.param(ShareHeartbeat("", 0, topics=("t",)), InvalidRequest, id="empty-member-id"),
+        pytest.param(ShareHeartbeat("a", 0), InvalidRequest, id="no-topics"),
+        pytest.param(ShareHeartbeat("a", 0, topics=()), InvalidRequest, id="empty-topics"),
+        pytest.param(
+            ShareHeartbeat("a", 0, rack_id=" ", topics=("t",)), InvalidRequest, id="blank-rack"
+        ),
+        pytest.param(ShareHeartbeat("a", -2), InvalidRequest, id="invalid-epoch"),
+        pytest.param(ShareHeartbeat("x", 1), UnknownMemberId, id="unknown-member"),
+        pytest.param(ShareHeartbeat("x", -1), UnknownMemberId, id="unknown-member-leaves"),
+        pytest.param(ShareHeartbeat("a", 9), FencedMemberEpoch, id="wrong-epoch"),
     ],
 )
 def test_bad_heartbeats_change_nothing(

@@ -29,12 +29,20 @@ def c(text: str) -> bytes:
 @pytest.mark.parametrize(
     ("key", "expected"),
     [
-        (r.StreamsGroupKey("grp"), b"\0\x11" + s("grp")),
-        (r.MemberMetadataKey("grp", "m"), b"\0\x13" + s("grp") + s("m")),
-        (r.TargetEpochKey("grp"), b"\0\x14" + s("grp")),
-        (r.TargetMemberKey("grp", "m"), b"\0\x15" + s("grp") + s("m")),
-        (r.CurrentAssignmentKey("grp", "m"), b"\0\x16" + s("grp") + s("m")),
-        (r.TopologyKey("grp"), b"\0\x17" + s("grp")),
+        pytest.param(r.StreamsGroupKey("grp"), b"\0\x11" + s("grp"), id="group"),
+        pytest.param(
+            r.MemberMetadataKey("grp", "m"), b"\0\x13" + s("grp") + s("m"), id="member-metadata"
+        ),
+        pytest.param(r.TargetEpochKey("grp"), b"\0\x14" + s("grp"), id="target-epoch"),
+        pytest.param(
+            r.TargetMemberKey("grp", "m"), b"\0\x15" + s("grp") + s("m"), id="target-member"
+        ),
+        pytest.param(
+            r.CurrentAssignmentKey("grp", "m"),
+            b"\0\x16" + s("grp") + s("m"),
+            id="current-assignment",
+        ),
+        pytest.param(r.TopologyKey("grp"), b"\0\x17" + s("grp"), id="topology"),
     ],
 )
 def test_keys(key, expected):

@@ -202,7 +202,9 @@ def test_compression_levels() -> None:
 
 
 @pytest.mark.parametrize(
-    "source", [Compression.GZIP, Compression.LZ4, Compression.ZSTD, Compression.SNAPPY]
+    "source",
+    [Compression.GZIP, Compression.LZ4, Compression.ZSTD, Compression.SNAPPY],
+    ids=lambda compression: compression.name,
 )
 def test_a_decompression_bomb_is_refused(source: Compression) -> None:
     rules = intake_of(
@@ -360,8 +362,10 @@ def with_claimed_time(batch: bytes, claimed_ms: int) -> bytes:
     return build_batch(header, batch[HEADER_BYTES:], compression=Compression(header.compression))
 
 
-@pytest.mark.parametrize("claimed_ms", [-1, T0 - 1])
-@pytest.mark.parametrize("compression", [Compression.NONE, Compression.ZSTD])
+@pytest.mark.parametrize("claimed_ms", [-1, T0 - 1], ids=["unset", "too-early"])
+@pytest.mark.parametrize(
+    "compression", [Compression.NONE, Compression.ZSTD], ids=lambda compression: compression.name
+)
 @pytest.mark.parametrize("topic_compression", ["producer", "gzip"])
 def test_a_largest_timestamp_before_the_first_record_is_corrected(
     claimed_ms: int, compression: Compression, topic_compression: str

@@ -136,7 +136,9 @@ def test_batches_that_repeat_keys_leave_the_same_records_in_the_same_order(
     assert list(newest.survivors()) == sorted(last.values())
 
 
-@pytest.mark.parametrize("length", [*range(1, 12), RECORDS_PER_STEP + 2, 3 * RECORDS_PER_STEP])
+@pytest.mark.parametrize(
+    "length", [*range(1, 12), RECORDS_PER_STEP + 2, 3 * RECORDS_PER_STEP], ids="length={}".format
+)
 @pytest.mark.parametrize(
     ("key", "value", "options"),
     [
@@ -172,7 +174,7 @@ def test_a_run_of_repeats_ends_at_a_batch_that_differs(
         )
 
 
-@pytest.mark.parametrize("count", [4, 5, 20])
+@pytest.mark.parametrize("count", [4, 5, 20], ids="count={}".format)
 def test_a_repeat_that_is_cut_short_is_refused(count: int) -> None:
     batch = encode_batch([Record(0, 0, b"key", b"value")])
     with pytest.raises(CorruptMessage):

@@ -96,7 +96,7 @@ def test_batches_that_were_lost_with_the_old_leader_come_before_later_ones() -> 
         states.update(header(sequence), base_offset=sequence, now_ms=0)
 
 
-@pytest.mark.parametrize(("epoch", "missing"), [(0, 1), (1, 0)])
+@pytest.mark.parametrize(("epoch", "missing"), [(0, 1), (1, 0)], ids=["same-epoch", "new-epoch"])
 def test_a_new_leader_refuses_a_gap_only_when_the_producer_has_repeated_its_batches(
     epoch: int, missing: int
 ) -> None:
@@ -288,10 +288,10 @@ def test_the_last_entry_of_a_producer_is_the_one_that_kafka_needs() -> None:
 @pytest.mark.parametrize(
     "damage",
     [
-        lambda c: c[:-1],
-        lambda c: b"",
-        lambda c: b"\x00\x02" + c[2:],
-        lambda c: c[:-1] + bytes([c[-1] ^ 1]),
+        pytest.param(lambda c: c[:-1], id="cut"),
+        pytest.param(lambda c: b"", id="empty"),
+        pytest.param(lambda c: b"\x00\x02" + c[2:], id="unknown-version"),
+        pytest.param(lambda c: c[:-1] + bytes([c[-1] ^ 1]), id="flipped-bit"),
     ],
 )
 def test_damaged_snapshot_is_refused(damage: object) -> None:

@@ -116,8 +116,18 @@ def test_every_type_of_the_table_is_known() -> None:
 @pytest.mark.parametrize(
     ("record", "level", "version"),
     [
-        (r.PartitionChangeRecord(partition_id=0, topic_id=TOPIC_ID, leader=1), 23, 2),
-        (r.BrokerRegistrationChangeRecord(broker_id=1, broker_epoch=1, fenced=1), 30, 3),
+        pytest.param(
+            r.PartitionChangeRecord(partition_id=0, topic_id=TOPIC_ID, leader=1),
+            23,
+            2,
+            id="partition-change",
+        ),
+        pytest.param(
+            r.BrokerRegistrationChangeRecord(broker_id=1, broker_epoch=1, fenced=1),
+            30,
+            3,
+            id="registration-change",
+        ),
     ],
 )
 def test_versions_of_records_follow_the_metadata_version(

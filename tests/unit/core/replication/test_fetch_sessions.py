@@ -155,7 +155,7 @@ def test_no_slots_no_sessions() -> None:
     assert opened(sessions_of(0), 3) == (None, None)
 
 
-@pytest.mark.parametrize("privileged", [False, True])
+@pytest.mark.parametrize("privileged", [False, True], ids="privileged={}".format)
 def test_a_session_unused_for_long_loses_its_slot_to_any(privileged: bool) -> None:
     sessions = sessions_of(1)
     old, _ = opened(sessions, 9, privileged=True, now_ms=0)

@@ -227,6 +227,7 @@ def test_a_follower_that_is_one_fetch_behind_counts_as_caught_up() -> None:
         (ErrorCode.request_timed_out, AfterRefusal.RETRY),
         (ErrorCode.unknown_server_error, AfterRefusal.RETRY),
     ],
+    ids=lambda member: member.name,
 )
 def test_refusals(code: ErrorCode, verdict: AfterRefusal) -> None:
     state = leader(isr=(1, 3))

@@ -64,19 +64,26 @@ def with_acls(
 @pytest.mark.parametrize(
     ("granted", "name", "allowed"),
     [
-        (acl("orders"), "orders", True),
-        (acl("orders"), "orders2", False),
-        (acl("orders", pattern=PatternType.PREFIXED), "orders2", True),
-        (acl("orders", pattern=PatternType.PREFIXED), "order", False),
-        (acl("*"), "anything", True),
-        (acl("*", pattern=PatternType.PREFIXED), "anything", False),
-        (acl("orders", user="User:*"), "orders", True),
-        (acl("orders", user="Group:*"), "orders", False),
-        (acl("orders", host=HOST), "orders", True),
-        (acl("orders", host="10.0.0.2"), "orders", False),
-        (acl("orders", ALL), "orders", True),
-        (acl("orders", WRITE), "orders", False),
-        (acl("orders", kind=GROUP), "orders", False),
+        pytest.param(acl("orders"), "orders", True, id="literal"),
+        pytest.param(acl("orders"), "orders2", False, id="literal-is-no-prefix"),
+        pytest.param(acl("orders", pattern=PatternType.PREFIXED), "orders2", True, id="prefix"),
+        pytest.param(
+            acl("orders", pattern=PatternType.PREFIXED), "order", False, id="shorter-than-prefix"
+        ),
+        pytest.param(acl("*"), "anything", True, id="wildcard"),
+        pytest.param(
+            acl("*", pattern=PatternType.PREFIXED),
+            "anything",
+            False,
+            id="prefixed-star-is-no-wildcard",
+        ),
+        pytest.param(acl("orders", user="User:*"), "orders", True, id="any-user"),
+        pytest.param(acl("orders", user="Group:*"), "orders", False, id="other-principal-type"),
+        pytest.param(acl("orders", host=HOST), "orders", True, id="same-host"),
+        pytest.param(acl("orders", host="10.0.0.2"), "orders", False, id="other-host"),
+        pytest.param(acl("orders", ALL), "orders", True, id="all-operations"),
+        pytest.param(acl("orders", WRITE), "orders", False, id="other-operation"),
+        pytest.param(acl("orders", kind=GROUP), "orders", False, id="other-resource-type"),
     ],
 )
 def test_an_acl_allows_what_it_matches(
@@ -125,34 +132,45 @@ def test_resources_without_any_acl_can_be_open_to_everybody() -> None:
 @pytest.mark.parametrize(
     ("acls", "allowed"),
     [
-        ([], False),
-        ([acl("t", WRITE)], True),
-        ([acl("t", READ)], False),
-        ([acl("t", WRITE, kind=GROUP)], False),
-        ([acl("t", WRITE), acl("t", WRITE, permission=Permission.DENY)], False),
-        ([acl("t", WRITE), acl("t", WRITE, permission=Permission.DENY, user="User:bob")], True),
-        (
+        pytest.param([], False, id="no-acls"),
+        pytest.param([acl("t", WRITE)], True, id="allowed"),
+        pytest.param([acl("t", READ)], False, id="other-operation"),
+        pytest.param([acl("t", WRITE, kind=GROUP)], False, id="other-resource-type"),
+        pytest.param(
+            [acl("t", WRITE), acl("t", WRITE, permission=Permission.DENY)], False, id="denied"
+        ),
+        pytest.param(
+            [acl("t", WRITE), acl("t", WRITE, permission=Permission.DENY, user="User:bob")],
+            True,
+            id="denied-to-another-user",
+        ),
+        pytest.param(
             [
                 acl("team-a", WRITE),
                 acl("team", WRITE, permission=Permission.DENY, pattern=PatternType.PREFIXED),
             ],
             False,
+            id="denied-by-prefix",
         ),
-        (
+        pytest.param(
             [
                 acl("team", WRITE, pattern=PatternType.PREFIXED),
                 acl("team-a", WRITE, permission=Permission.DENY, pattern=PatternType.PREFIXED),
             ],
             True,
+            id="longer-prefix-denied",
         ),
-        (
+        pytest.param(
             [
                 acl("*", ALL),
                 acl("team", WRITE, permission=Permission.DENY, pattern=PatternType.PREFIXED),
             ],
             True,
+            id="wildcard-with-denied-prefix",
         ),
-        ([acl("t", WRITE), acl("*", ALL, permission=Permission.DENY)], False),
+        pytest.param(
+            [acl("t", WRITE), acl("*", ALL, permission=Permission.DENY)], False, id="all-denied"
+        ),
     ],
 )
 def test_permission_for_any_resource_of_a_type(

@@ -198,10 +198,14 @@ def test_records_that_the_log_has_lost_are_new() -> None:
 @pytest.mark.parametrize(
     ("member", "first", "end", "error"),
     [
-        ("b", 2, 4, InvalidRecordState),  # Another member has them.
-        ("a", 5, 6, InvalidRecordState),  # It was acknowledged before.
-        ("a", 4, 7, InvalidRecordState),
-        ("a", 8, 12, InvalidRequest),  # They were never delivered.
+        pytest.param("b", 2, 4, InvalidRecordState, id="other-member"),  # Another member has them.
+        pytest.param(
+            "a", 5, 6, InvalidRecordState, id="already-acknowledged"
+        ),  # It was acknowledged before.
+        pytest.param("a", 4, 7, InvalidRecordState, id="partly-acknowledged"),
+        pytest.param(
+            "a", 8, 12, InvalidRequest, id="never-delivered"
+        ),  # They were never delivered.
     ],
 )
 def test_a_wrong_acknowledgement_changes_nothing(
