@@ -1,4 +1,4 @@
-"""`Admin`'s methods about groups, with confluent-kafka as the witness."""
+"""`Admin`'s methods for groups, checked with confluent-kafka."""
 
 from __future__ import annotations
 

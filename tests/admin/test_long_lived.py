@@ -106,7 +106,8 @@ def test_known_brokers_replace_the_only_bootstrap_server(cluster: Cluster, admin
     with Admin(only, timeout_s=60) as kept, Brokers(Session(only, timeout_s=60)) as other:
         kept.list_brokers()
         other.node_ids()
-        other.timeout_s, other.session = 0.5, Session(only, timeout_s=0.5)
+        other.timeout_s = 0.5
+        other.session = Session(only, timeout_s=0.5)
         other._cluster_id = "another"  # As if another cluster now had the addresses that it knows.
         with cluster.kill(2):
             kept.produce("kept", ["still there"])

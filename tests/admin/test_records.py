@@ -1,4 +1,4 @@
-"""`Admin.produce` and `Admin.consume`, with confluent-kafka as the witness."""
+"""`Admin.produce` and `Admin.consume`, checked with confluent-kafka."""
 
 from __future__ import annotations
 
@@ -91,10 +91,8 @@ def test_where_reading_starts_and_ends(admin: Admin) -> None:
     ) == [2, 3, 4]
     assert values(admin, "range", count=2) == [0, 1]
     assert values(admin, "range", partitions=1) == []
-    ending, following = (
-        admin.consume("range", offset=9),
-        admin.consume("range", offset=9, follow=True, count=2),
-    )
+    ending = admin.consume("range", offset=9)
+    following = admin.consume("range", offset=9, follow=True, count=2)
     admin.produce("range", [Record("10", partition=0)])
     assert [record.value for record in ending] == [b"9"]
     assert [record.value for record in following] == [b"9", b"10"]

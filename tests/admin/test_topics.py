@@ -1,6 +1,4 @@
-"""`Admin`'s methods for topics, offsets, elections and configs, with confluent-kafka as the
-witness.
-"""
+"""`Admin`'s methods for topics, offsets, elections and configs, checked with confluent-kafka."""
 
 from __future__ import annotations
 

@@ -49,7 +49,8 @@ class Dialect:
     )
 
     def __init__(self, rng: Random) -> None:
-        self.rng, self._numbers = rng, count(1)
+        self.rng = rng
+        self._numbers = count(1)
 
     def first(self) -> Fields:
         inner = (self._field(), self._field())
@@ -122,13 +123,9 @@ class Dialect:
                 return self.record(field.fields, cell)
             if field.kind in ("string", "bytes", "enum"):
                 return self.word(field.kind, WORDS[int(cell)])
-            return (
-                bool(cell)
-                if field.kind == "bool"
-                else int(cell)
-                if cell == int(cell)
-                else float(cell)
-            )
+            if field.kind == "bool":
+                return bool(cell)
+            return int(cell) if cell == int(cell) else float(cell)
 
         return {field.name: one(field, value[field.number]) for field in fields}
 
@@ -172,7 +169,9 @@ class Avro(Dialect):
     }
 
     def default(self, field: Field) -> Any:
-        return None if field.is_optional or field.kind == "record" else [] if field.is_list else 1
+        if field.is_optional or field.kind == "record":
+            return None
+        return [] if field.is_list else 1
 
     def text(self, fields: Fields) -> str:
         return json.dumps(self._record("Row", fields))

@@ -52,14 +52,14 @@ class Lake:
         )
 
     def sink(self, topic: str, *options: str) -> list[Any]:
-        """Copy a topic to its end, and return the commits."""
+        """Run a sink to the end of a topic, and return the commits."""
         printed = run_here(
             "sink", topic, *self.option, "--until-end", "--json", "--timeout", "30", *options
         )[0]
         return [json.loads(line) for line in printed.splitlines()]
 
     def notes(self, topic: str, *options: str) -> str:
-        """Copy a topic to its end, and return the standard error."""
+        """Run a sink to the end of a topic, and return the standard error."""
         return self.refusal(topic, *options, status=0)
 
     def refusal(self, topic: str, *options: str, status: int = 1) -> str:

@@ -65,7 +65,7 @@ def random_type(rng: Random, depth: int = 0) -> pa.DataType:
 
 
 def random_array(rng: Random, kind: pa.DataType, count: int) -> pa.Array:
-    """About a fifth of the values are null, at each level."""
+    """Return a random array. About a fifth of the values are null, at each level."""
     is_null = [rng.random() < 0.2 for _ in range(count)]
     mask = pa.array(is_null, pa.bool_())
     if isinstance(kind, pa.BaseExtensionType):
@@ -82,11 +82,9 @@ def random_array(rng: Random, kind: pa.DataType, count: int) -> pa.Array:
         return pa.DictionaryArray.from_arrays(indices, categories, ordered=kind.ordered)
     if types.is_struct(kind):
         fields = [random_array(rng, field.type, count) for field in kind]
-        return (
-            pa.StructArray.from_arrays(fields, fields=list(kind), mask=mask)
-            if fields
-            else pa.array([None if null else {} for null in is_null], kind)
-        )
+        if fields:
+            return pa.StructArray.from_arrays(fields, fields=list(kind), mask=mask)
+        return pa.array([None if null else {} for null in is_null], kind)
     if types.is_fixed_size_list(kind):
         return pa.FixedSizeListArray.from_arrays(
             random_array(rng, kind.value_type, count * kind.list_size), type=kind, mask=mask
@@ -165,8 +163,9 @@ def _random_value(rng: Random, kind: pa.DataType) -> Any:
 
 
 def exact_values(array: pa.Array | pa.ChunkedArray) -> str:
-    """Return a text that differs for all values that differ, also for -0.0 and for times that
-    Python does not have.
+    """Return a string that differs whenever the values differ.
+
+    This includes -0.0, and times that Python cannot represent.
     """
     return repr([_exact(cell) for cell in array])
 

@@ -33,7 +33,7 @@ STATUS = {
 
 
 def answer(catalog: Any, method: str, path: list[str], body: bytes) -> dict[str, Any]:
-    """Raises the errors of STATUS."""
+    """Answer one request. Raise an error that is listed in `STATUS` to refuse it."""
     match method, path:
         case "GET", ["config"]:
             return {"defaults": {}, "overrides": {}}
@@ -79,10 +79,8 @@ def rest_catalog(catalog: Any) -> Iterator[str]:
         def do_GET(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
             try:
-                status, found = (
-                    200,
-                    answer(catalog, self.command, urlsplit(self.path).path.split("/")[2:], body),
-                )
+                status = 200
+                found = answer(catalog, self.command, urlsplit(self.path).path.split("/")[2:], body)
             except tuple(STATUS) as error:
                 status = STATUS[type(error)]
                 found = {

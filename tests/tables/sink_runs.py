@@ -58,7 +58,7 @@ def follow(
 def before_commit(
     lake: Lake, action: Callable[[], object], method: str = "_commit"
 ) -> Iterator[None]:
-    """Act once, after a sink has looked at the main table for the last time and before it writes."""
+    """Run an action once, between a sink's last read of the main table and its write."""
     kind = STORES[lake.form]
     left = [action]
     original = getattr(kind, method)

@@ -103,10 +103,8 @@ def condition_of(rng: Random, depth: int = 0) -> str:
         ]
     )
     tests = [f"{sign} {value()}" for sign in ("<", "<=", "=", ">=", ">", "<>")]
-    return (
-        f"{column} "
-        f"{rng.choice([*tests, f'in ({value()}, {value()})', f'between {value()} and {value()}', 'is not null'])}"
-    )
+    tests += [f"in ({value()}, {value()})", f"between {value()} and {value()}", "is not null"]
+    return f"{column} {rng.choice(tests)}"
 
 
 @pytest.mark.parametrize("seed", seeds(50, short=1, long=3))
@@ -153,10 +151,8 @@ def test_conditions_on_each_type_mean_what_they_mean_in_duckdb(
     """DuckDB leaves most conditions to Arrow."""
     topic = topic_with()
     schema = tmp_path / "all.avsc"
-    price, at = (
-        {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2},
-        {"type": "long", "logicalType": "timestamp-millis"},
-    )
+    price = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}
+    at = {"type": "long", "logicalType": "timestamp-millis"}
     kinds = {
         "f": "float",
         "d": "double",
@@ -249,7 +245,10 @@ def test_topics_are_joined_with_themselves_and_with_files(
     ]
     topic_with('{"n": 5, "city": "Oslo"}', name="shop.cities")
     (file := tmp_path / "lands.csv").write_text("city,land\nOslo,Norway\n")
-    query = f"""select land, events._key from events join "shop.cities" using (n) join '{file}' using (city)"""
+    query = (
+        'select land, events._key from events join "shop.cities" using (n) '
+        f"join '{file}' using (city)"
+    )
     assert rows_of(query) == [{"land": "Norway", "_key": "5"}]
     assert "needs double quotes" in run("sql", "from shop.cities", status=2)[1]
 
@@ -262,8 +261,11 @@ def test_the_condition_applies_to_the_latest_records(events: pa.Table) -> None:
 
 
 def test_the_forms_of_output(cluster: Cluster) -> None:
-    query = """select sum(9007199254740993) n, 1.10 d, 'a,"b"' t, '' e, null z, [{'x': 1}] l, '{"a": 1}'::json j,
-        timestamptz '2026-01-31 13:00:00.5+01' "at", 2 n"""
+    query = (
+        """select sum(9007199254740993) n, 1.10 d, 'a,"b"' t, '' e, null z, """
+        """[{'x': 1}] l, '{"a": 1}'::json j,\n"""
+        """        timestamptz '2026-01-31 13:00:00.5+01' "at", 2 n"""
+    )
     assert run("sql", query, "--format", "json")[0] == (
         '{"n": 9007199254740993, "d": 1.10, "t": "a,\\"b\\"", "e": "", "z": null, "l": [{"x": '
         '1}], "j": {"a": 1}, '

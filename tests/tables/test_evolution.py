@@ -1,5 +1,6 @@
-"""After changes that the registry accepts, old and new records are rows of one table: in `read`, in
-SQL and in both sinks.
+"""Schema changes that the registry accepts keep old and new records in one table.
+
+This is checked in `read`, in SQL and in both sinks.
 """
 
 from __future__ import annotations
@@ -42,10 +43,8 @@ def check_record(
     for field in newest:
         if field.number not in value and default is None:
             continue
-        wanted, found = (
-            value[field.number] if field.number in value else default and default(field),
-            cells[field.name],
-        )
+        wanted = value[field.number] if field.number in value else default and default(field)
+        found = cells[field.name]
         if field.is_list and wanted is not None:
             pairs = list(zip(found, wanted if isinstance(wanted, list) else [wanted], strict=True))
         else:
@@ -84,7 +83,8 @@ def sink_with_advice(lake: Lake, topic: str) -> None:
                 r"stopped before .* --types \W*([\w.\[\]]+=[\w(),<>]+)\W* would hold it",
                 str(failure),
             )
-            assert advice is not None and advice[1] not in declared, failure
+            assert advice is not None, failure
+            assert advice[1] not in declared, failure
             declared = ["--types", advice[1]]
 
 
@@ -95,10 +95,8 @@ def test_all_versions_are_rows_of_one_table(
 ) -> None:
     dialect = kind(Random(seed))
     topic = topic_with()
-    schema, lakes = (
-        tmp_path / f"row.{kind.SUFFIX}",
-        [Lake(form, tmp_path / form / "rows") for form in FORMATS],
-    )
+    schema = tmp_path / f"row.{kind.SUFFIX}"
+    lakes = [Lake(form, tmp_path / form / "rows") for form in FORMATS]
     newest = fields = dialect.first()
     values: list[dict[int, Any]] = []
     while len(values) < 2 * VERSIONS:
@@ -174,11 +172,9 @@ def columns_of(
     return send_and_read
 
 
-def test_another_event_lends_no_defaults(columns_of: Callable[..., dict[str, Any]]) -> None:
-    number, carrier = (
-        {"name": "id", "type": "int"},
-        {"name": "carrier", "type": "string", "default": "UPS"},
-    )
+def test_another_event_supplies_no_defaults(columns_of: Callable[..., dict[str, Any]]) -> None:
+    number = {"name": "id", "type": "int"}
+    carrier = {"name": "carrier", "type": "string", "default": "UPS"}
     count = {"name": "count", "type": "int", "default": 1}
     schemas = [
         record("Created", number),

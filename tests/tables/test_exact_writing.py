@@ -1,5 +1,6 @@
-"""Values that pandas, Polars, DuckDB, Parquet or Protobuf would change are sent exactly, or refused
-with their column.
+"""Values are written exactly, or refused with the name of their column.
+
+The tests use values that pandas, Polars, DuckDB, Parquet or Protobuf would change.
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ def test_plain_json_needs_no_right_on_the_schemas() -> None:
     assert write("blind", ROWS, registry="none") == 1
 
 
-def test_a_copy_needs_no_right_to_add_partitions(admin: Admin) -> None:
+def test_mirroring_needs_no_right_to_add_partitions(admin: Admin) -> None:
     admin.create_acls("*", operations="all", topics="copy")
     admin.create_acls("*", operations="alter", topics="copy", permission="deny")
     rows = pa.table({"n": [1, 2], "_key": ["a", "b"], "_partition": [0, 7]})

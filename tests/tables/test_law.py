@@ -1,7 +1,7 @@
-"""For random schemas and records, each row has what the codec reads in its record, or else the
-record's bytes and a reason.
+"""The table reader agrees with the codec, for random schemas and records.
 
-The comparison shares no code with the reader: it goes from Arrow's values to the codec's JSON.
+Each row has what the codec reads in its record, or else the record's bytes and a reason. The
+comparison shares no code with the reader: it converts Arrow's values to the codec's JSON.
 """
 
 from __future__ import annotations
@@ -230,10 +230,8 @@ def check(rng: Random, valid: list[bytes], dialect: str, texts: Sequence[str]) -
         try:
             shown = None if data is None else shown_of(registry, data)
         except (Unconvertible, ValueError):
-            assert row in problems and not any(cell.is_valid for cell in rows[row].values()), (
-                texts,
-                data,
-            )
+            assert row in problems, (texts, data)
+            assert not any(cell.is_valid for cell in rows[row].values()), (texts, data)
             continue
         if dialect == "PROTOBUF" and isinstance(shown, dict):
             shown.pop("@type", None)
@@ -275,13 +273,11 @@ class UsualAvroSchema(AvroSchema):
 
     def _union(self, depth: int) -> list[Any]:
         branch = self._type(depth + 1)
-        return (
-            branch
-            if isinstance(branch, list)
-            else ["null"]
-            if branch == "null"
-            else self._rng.choice((["null", branch], [branch, "null"]))
-        )
+        if isinstance(branch, list):
+            return branch
+        if branch == "null":
+            return ["null"]
+        return self._rng.choice((["null", branch], [branch, "null"]))
 
 
 def avro_of(schema: AvroSchema) -> bytes:
@@ -442,11 +438,9 @@ def test_nested_avro_lists_share_one_budget_of_passes(
     passes = []
     simple = avro_columns._simple
     for length in reversed(lengths):
-        kind, value, data = (
-            {"type": "array", "items": kind},
-            [value] * length,
-            varint(zigzag(length)) + data * length + b"\0",
-        )
+        kind = {"type": "array", "items": kind}
+        value = [value] * length
+        data = varint(zigzag(length)) + data * length + b"\0"
     monkeypatch.setattr(
         avro_columns,
         "_simple",
@@ -515,11 +509,9 @@ def test_batches_are_unpacked_as_record_by_record(seed: int) -> None:
     rng = Random(seed)
     key = TopicPartition("t", 3)
     for _ in range(100):
-        data, start, end = (
-            b"".join(batch_of(rng, 200 * index) for index in range(3)),
-            rng.randrange(300),
-            rng.randrange(300, 700),
-        )
+        data = b"".join(batch_of(rng, 200 * index) for index in range(3))
+        start = rng.randrange(300)
+        end = rng.randrange(300, 700)
         parts = list(Batches(key, data, start).packed(end))
         try:
             wanted = [

@@ -169,10 +169,8 @@ def test_what_does_not_fit_keeps_its_bytes_and_is_counted(topic_with: TopicWith)
 def test_all_versions_of_a_schema_share_their_columns(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    topic, price = (
-        topic_with(),
-        {"type": "bytes", "logicalType": "decimal", "precision": 20, "scale": 2},
-    )
+    topic = topic_with()
+    price = {"type": "bytes", "logicalType": "decimal", "precision": 20, "scale": 2}
     first = avro_file(tmp_path, n="int", price=price, gone="string")
     admin.produce(
         topic,
@@ -325,10 +323,8 @@ def test_sums_over_the_flights_are_those_of_the_file(
     records = (Record(event.value, key=event.key) for event in flights.events(count))
     admin.produce(topic, records, **({"registry": "local", "schema": schema} if has_schema else {}))
     wanted = flights.sums(("distance", "arr_delay"), count)
-    in_polars, in_pandas = (
-        polars.from_arrow(raftlog.read(topic, timeout_s=30)),
-        pandas.DataFrame.from_arrow(raftlog.read(topic, timeout_s=30)),
-    )
+    in_polars = polars.from_arrow(raftlog.read(topic, timeout_s=30))
+    in_pandas = pandas.DataFrame.from_arrow(raftlog.read(topic, timeout_s=30))
     assert [
         [frame[name].sum() for name in ("distance", "arr_delay")]
         for frame in (in_polars, in_pandas)
@@ -372,7 +368,7 @@ ORDER_IN_AVRO = {
 ORDER_IN_PROTOBUF = """syntax = "proto3"; import "google/protobuf/timestamp.proto";
 message Order { int64 id = 1; google.protobuf.Timestamp at = 2; bytes data = 3; double share = 4; repeated Item items = 5;
 map<string, int64> tags = 6; }
-message Item { string name = 1; }"""
+message Item { string name = 1; }"""  # noqa: E501
 ORDER_IN_JSON = {
     "properties": {
         "at": {"type": "string", "format": "date-time"},
@@ -386,11 +382,9 @@ ORDER_IN_JSON = {
 def test_what_is_written_with_a_schema_is_read_again(
     kind: str, topic_with: TopicWith, tmp_path: Path
 ) -> None:
-    topic, schema, table = (
-        topic_with(),
-        avro_file(tmp_path, **ORDER_IN_AVRO).with_suffix(f".{kind}"),
-        ORDER,
-    )
+    topic = topic_with()
+    schema = avro_file(tmp_path, **ORDER_IN_AVRO).with_suffix(f".{kind}")
+    table = ORDER
     if kind != "avsc":
         schema.write_text(ORDER_IN_PROTOBUF if kind == "proto" else json.dumps(ORDER_IN_JSON))
         table = ORDER.drop_columns(
@@ -423,12 +417,10 @@ def test_rows_without_a_schema_are_json(topic_with: TopicWith, admin: Admin) -> 
     ]
 
 
-def test_a_table_that_was_read_is_written_as_a_copy(topic_with: TopicWith, admin: Admin) -> None:
+def test_a_table_that_was_read_is_written_as_a_mirror(topic_with: TopicWith, admin: Admin) -> None:
     values = ['{"a": 1}', '{"a": [{"b": 1.10}]}', None, b"\xff"]
-    original, copy = (
-        topic_with(*(Record(value, key="k", headers={"h": "1"}) for value in values)),
-        topic_with(),
-    )
+    original = topic_with(*(Record(value, key="k", headers={"h": "1"}) for value in values))
+    copy = topic_with()
     with (
         pytest.warns(RuntimeWarning, match="1 record does not fit"),
         pytest.warns(RuntimeWarning, match="sent with these bytes"),
@@ -537,7 +529,7 @@ def test_the_index_of_pandas_is_a_field_if_it_has_a_name(tmp_path: Path) -> None
         pytest.param([b'{"id": 1, "ID": 2, "_key": 3}'], id="clashing-names"),
     ],
 )
-def test_a_copy_keeps_fields_and_whole_values(
+def test_mirroring_keeps_fields_and_whole_values(
     values: list[bytes | None], topic_with: TopicWith
 ) -> None:
     stream = raftlog.read(topic_with(*(Record(value, key="k") for value in values)), timeout_s=30)

@@ -201,10 +201,8 @@ def test_json_gains_columns_and_keeps_its_types(
 def test_avro_grows_with_its_subject(
     lake: Lake, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    topic, price = (
-        topic_with(),
-        {"type": "bytes", "logicalType": "decimal", "precision": 30, "scale": 2},
-    )
+    topic = topic_with()
+    price = {"type": "bytes", "logicalType": "decimal", "precision": 30, "scale": 2}
     admin.produce(
         topic,
         ['{"n": 1, "price": "1234567890123456789012345678.91"}'],
@@ -493,10 +491,8 @@ def test_a_main_table_is_never_a_table_of_bad_records(
 
 
 def test_a_directory_with_other_files_is_refused(lake: Lake, topic_with: TopicWith) -> None:
-    topic, other = (
-        topic_with(*numbered(1)),
-        Lake(next(form for form in FORMATS if form != lake.form), lake.path),
-    )
+    topic = topic_with(*numbered(1))
+    other = Lake(next(form for form in FORMATS if form != lake.form), lake.path)
     unfinished = (
         lake.path
         / {
@@ -516,11 +512,9 @@ def test_iceberg_keeps_null_lists_and_maps(
     topic_with: TopicWith, admin: Admin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftlog.tables.sinks.iceberg.SMALL_FILES_MIN", 2)
-    lake, topic, item = (
-        Lake("iceberg", tmp_path / "orders"),
-        topic_with(),
-        {"type": "record", "name": "Item", "fields": [{"name": "a", "type": "int"}]},
-    )
+    lake = Lake("iceberg", tmp_path / "orders")
+    topic = topic_with()
+    item = {"type": "record", "name": "Item", "fields": [{"name": "a", "type": "int"}]}
     schema = avro_file(
         tmp_path,
         l=["null", {"type": "array", "items": item}],
@@ -809,11 +803,9 @@ def test_protobuf_times_of_all_years_fit(
         f'syntax = "proto3"; import "google/protobuf/timestamp.proto"; message M {{ {fields} }}',
         encoding="utf-8",
     )
-    zero, now, last = (
-        "0001-01-01T00:00:00Z",
-        "2026-01-31T12:00:00.123456789Z",
-        "9999-12-31T23:59:59.999999Z",
-    )
+    zero = "0001-01-01T00:00:00Z"
+    now = "2026-01-31T12:00:00.123456789Z"
+    last = "9999-12-31T23:59:59.999999Z"
     for value in (
         {"fine": now, "both": [now]},
         {"far": zero, "both": [zero, last], "by_name": {"k": last}},

@@ -1,4 +1,4 @@
-"""`raftlog sink` after other engines have compacted, set back, altered or deleted its tables."""
+"""`raftlog sink` after other engines have compacted, rolled back, altered or deleted its tables."""
 
 from __future__ import annotations
 
@@ -278,11 +278,9 @@ def test_delta_commits_after_a_restore_even_without_records(
     name: str, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
     """Otherwise the stale offsets would count once the RESTORE has left the log."""
-    lake, restored, topic = (
-        Lake("delta", tmp_path / "orders"),
-        Lake("delta", tmp_path / name),
-        topic_with(*numbered(1)),
-    )
+    lake = Lake("delta", tmp_path / "orders")
+    restored = Lake("delta", tmp_path / name)
+    topic = topic_with(*numbered(1))
     lake.sink(topic)
     admin.produce(topic, ['{"n": "x"}'])
     lake.sink(topic)
@@ -300,11 +298,9 @@ def test_delta_commits_after_a_restore_even_without_records(
 def test_iceberg_finds_its_bad_records_despite_equality_deletes(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, errors, topic = (
-        Lake("iceberg", tmp_path / "orders"),
-        Lake("iceberg", tmp_path / "orders_errors"),
-        topic_with(*numbered(1)),
-    )
+    lake = Lake("iceberg", tmp_path / "orders")
+    errors = Lake("iceberg", tmp_path / "orders_errors")
+    topic = topic_with(*numbered(1))
     lake.sink(topic)
     first = lake.open().current_snapshot().snapshot_id
     admin.produce(topic, ['{"n": "x"}', *numbered(2)])
@@ -317,7 +313,7 @@ def test_iceberg_finds_its_bad_records_despite_equality_deletes(
         "1",
     )
 
-    # A bad record that was deleted by its position is copied again.
+    # A bad record that was deleted by its position is written again.
     table = errors.open()
     path = tmp_path / "positions.parquet"
     files = [
@@ -392,10 +388,8 @@ def test_delta_with_column_mapping_needs_its_columns(
 def test_iceberg_gets_dropped_and_renamed_columns_again(
     topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
-    lake, topic = (
-        Lake("iceberg", tmp_path / "orders"),
-        topic_with('{"n": 1, "m": 1, "at": {"x": 1, "y": 1}}'),
-    )
+    lake = Lake("iceberg", tmp_path / "orders")
+    topic = topic_with('{"n": 1, "m": 1, "at": {"x": 1, "y": 1}}')
     lake.sink(topic)
     lake.open().update_schema().delete_column("m").delete_column("at.y").rename_column(
         "n", "old"

@@ -1,4 +1,4 @@
-"""The sink and `consume` notice that a log was cut off, and that new records have the same offsets."""
+"""The sink and `consume` notice that a log was truncated and its offsets were reused."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def sink(lake: Lake, cluster: Cluster, *options: str, status: int = 0) -> str:
     return lake.refusal(TOPIC, "-b", cluster.bootstrap_servers, *options, status=status)
 
 
-def test_a_sink_stops_after_a_restore_and_then_copies_all_new_records(
+def test_a_sink_stops_after_a_restore_and_then_writes_all_new_records(
     lake: Lake, tmp_path: Path
 ) -> None:
     (archive := tmp_path / "archive").mkdir()

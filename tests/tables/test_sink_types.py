@@ -1,6 +1,4 @@
-"""The types of a sink's table: how they widen, how they are declared, and how bad records are
-repaired.
-"""
+"""The types of a sink's table: widening, declarations, and the repair of bad records."""
 
 from __future__ import annotations
 
@@ -576,10 +574,8 @@ def test_a_table_is_partitioned_by_day_and_by_a_column(
             timestamp_ms=NOON_MS + days * 86_400_000,
         )
 
-    topic, options = (
-        topic_with(order(1, "Rome"), order(2, "Rome", 1)),
-        ("--partition-by", "day", "--partition-by", "city"),
-    )
+    topic = topic_with(order(1, "Rome"), order(2, "Rome", 1))
+    options = ("--partition-by", "day", "--partition-by", "city")
     assert "Repeat the option" in lake.refusal(topic, "--partition-by", "day,city", status=2)
     for wrong, reason in (
         ("town", "there is no column town"),

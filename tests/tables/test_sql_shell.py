@@ -46,7 +46,10 @@ def test_show_tables_lists_the_topics() -> None:
 
 
 def test_a_header_is_found_by_its_name() -> None:
-    query = """select 'é' e, _headers['source'], o."_headers" ['it''s'] raw, '_headers[''a'']' as t from orders o order by _offset"""
+    query = (
+        """select 'é' e, _headers['source'], o."_headers" ['it''s'] raw, """
+        "'_headers[''a'']' as t from orders o order by _offset"
+    )
     assert [list(row.items())[1:] for row in rows_of(query)] == [
         [("_headers['source']", source), ("raw", raw), ("t", "_headers['a']")]
         for source, raw in (("web", "\\xFF"), (None, None))

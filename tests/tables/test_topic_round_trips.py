@@ -87,15 +87,13 @@ def test_our_hash_is_that_of_java() -> None:
 
 
 def test_ignored_client_properties_get_a_warning(topic_with: TopicWith, cluster: Cluster) -> None:
-    topic, config = (
-        topic_with(),
-        {
-            "linger.ms": 50,
-            "partitioner.class": "x",
-            "isolation.level": "read_uncommitted",
-            "acks": -1,
-        },
-    )
+    topic = topic_with()
+    config = {
+        "linger.ms": 50,
+        "partitioner.class": "x",
+        "isolation.level": "read_uncommitted",
+        "acks": -1,
+    }
     more: dict[str, Any] = {"client_config": config, "bootstrap_servers": cluster.bootstrap_servers}
     with pytest.warns(
         RuntimeWarning, match="on sending.*: linger.ms, partitioner.class; write partitioner=java"
@@ -119,7 +117,7 @@ def test_changed_rows_replace_their_latest_records(
     assert read(levels, latest=True)["level"].to_pylist() == [2] * len(KEYS)
 
 
-def test_a_copy_keeps_the_partitions_that_it_can(
+def test_mirroring_keeps_the_partitions_that_it_can(
     levels: str, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
     rows = read(levels)
@@ -319,7 +317,7 @@ def test_the_rows_of_all_versions_keep_their_meaning(
 
 
 def assert_same_meaning(original: Any, copy: Any, *, has_defaults: bool) -> None:
-    """In Avro, the copy may have the default of a field that the version of the original lacks."""
+    """In Avro, the mirror may have the default of a field that the original's version lacks."""
     if isinstance(original, list):
         for pair in zip(original, copy, strict=True):
             assert_same_meaning(*pair, has_defaults=has_defaults)
@@ -449,10 +447,8 @@ def test_times_in_any_unit() -> None:
 
 
 def test_headers_in_the_usual_forms() -> None:
-    dicts, pairs = (
-        [{"a": "x", "n": 1}, {"b": "y"}, None],
-        [[("a", "x"), ("n", "1")], [("b", "y")], None],
-    )
+    dicts = [{"a": "x", "n": 1}, {"b": "y"}, None]
+    pairs = [[("a", "x"), ("n", "1")], [("b", "y")], None]
     mixed = [[("a", b"x"), ("n", 1)], [{"key": "b", "value": "y"}], None]
     columns = (dicts, pairs, pa.array(pairs, pa.map_(pa.string(), pa.string())))
     for frame in (

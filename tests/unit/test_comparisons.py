@@ -1,4 +1,4 @@
-"""The way of a comparison's samples into the page of benchmarks."""
+"""How the samples of a comparison get into the page of benchmarks."""
 
 import json
 import shutil

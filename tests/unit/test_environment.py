@@ -1,4 +1,4 @@
-"""The clock by which stored data is old enough to be deleted."""
+"""The clock that decides whether stored data is old enough to be deleted."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The defaults and ranges of all settings, compared with Kafka 4.4's own definitions.
 
-`kafka_settings.tsv` was printed from the ConfigDefs of `AbstractKafkaConfig` and `LogConfig`. What
-differs on purpose is listed here, and with its reason in the findings of the conformance tests.
+`kafka_settings.tsv` was printed from the ConfigDefs of `AbstractKafkaConfig` and `LogConfig`.
+Intended differences are listed here.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Every command that is printed for copying is built by `shell_command`, so that no name can become
-code in a shell.
+"""Every command that is printed for copying is built by `shell_command`.
+
+It quotes the arguments, so that no name can become code in a shell.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""The page on sizing: its examples follow from its own formula and costs, and the fit finds costs
-that are known.
+"""The page on sizing: its examples follow from its own formula and costs.
+
+The fit must also recover costs that are known.
 """
 
 from __future__ import annotations
@@ -25,14 +26,15 @@ NETWORK = {
     "consumed kB": 1000.0,
     "produce request": 100.0,
 }
-KNOWN = Costs(
-    0.0004,
-    {
-        name: 0.1 if "record" in name else 2.0 if "kB" in name else 50.0
-        for name in counts(Workload(1, 1), 0)
-    },
-    NETWORK,
-)
+
+
+def made_up_cost(name: str) -> float:
+    if "record" in name:
+        return 0.1
+    return 2.0 if "kB" in name else 50.0
+
+
+KNOWN = Costs(0.0004, {name: made_up_cost(name) for name in counts(Workload(1, 1), 0)}, NETWORK)
 
 
 def row(name: str) -> list[float]:

@@ -1,4 +1,4 @@
-"""`free_archive` deletes before it records only if the store is full."""
+"""`free_archive` deletes objects before it records the deletion only if the store is full."""
 
 from __future__ import annotations
 

@@ -169,10 +169,8 @@ def test_no_machine_keeps_or_gets_two_replicas(
     # The first broker of each one's machine.
     first = {node: node if node <= 3 else rng.randint(1, 4) for node in racks}
     first = {node: other if first.get(other) == other else node for node, other in first.items()}
-    racks, machines = (
-        {node: racks[first[node]] for node in racks},
-        {node: f"m{first[node]}" for node in racks},
-    )
+    racks = {node: racks[first[node]] for node in racks}
+    machines = {node: f"m{first[node]}" for node in racks}
     plan = plan_moves(current, racks, sizes=sizes, machines=machines)
     for key, replicas in plan.items():
         assert len({machines[node] for node in replicas}) == len(replicas) == len(current[key])

@@ -186,11 +186,9 @@ def test_what_clients_write_to_moving_partitions() -> None:
         (1, "a", 1): 500,
         (1, "a", 2): 70,
     }
-    starts, before, ends = (
-        {first: 50, second: 0, new: 0},
-        {first: 100, second: 0},
-        {first: 150, second: 0, new: 7},
-    )
+    starts = {first: 50, second: 0, new: 0}
+    before = {first: 100, second: 0}
+    ends = {first: 150, second: 0, new: 7}
     written = written_bytes(moves, sizes, starts, before, ends)
     assert written == {first: 500, second: 0}, "half of the records in the first partition are new"
     assert busiest_broker(written, {key: move.replicas for key, move in moves.items()}) == 500

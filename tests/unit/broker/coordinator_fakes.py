@@ -1,5 +1,6 @@
-"""In-memory replicas, a controller and an image for tests of the coordinators, and the requests of
-a group member.
+"""Fakes for tests of the coordinators.
+
+They are in-memory replicas, a controller, a metadata image, and the requests of a group member.
 """
 
 from __future__ import annotations
@@ -57,7 +58,10 @@ TOPIC_ID = uuid.UUID(int=1000)
 
 
 class MemoryReplicas:
-    """Leads all partitions. While `is_held` no write is committed; `refusal` makes appends fail."""
+    """In-memory replicas that lead all partitions.
+
+    No write is committed while `is_held` is set. `refusal` makes appends fail.
+    """
 
     def __init__(self) -> None:
         self.logs: dict[TopicPartition, list[bytes]] = {}

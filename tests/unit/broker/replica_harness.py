@@ -1,5 +1,7 @@
-"""Brokers with only logs, replica manager and data APIs, and an in-memory controller that commits
-at once.
+"""Minimal brokers for tests of replication.
+
+A broker has only its logs, the replica manager and the data APIs. The controller is in memory and
+commits at once.
 """
 
 from __future__ import annotations
@@ -223,8 +225,9 @@ class Controller:
 
 
 class Broker:
-    """Logs and replica manager and, after `listen`, a socket that serves Produce, Fetch and
-    ListOffsets.
+    """A broker with logs and a replica manager.
+
+    After `listen`, it serves Produce, Fetch and ListOffsets on a socket.
     """
 
     def __init__(

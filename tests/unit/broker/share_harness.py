@@ -31,7 +31,7 @@ KEY = SharePartition("g", *PLACE)
 
 
 class States:
-    """A share coordinator. `gate` holds its writes back, and `error` refuses them."""
+    """A fake share coordinator. `gate` delays its writes, and `error` makes them fail."""
 
     def __init__(self) -> None:
         self.state = StoredState(0, 0, 0, -1)
@@ -123,7 +123,9 @@ class World:
 
 class Member:
     def __init__(self, world: World, name: str, places: Sequence[Place]) -> None:
-        self.world, self.name, self.connection = world, name, Connection()
+        self.world = world
+        self.name = name
+        self.connection = Connection()
         self.session: ShareSession = world.groups.open_session(
             "g", name, places, self.connection, sessions_max=100
         )

@@ -1,5 +1,6 @@
-"""Transactions between brokers: markers from the coordinator to the leaders, and questions from the
-leaders to the coordinator.
+"""Transactions between brokers.
+
+The coordinator sends markers to the leaders, and the leaders send requests to the coordinator.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ STATE_TOPIC_ID = uuid.UUID(int=5000)
 
 
 class Node:
-    """A broker that writes markers only into a list, and coordinates transactions only by a table."""
+    """A fake broker that writes markers into a list, and coordinates transactions by a table."""
 
     def __init__(self, world: World, node_id: int, overrides: Mapping[str, str]) -> None:
         self.node_id = node_id
@@ -148,7 +149,8 @@ class World:
 
     async def start(self, **overrides: str) -> World:
         loop = asyncio.get_running_loop()
-        self.clock, self.network = VirtualClock(loop), SimulatedNetwork(loop, random.Random(1))
+        self.clock = VirtualClock(loop)
+        self.network = SimulatedNetwork(loop, random.Random(1))
         self.controller = Controller()
         settings = {name.replace("_", "."): value for name, value in overrides.items()}
         self.nodes = {node_id: Node(self, node_id, settings) for node_id in (1, 2, 3)}

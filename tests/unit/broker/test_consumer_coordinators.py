@@ -1,5 +1,6 @@
-"""Consumer groups through the coordinator runtime: turns, slow and failed writes, timeouts and
-conversion, in virtual time.
+"""Consumer groups on the coordinator runtime, in virtual time.
+
+The tests cover turns, slow and failed writes, timeouts and conversion.
 """
 
 from __future__ import annotations

@@ -124,13 +124,11 @@ class Connection:
 class Context:
     """The context of a client's request."""
 
-    api_key, api_version, correlation_id, client_id, connection = (
-        ApiKey.CREATE_TOPICS,
-        7,
-        77,
-        "me",
-        Connection(),
-    )
+    api_key = ApiKey.CREATE_TOPICS
+    api_version = 7
+    correlation_id = 77
+    client_id = "me"
+    connection = Connection()
     principal = Principal("User", "alice")
 
 

@@ -1,5 +1,6 @@
-"""The coordinator runtime with another kind of shard: a counter per key, with elections, crashes
-and failed writes.
+"""The coordinator runtime under elections, crashes and failed writes.
+
+The shard in these tests is a counter per key.
 """
 
 from __future__ import annotations

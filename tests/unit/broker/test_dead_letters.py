@@ -1,4 +1,4 @@
-"""Records that a share group has given up, in the topic for dead letters."""
+"""Records that a share group gives up are written to the dead letter topic."""
 
 from __future__ import annotations
 

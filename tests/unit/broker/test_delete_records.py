@@ -1,5 +1,6 @@
-"""DeleteRecords and DescribeLogDirs, from the request to the logs of leader and followers, with
-restarts and failover.
+"""DeleteRecords and DescribeLogDirs, from the request to the logs of all replicas.
+
+The tests include restarts and failover.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Replicas move between the log directories of a broker while they are written, truncated and read."""
+"""Replicas move between log directories while they are written, truncated and read."""
 
 from __future__ import annotations
 
@@ -159,7 +159,7 @@ def test_a_move_continues_after_a_restart(tmp_path: pathlib.Path, is_named: bool
 def test_a_follower_is_truncated_while_it_moves(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The copy must not keep the records that the log has lost."""
+    """The future replica must not keep the records that the log has lost."""
     paused = asyncio.Event()
     going_on = asyncio.Event()
     copy = DirectoryMoves._copy
@@ -182,7 +182,7 @@ def test_a_follower_is_truncated_while_it_moves(
             await paused.wait()
             controller.change(0, leader=2, isr=(2,))
             broker.log().truncate_to(2)
-            # The copy must read its producers in slices.
+            # The future replica must read its producers in slices.
             monkeypatch.setattr("raftlog.storage.log.removal.REREAD_AT_ONCE_BYTES_MAX", 0)
             monkeypatch.setattr(
                 "raftlog.core.log.producers.ProducerStates.can_truncate", lambda *_: False
@@ -379,11 +379,9 @@ def test_a_read_only_source_does_not_fail_the_target(
             controller.create_topic("u", (1,), topic_id=uuid.UUID(int=700))
             controller.create_topic("t", (1,))
             broker.manager.append(T0, batch("a"), acks=1, timeout_ms=0)
-            source, target, rename = (
-                broker.logs.directory_of(T0),
-                broker.logs.directories[2],
-                OsFiles.try_rename,
-            )
+            source = broker.logs.directory_of(T0)
+            target = broker.logs.directories[2]
+            rename = OsFiles.try_rename
 
             def read_only(self: OsFiles, path: str, new_path: str) -> bool:
                 if path.startswith(f"{source.path}/"):
@@ -427,7 +425,7 @@ def test_a_topic_that_is_created_again_waits_for_the_held_log_of_the_former_one(
 
 
 @pytest.mark.parametrize("is_created_again", [False, True], ids="is_created_again={}".format)
-def test_each_copy_of_a_deleted_topic_is_a_stray(
+def test_each_replica_of_a_deleted_topic_is_a_stray(
     tmp_path: pathlib.Path, is_created_again: bool
 ) -> None:
     async def main() -> None:

@@ -1,6 +1,4 @@
-"""Settings that change at run time: who is notified, and the resulting configs of logs and
-partitions.
-"""
+"""Dynamic settings: notifications, and the resulting configs of logs and partitions."""
 
 from __future__ import annotations
 

@@ -231,9 +231,10 @@ def test_an_isolated_leader_does_not_report_offset_out_of_range(tmp_path: pathli
             )
             broker.manager.set_isolation_check(lambda: True)
             beyond = fetch_one(broker, CONSUMER, target(2))
-            assert (
-                beyond.error_code == ErrorCode.not_leader_or_follower and beyond.leader_id == -1
-            ), "the isolated leader must not name itself as leader"
+            assert beyond.error_code == ErrorCode.not_leader_or_follower, (
+                "the isolated leader must not name itself as leader"
+            )
+            assert beyond.leader_id == -1, "the isolated leader must not name itself as leader"
             assert (
                 fetch_one(broker, CONSUMER, target(-1)).error_code == ErrorCode.offset_out_of_range
             ), "deleted offsets are out of range on every node"

@@ -299,7 +299,7 @@ def test_the_same_answers_and_the_same_log_as_without_it(tmp_path: pathlib.Path,
             return wire.answers(), broker.values(), broker.values(index=1), producers
 
     expected = asyncio.run(run(tmp_path / "plain", is_fast_path=False))
-    found = asyncio.run(run(tmp_path / "express", is_fast_path=True))
+    found = asyncio.run(run(tmp_path / "fast", is_fast_path=True))
     assert found == expected
 
 
@@ -465,10 +465,8 @@ def test_a_client_that_changes_between_partitions_is_remembered(tmp_path: pathli
             assert wire.connection.last_produced is last
             wire.send(*(wire.produce({index: batch("d")}) for index in (2, 1, 3, 1, -1)))
             await until(lambda: len(wire.answers()) == 8)
-            elsewhere, unknown = (
-                (ErrorCode.not_leader_or_follower, -1),
-                (ErrorCode.unknown_topic_or_partition, -1),
-            )
+            elsewhere = (ErrorCode.not_leader_or_follower, -1)
+            unknown = (ErrorCode.unknown_topic_or_partition, -1)
             assert [answer for (answer,) in wire.answers()] == [
                 (0, 0),
                 (0, 0),

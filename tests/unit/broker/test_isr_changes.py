@@ -71,10 +71,8 @@ def test_an_isr_change_without_a_response_is_requested_again(
             controller.create_topic("t", (1, 2), (1, 2))
             for index in (0, 1):
                 controller.change(index, isr=(1,))
-            answer, failures = (
-                controller.request,
-                [RequestTimedOut(), RuntimeError("unexpected"), NotLeaderOrFollower()],
-            )
+            answer = controller.request
+            failures = [RequestTimedOut(), RuntimeError("unexpected"), NotLeaderOrFollower()]
 
             async def fail_first(*arguments: Any, **keywords: Any) -> Any:
                 if failures:

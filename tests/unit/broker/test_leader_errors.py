@@ -1,4 +1,4 @@
-"""An error of the leader is not one of its follower."""
+"""A follower does not treat an error of its leader as its own."""
 
 from __future__ import annotations
 
@@ -18,12 +18,10 @@ from raftlog.errors import ErrorCode
     ids=lambda code: code.name,
 )
 def test_a_follower_backs_off_if_the_leader_can_not_name_its_offsets(code: ErrorCode) -> None:
-    fetcher, followed, peer, on_storage_error = (
-        mock.Mock(),
-        mock.Mock(),
-        mock.AsyncMock(),
-        mock.Mock(),
-    )
+    fetcher = mock.Mock()
+    followed = mock.Mock()
+    peer = mock.AsyncMock()
+    on_storage_error = mock.Mock()
     peer.request.return_value = SimpleNamespace(
         topics=[SimpleNamespace(partitions=[SimpleNamespace(error_code=code)])]
     )

@@ -1,6 +1,6 @@
-"""Large fetches are sent from their files.
+"""Large fetches are sent with zero-copy.
 
-No truncation changes what is on its way to a consumer.
+No truncation changes a response that is on its way to a consumer.
 """
 
 from __future__ import annotations
@@ -48,16 +48,16 @@ from raftlog.storage.reads import zero_copy
 from raftlog.system import page_cache
 from tests.waiting import until
 
-LENDING = replace(CONSUMER, takes_ranges=True)
+ZERO_COPY = replace(CONSUMER, takes_ranges=True)
 LARGE = "x" * 5000
 
 
 @pytest.fixture(autouse=True)
-def lends_small_ranges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def zero_copy_for_small_ranges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "probe").write_bytes(bytes(100))
     with contextlib.closing(OsFiles().open(str(tmp_path / "probe"))) as file:
         if not file.supports_zero_copy():
-            pytest.skip("this system or file system lends nothing")
+            pytest.skip("this system or file system does not support zero-copy")
     monkeypatch.setattr(zero_copy, "ZERO_COPY_BYTES_MIN", 17_000)
 
 
@@ -72,10 +72,12 @@ async def content_of(records: Any) -> bytes:
 @pytest.mark.parametrize(
     "sizes", [(1, 100, 100, 9000), (100, 3000, 5000)], ids=["mostly-small", "mostly-large"]
 )
-def test_a_range_has_the_batches_that_a_copy_has(tmp_path: Path, sizes: tuple[int, ...]) -> None:
+def test_a_zero_copy_range_has_the_batches_of_a_normal_read(
+    tmp_path: Path, sizes: tuple[int, ...]
+) -> None:
     async def main() -> None:
         rng = random.Random(1)
-        lent_count = 0
+        range_count = 0
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,))
             for _ in range(700):
@@ -91,16 +93,18 @@ def test_a_range_has_the_batches_that_a_copy_has(tmp_path: Path, sizes: tuple[in
                     rng.randint(0, broker.log().log_end_offset),
                     size_bytes_max=rng.choice((1, 20_000, 50_000, 1 << 20)),
                 )
-                found = [broker.manager.read(limits, [wanted]) for limits in (LENDING, CONSUMER)]
-                (lent,), (copied,) = [one if isinstance(one, list) else await one for one in found]
-                assert lent._replace(records=await content_of(lent.records)) == copied
-                lent_count += isinstance(lent.records, FileRange)
-            assert lent_count > 50
+                found = [broker.manager.read(limits, [wanted]) for limits in (ZERO_COPY, CONSUMER)]
+                (file_range,), (copied,) = [
+                    one if isinstance(one, list) else await one for one in found
+                ]
+                assert file_range._replace(records=await content_of(file_range.records)) == copied
+                range_count += isinstance(file_range.records, FileRange)
+            assert range_count > 50
 
     asyncio.run(main())
 
 
-def test_only_committed_records_are_lent(tmp_path: Path) -> None:
+def test_only_committed_records_are_sent_with_zero_copy(tmp_path: Path) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
             controller.register(2, 2, epoch=1)
@@ -111,18 +115,18 @@ def test_only_committed_records_are_lent(tmp_path: Path) -> None:
             size_bytes = len(batch(LARGE))
             fetch_one(broker, copying, target(6))
             cases = [
-                (LENDING, 10, 6, True),
+                (ZERO_COPY, 10, 6, True),
                 (copying, 10, 10, False),
                 (copying, 7, 7, False),
                 (copying, 6, 6, True),
             ]
-            for limits, count_max, count, is_lent in cases:
+            for limits, count_max, count, is_range in cases:
                 records = fetch_one(
                     broker, limits, target(0, size_bytes_max=count_max * size_bytes)
                 ).records
                 assert (len(records), isinstance(records, FileRange)) == (
                     count * size_bytes,
-                    is_lent,
+                    is_range,
                 )
             broker.log().truncate_to(6)
             with pytest.raises(FilesHeld):
@@ -131,7 +135,7 @@ def test_only_committed_records_are_lent(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_cold_records_are_loaded_in_a_thread_and_then_lent(tmp_path: Path) -> None:
+def test_cold_records_are_loaded_in_a_thread_and_then_sent_with_zero_copy(tmp_path: Path) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,))
@@ -142,7 +146,7 @@ def test_cold_records_are_loaded_in_a_thread_and_then_lent(tmp_path: Path) -> No
             if await file.is_in_flight(0):
                 pytest.skip("the page cache has kept the file")
             assert not file.is_cached(0, len(content))
-            found = broker.manager.read(LENDING, [target(0)])
+            found = broker.manager.read(ZERO_COPY, [target(0)])
             (fetched,) = found if isinstance(found, list) else await found
             assert isinstance(fetched.records, FileRange)
             assert await fetched.records.read() == content
@@ -165,7 +169,7 @@ def test_large_batches_are_found_by_two_headers(tmp_path: Path) -> None:
             with mock.patch.object(
                 OsFile, "read_at_cached", autospec=True, side_effect=OsFile.read_at_cached
             ) as read:
-                records = fetch_one(broker, LENDING, target(3, size_bytes_max=30_000)).records
+                records = fetch_one(broker, ZERO_COPY, target(3, size_bytes_max=30_000)).records
             assert isinstance(records, FileRange)
             assert len(records) == 5 * len(batch(LARGE))
             assert [call.args[2] for call in read.call_args_list] == [64, 61]
@@ -177,10 +181,10 @@ def test_large_batches_are_found_by_two_headers(tmp_path: Path) -> None:
 def test_a_waiting_fetch_keeps_no_file(tmp_path: Path, has_session: bool) -> None:
     async def main() -> None:
         async with filled(tmp_path) as broker:
-            limits = replace(LENDING, size_bytes_min=1 << 30, wait_ms_max=600_000)
+            limits = replace(ZERO_COPY, size_bytes_min=1 << 30, wait_ms_max=600_000)
             consumer = Fetcher(broker)
             if has_session:
-                await consumer.fetch(LENDING, (0, 20))
+                await consumer.fetch(ZERO_COPY, (0, 20))
             before = set(file_ranges._pins)
             waiting = consumer.ask(limits, (0, 0))
             assert not waiting.done()
@@ -213,7 +217,7 @@ def test_a_consumer_behind_an_open_transaction_waits_although_the_records_are_co
 
 
 @pytest.mark.parametrize("missing", ["RWF_NOWAIT", "mincore"])
-def test_nothing_is_loaded_or_taken_back_where_nothing_can_be_lent(
+def test_nothing_is_loaded_or_taken_back_without_zero_copy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, missing: str
 ) -> None:
     if missing == "mincore":
@@ -228,7 +232,7 @@ def test_nothing_is_loaded_or_taken_back_where_nothing_can_be_lent(
 
     async def main() -> None:
         async with filled(tmp_path) as broker:
-            found = broker.manager.read(LENDING, [target(0)])
+            found = broker.manager.read(ZERO_COPY, [target(0)])
             assert isinstance(found, list) == (missing == "mincore")
             (fetched,) = found if isinstance(found, list) else await found
             assert fetched.records == segment_of(broker).read_bytes()
@@ -243,10 +247,10 @@ def test_a_session_does_not_keep_its_last_response(tmp_path: Path, is_parked: bo
     async def main() -> None:
         async with filled(tmp_path) as broker:
             consumer = Fetcher(broker)
-            await consumer.fetch(LENDING, (0, 20))
-            limits = replace(LENDING, wait_ms_max=1, size_bytes_min=1 << 20 if is_parked else 1)
-            lent = weakref.ref((await consumer.fetch(limits, (0, 0)))[0].records)
-            await until(lambda: lent() is None)
+            await consumer.fetch(ZERO_COPY, (0, 20))
+            limits = replace(ZERO_COPY, wait_ms_max=1, size_bytes_min=1 << 20 if is_parked else 1)
+            file_range = weakref.ref((await consumer.fetch(limits, (0, 0)))[0].records)
+            await until(lambda: file_range() is None)
 
     asyncio.run(main())
 
@@ -268,7 +272,7 @@ def test_the_descriptor_may_be_released_while_records_are_taken_back(tmp_path: P
     asyncio.run(main())
 
 
-def test_one_segment_is_taken_back_at_a_time_and_nothing_is_lent_meanwhile(tmp_path: Path) -> None:
+def test_one_segment_is_taken_back_at_a_time_and_zero_copy_pauses_meanwhile(tmp_path: Path) -> None:
     async def main() -> None:
         async with filled(tmp_path) as broker:
             partition = broker.manager.partitions_of("t")[0]
@@ -288,15 +292,15 @@ def test_one_segment_is_taken_back_at_a_time_and_nothing_is_lent_meanwhile(tmp_p
                 )
                 await until(lambda: entered)
                 assert len(entered) == 1
-                assert not isinstance(fetch_one(broker, LENDING, target(0)).records, FileRange)
+                assert not isinstance(fetch_one(broker, ZERO_COPY, target(0)).records, FileRange)
                 may_end.set()
                 assert await both == [True, True]
-            assert isinstance(fetch_one(broker, LENDING, target(0)).records, FileRange)
+            assert isinstance(fetch_one(broker, ZERO_COPY, target(0)).records, FileRange)
 
     asyncio.run(main())
 
 
-def test_a_follower_lends_again_after_it_has_given_up_a_truncation(tmp_path: Path) -> None:
+def test_a_follower_resumes_zero_copy_after_it_has_given_up_a_truncation(tmp_path: Path) -> None:
     async def main() -> None:
         async with filled(tmp_path) as broker:
             broker.controller.register(2, 2, epoch=1)
@@ -309,7 +313,7 @@ def test_a_follower_lends_again_after_it_has_given_up_a_truncation(tmp_path: Pat
                 is_cut=True,
             )
             assert isinstance(
-                fetch_one(broker, replace(LENDING, rack=""), target(0)).records, FileRange
+                fetch_one(broker, replace(ZERO_COPY, rack=""), target(0)).records, FileRange
             )
 
     asyncio.run(main())
@@ -348,7 +352,7 @@ def records_from(consumer: socket.socket) -> bytes:
 
 @contextlib.asynccontextmanager
 async def ahead_alone(path: Path) -> AsyncIterator[tuple[Controller, Broker]]:
-    """Broker 1 leads, and has committed three records that broker 2, which is down, does not have."""
+    """Broker 1 leads, and has committed three records while broker 2 is down."""
     async with brokers(path, 2, {"replica.fetch.backoff.ms": "20"}) as (controller, (one, two)):
         controller.create_topic("t", (1, 2))
         await one.manager.append(T0, batch(LARGE), acks=-1, timeout_ms=60_000)
@@ -398,10 +402,8 @@ def test_a_replica_waits_for_room_before_it_copies_its_segment(
 
     async def main() -> None:
         async with ahead_alone(tmp_path) as (controller, one):
-            segment, usable_bytes = (
-                segment_of(one),
-                set_aside_logs.SPARE_BYTES + segment_of(one).stat().st_size - 1,
-            )
+            segment = segment_of(one)
+            usable_bytes = set_aside_logs.SPARE_BYTES + segment_of(one).stat().st_size - 1
             content = segment.read_bytes()
             with unread_response(one) as consumer, contextlib.ExitStack() as stack:
                 await until(lambda: one.log().zero_copy_end_offset == 4)
@@ -409,7 +411,7 @@ def test_a_replica_waits_for_room_before_it_copies_its_segment(
                     stack.enter_context(
                         mock.patch.object(one.manager.aside, "reason_to_keep", return_value=None)
                     )
-                    # Only the log knows what it has lent.
+                    # Only the log knows what it has sent with zero-copy.
                     one.manager.partitions_of("t")[0].leading.high_watermark = 1
                 with mock.patch.object(
                     one.environment.files, "space_later", return_value=Space(1 << 40, usable_bytes)

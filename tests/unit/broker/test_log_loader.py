@@ -98,7 +98,7 @@ def test_a_stalled_partition_does_not_delay_the_others() -> None:
     virtually(scenario)
 
 
-def test_followed_partitions_are_loaded_one_at_a_time_after_the_led_ones() -> None:
+def test_followed_partitions_are_loaded_one_at_a_time_after_leader_partitions() -> None:
     async def scenario() -> None:
         partitions = Partitions({1: 5, 2: 2, 3: 20, 4: 50, 5: 2})
         for number, urgency in {
@@ -135,7 +135,9 @@ def test_a_load_that_nothing_waits_for_rests_half_of_the_time(
         loop = asyncio.get_running_loop()
         state = partitions.states[1]
         start_s = loop.time()
-        state.urgency, state.log.is_awaited, read = urgency, is_awaited, state.log.read
+        state.urgency = urgency
+        state.log.is_awaited = is_awaited
+        read = state.log.read
 
         async def read_slowly(start_offset: int) -> bytes:
             await asyncio.sleep(0.004)
@@ -170,7 +172,7 @@ def test_a_loaded_partition_follows_while_another_one_is_decoded() -> None:
     virtually(scenario)
 
 
-def test_a_led_partition_of_another_tenant_interrupts_the_decoding_of_a_followed_one() -> None:
+def test_a_leader_partition_of_another_tenant_interrupts_the_decoding_of_a_followed_one() -> None:
     async def scenario() -> None:
         followed = Partitions({1: 0})
         led = Partitions({1: 300})

@@ -145,7 +145,7 @@ def test_old_clients_must_have_added_the_partition(tmp_path: pathlib.Path) -> No
 def test_a_write_that_arrives_after_the_end_is_refused(
     tmp_path: pathlib.Path, is_verified: bool
 ) -> None:
-    """Without verification, it opens a transaction that nobody ends: consumers would wait for ever."""
+    """Without verification, it opens a transaction that never ends and blocks consumers."""
 
     async def main() -> None:
         async with client(tmp_path, None if is_verified else OFF) as producer:

@@ -1,6 +1,4 @@
-"""Consumers that read from followers (KIP-392): the leader's choice of the replica, and what a
-follower serves.
-"""
+"""Fetching from followers (KIP-392): the leader's choice, and what a follower serves."""
 
 from __future__ import annotations
 

@@ -15,7 +15,13 @@ from unittest import mock
 
 import pytest
 from replica_harness import T0, TOPIC_ID, Broker, batch, fetch_one, one_broker, target
-from test_lent_reads import LARGE, LENDING, content_of, filled, lends_small_ranges  # noqa: F401 (a fixture)
+from test_lent_reads import (
+    LARGE,
+    ZERO_COPY,
+    content_of,
+    filled,
+    zero_copy_for_small_ranges,  # noqa: F401 (a fixture)
+)
 from test_transactional_appends import end, write
 
 from raftlog.core.metadata import records as r
@@ -112,7 +118,8 @@ class Consumer:
         )
         response = decode_response(ApiKey.FETCH, self.version, self.content)[1]
         if response.session_id:
-            self.session_id, self.epoch = response.session_id, self.epoch + 1
+            self.session_id = response.session_id
+            self.epoch += 1
             self.content = self.content.replace(self.session_id.to_bytes(4, "big"), b"same", 1)
         return response
 
@@ -275,7 +282,7 @@ def test_the_next_range_is_found_in_advance_and_only_a_young_answer_of_the_cache
                     mock.patch.object(OsFile, "is_cached") as is_cached,
                 ):
                     records = fetch_one(
-                        broker, LENDING, target(11, size_bytes_max=FETCH_BYTES)
+                        broker, ZERO_COPY, target(11, size_bytes_max=FETCH_BYTES)
                     ).records
             assert (len(records), read.call_count, is_cached.call_count) == (
                 5 * len(batch(LARGE)),
@@ -286,24 +293,24 @@ def test_the_next_range_is_found_in_advance_and_only_a_young_answer_of_the_cache
     asyncio.run(main())
 
 
-def test_a_known_range_is_not_lent_beyond_the_end_or_after_a_truncation(tmp_path: Path) -> None:
+def test_a_known_range_is_not_sent_beyond_the_end_or_after_a_truncation(tmp_path: Path) -> None:
     async def main() -> None:
         async with filled(tmp_path) as broker:
             log = broker.log()
             for end_offset, count in ((20, 5), (5, 4)):
-                lent: Any = zero_copy.read_range(
+                file_range: Any = zero_copy.read_range(
                     log, 1, size_bytes_max=FETCH_BYTES, end_offset=end_offset, high_watermark=20
                 )
-                assert len(lent) == count * len(batch(LARGE))
-            del lent
+                assert len(file_range) == count * len(batch(LARGE))
+            del file_range
             log.zero_copy_end_offset = 0  # Nothing was sent.
             log.truncate_to(2)
             for _ in range(20):
                 broker.manager.append(T0, batch(LARGE + "longer"), acks=1, timeout_ms=60_000)
-            lent = zero_copy.read_range(
+            file_range = zero_copy.read_range(
                 log, 1, size_bytes_max=FETCH_BYTES, end_offset=20, high_watermark=20
             )
-            assert len(lent) == len(batch(LARGE)) + 4 * len(batch(LARGE + "longer"))
+            assert len(file_range) == len(batch(LARGE)) + 4 * len(batch(LARGE + "longer"))
 
     asyncio.run(main())
 
@@ -311,7 +318,7 @@ def test_a_known_range_is_not_lent_beyond_the_end_or_after_a_truncation(tmp_path
 def test_looking_ahead_does_not_open_a_closed_file(tmp_path: Path) -> None:
     async def main() -> None:
         async with filled(tmp_path) as broker:
-            fetch_one(broker, LENDING, target(1, size_bytes_max=FETCH_BYTES))
+            fetch_one(broker, ZERO_COPY, target(1, size_bytes_max=FETCH_BYTES))
             broker.log().segments.close()
             with mock.patch.object(OsFile, "read_at_cached") as read:
                 zero_copy.look_ahead(broker.log(), 1, 20)

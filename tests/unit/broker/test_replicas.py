@@ -1,5 +1,6 @@
-"""The replica manager with real logs on disk and an in-memory controller: appends, topics that come
-and go, and restarts.
+"""The replica manager: appends, created and deleted topics, and restarts.
+
+The logs are on disk, and the controller is in memory.
 """
 
 from __future__ import annotations

@@ -162,7 +162,7 @@ async def _maybe(result: object) -> object:
     return await result if isinstance(result, asyncio.Future) else result
 
 
-def test_large_backlogs_are_copied_in_many_rounds(tmp_path: pathlib.Path) -> None:
+def test_large_backlogs_are_replicated_in_many_rounds(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
         overrides = {
             "replica.fetch.max.bytes": "2000",

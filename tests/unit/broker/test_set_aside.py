@@ -1,5 +1,6 @@
-"""Replication never destroys records that may have been committed, and sets nothing aside after
-clean elections.
+"""Replication never destroys records that may have been committed.
+
+It sets no records aside after clean elections.
 """
 
 from __future__ import annotations
@@ -217,7 +218,7 @@ def test_without_room_nothing_is_truncated_until_there_is_room(
 
 @pytest.mark.parametrize("is_running", [False, True], ids="is_running={}".format)
 @pytest.mark.parametrize("is_unclean", [False, True], ids="is_unclean={}".format)
-def test_a_replica_that_is_moved_away_keeps_the_only_copy(
+def test_a_replica_that_is_moved_away_keeps_the_only_log(
     tmp_path: pathlib.Path, is_unclean: bool, is_running: bool
 ) -> None:
     async def story(controller: Controller, one: Broker, _two: Broker) -> None:
@@ -243,7 +244,7 @@ def test_a_replica_that_is_moved_away_keeps_the_only_copy(
 
 
 @pytest.mark.parametrize("leader", ["runs", "is dead", "has lost its log"])
-def test_a_cancelled_move_deletes_its_copy_only_if_the_single_replica_has_the_records(
+def test_a_cancelled_move_deletes_its_log_only_if_the_single_replica_has_the_records(
     tmp_path: pathlib.Path, leader: str
 ) -> None:
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
@@ -330,7 +331,7 @@ def test_only_a_request_deletes_a_topics_logs(
 
 @pytest.mark.parametrize("copy", ["t-0", f"t-0.{'0' * 32}-future"])
 @pytest.mark.parametrize("is_lost", [False, True], ids="is_lost={}".format)
-def test_a_second_copy_on_another_disk_is_kept_if_the_replica_lacks_its_records(
+def test_a_second_log_on_another_disk_is_kept_if_the_replica_lacks_its_records(
     tmp_path: pathlib.Path, copy: str, is_lost: bool
 ) -> None:
     overrides = {"log.dirs": TWO_DISKS.format(tmp_path)}
@@ -349,7 +350,7 @@ def test_a_second_copy_on_another_disk_is_kept_if_the_replica_lacks_its_records(
     run(tmp_path, story, overrides)
 
 
-def test_without_a_leader_the_more_complete_of_two_copies_stays_the_replica(
+def test_without_a_leader_the_more_complete_of_two_logs_stays_the_replica(
     tmp_path: pathlib.Path,
 ) -> None:
     overrides = {"log.dirs": TWO_DISKS.format(tmp_path)}
@@ -368,7 +369,7 @@ def test_without_a_leader_the_more_complete_of_two_copies_stays_the_replica(
     run(tmp_path, story, overrides)
 
 
-def test_the_copy_of_a_move_is_kept_if_the_source_fails_with_the_last_replica(
+def test_the_target_of_a_move_is_kept_if_the_source_fails_with_the_last_replica(
     tmp_path: pathlib.Path,
 ) -> None:
     async def story(controller: Controller, one: Broker, two: Broker) -> None:

@@ -187,7 +187,8 @@ def test_the_held_source_of_a_move_does_not_replace_its_target(
         await broker.manager.missing.take_stock(controller.image, broker.settings)
         controller.create_topic("t", (1,))
         broker.manager.append(T0, batch("before"), acks=1, timeout_ms=0)
-        (a, b), rename = broker.logs.directories, OsFiles.try_rename
+        a, b = broker.logs.directories
+        rename = OsFiles.try_rename
         with monkeypatch.context() as held:
             held.setattr(
                 OsFiles,
@@ -350,7 +351,8 @@ def test_a_disk_that_fails_while_a_topic_is_deleted(
     async def main() -> None:
         async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, broker):
             controller.create_topic("t", *[(1,)] * 4)
-            (bad, good), delete = broker.logs.directories, LogDirectory.delete
+            bad, good = broker.logs.directories
+            delete = LogDirectory.delete
 
             def refuse(directory: LogDirectory, name: TopicPartition) -> None:
                 if directory is bad:

@@ -368,9 +368,8 @@ def test_sessions_and_configs_leave_nothing_behind(
         pytest.param(9, [], "cde", True, id="start-beyond-the-end"),
         pytest.param(0, [StateBatch(1, 3, 2, 1)], "acde", True, id="finished-lost-records"),
         pytest.param(1, [], "bcde", False, id="start-before-lost-records"),
-        pytest.param(
-            4, [], "e", True, id="reset-by-kafka"
-        ),  # A reset by Kafka, which stores no epoch.
+        # A reset by Kafka, which stores no epoch.
+        pytest.param(4, [], "e", True, id="reset-by-kafka"),
     ],
 )
 def test_new_records_at_the_offsets_of_lost_ones_are_delivered(

@@ -76,11 +76,9 @@ def test_an_error_or_a_cancellation_ends_only_one_computation() -> None:
     async def scenario() -> None:
         slices = Slices(StepClock())
         done = list[str]()
-        broken, cancelled, healthy = (
-            slices.run(failing()),
-            slices.run(steps("b", 9, done)),
-            slices.run(steps("c", 3, done)),
-        )
+        broken = slices.run(failing())
+        cancelled = slices.run(steps("b", 9, done))
+        healthy = slices.run(steps("c", 3, done))
         cancelled.cancel()
         with pytest.raises(ValueError, match="broken"):
             await broken

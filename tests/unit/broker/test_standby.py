@@ -1,5 +1,6 @@
-"""A follower keeps the state of a coordinator: real logs and roles in virtual time, with the test
-in place of the leader.
+"""A follower keeps the state of a coordinator up to date.
+
+Logs and roles are real, time is virtual, and the test acts as the leader.
 """
 
 from __future__ import annotations
@@ -455,7 +456,7 @@ def test_a_load_begins_again_if_compaction_removes_a_tombstone_meanwhile(
     with_follower(scenario)
 
 
-def test_a_replica_that_copies_a_compacted_log_loads_it_when_it_is_in_sync() -> None:
+def test_a_follower_that_replicates_a_compacted_log_loads_it_when_it_is_in_sync() -> None:
     async def scenario(one: Follower) -> None:
         one.controller.change(0, isr=(2,))
         for number in range(3):
@@ -593,7 +594,7 @@ def test_a_stop_frees_the_groups_of_a_coordinator_in_steps(monkeypatch: pytest.M
 
 
 def test_a_share_state_whose_snapshot_is_deleted_is_not_served() -> None:
-    """Its next snapshot was not copied before an unclean election.
+    """Its next snapshot was not replicated before an unclean election.
 
     Updates of it would be lost at the next load.
     """

@@ -1,5 +1,6 @@
-"""Transactional ids on the coordinator runtime: waiting for the end of a transaction, failed
-writes, and elections.
+"""Transactional ids on the coordinator runtime.
+
+The tests cover waiting for the end of a transaction, failed writes, and elections.
 """
 
 from __future__ import annotations

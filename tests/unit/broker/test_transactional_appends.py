@@ -1,5 +1,6 @@
-"""Transactions in one partition: verification, end markers and the last stable offset, through the
-replica manager.
+"""Transactions in one partition: verification, end markers and the last stable offset.
+
+The tests go through the replica manager.
 """
 
 from __future__ import annotations

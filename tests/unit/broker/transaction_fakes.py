@@ -1,5 +1,6 @@
-"""The transaction coordinators of one broker, with partitions that take markers when a test says
-so.
+"""The transaction coordinators of one broker, with fake partitions.
+
+The test decides when the partitions accept markers.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ DATA = TopicPartition(GROUP_METADATA_TOPIC, 0)  # The only topic of the fake clu
 
 
 class Markers:
-    """Partitions that take markers while `is_open` is set."""
+    """Partitions that accept markers while `is_open` is set."""
 
     def __init__(self) -> None:
         self.written: list[WriteMarkers] = []

@@ -1,5 +1,6 @@
-"""The parts of `raftlog chaos` that need no cluster: scenarios, options, histories, the checker,
-the view and the report.
+"""The parts of `raftlog chaos` that need no cluster.
+
+They are scenarios, options, histories, the checker, the view and the report.
 """
 
 from __future__ import annotations

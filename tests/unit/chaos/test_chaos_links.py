@@ -154,11 +154,9 @@ def test_a_new_connection_waits_until_the_link_is_healed(net: Net) -> None:
 
 def test_the_client_id_of_the_first_request_tells_the_source(net: Net) -> None:
     net.links.cut([(1, 2)], kinds=[REPLICATION])
-    cut_off, free, stranger = (
-        frame("broker-1-fetcher"),
-        frame("broker-3-fetcher"),
-        frame("somebody"),
-    )
+    cut_off = frame("broker-1-fetcher")
+    free = frame("broker-3-fetcher")
+    stranger = frame("somebody")
     with (
         net.dial(net.replication, cut_off) as one,
         net.dial(net.replication, free) as three,

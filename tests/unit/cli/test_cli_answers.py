@@ -1,4 +1,4 @@
-"""Questions of commands whose input is a pipe or a file."""
+"""Prompts of commands whose input is a pipe or a file."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ def shell(script: str) -> list[str]:
         timeout=120,
         stdin=subprocess.DEVNULL,
     )
-    assert done.returncode == 0 and not done.stderr, done.stderr
+    assert done.returncode == 0, done.stderr
+    assert not done.stderr, done.stderr
     return done.stdout.splitlines()
 
 

@@ -1,5 +1,6 @@
-"""Input of careless producers and users: it is shown safely, or refused, and the work does not grow
-faster than the input.
+"""Careless input of producers and users is shown safely, or refused.
+
+The work does not grow faster than the input.
 """
 
 from __future__ import annotations

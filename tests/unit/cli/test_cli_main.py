@@ -26,7 +26,8 @@ def closed_port() -> int:
 
 
 def one_line(text: str) -> str:
-    assert text.startswith("raftlog: ") and text.count("\n") == 1, text
+    assert text.startswith("raftlog: "), text
+    assert text.count("\n") == 1, text
     return text
 
 
@@ -511,11 +512,9 @@ def test_common_options_work_before_and_after_the_command(
     ):
         for before in range(len(options) // 2 + 1):
             for between in range(before, len(options) // 2 + 1):
-                first, second, third = (
-                    options[: 2 * before],
-                    options[2 * before : 2 * between],
-                    options[2 * between :],
-                )
+                first = options[: 2 * before]
+                second = options[2 * before : 2 * between]
+                third = options[2 * between :]
                 assert run([*first, command[0], *second, *command[1:], *third]) == 3
                 assert f"tried {server}" in one_line(capsys.readouterr().err)
     for local in (["up", "--nodes", "0"], ["start"], ["log", "dump"]):

@@ -1,6 +1,4 @@
-"""Requests to the right broker, with simulated brokers: moved leaders, lost connections and
-timeouts.
-"""
+"""Routing of requests to simulated brokers: moved leaders, lost connections and timeouts."""
 
 from __future__ import annotations
 

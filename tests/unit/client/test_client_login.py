@@ -1,6 +1,4 @@
-"""Client properties: what the command line needs to connect to a protected cluster, and the same
-for librdkafka.
-"""
+"""Client properties for a protected cluster, for the command line and for librdkafka."""
 
 from __future__ import annotations
 

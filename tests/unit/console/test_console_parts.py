@@ -1,5 +1,6 @@
-"""Parts of the console that need no cluster: long lists, pages of records, records in forms, JSON
-in colour.
+"""The parts of the console that need no cluster.
+
+They are long lists, pages of records, records in forms, and JSON in colour.
 """
 
 from __future__ import annotations

@@ -1,6 +1,4 @@
-"""Client telemetry (KIP-714): which clients are asked for what, when they may push, and what is
-kept of it.
-"""
+"""Client telemetry (KIP-714): subscriptions, when clients may push, and what is kept."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""`raftlog migrate` examines the directories of real nodes, and changes nothing but the file that
-it writes.
+"""`raftlog migrate` on the directories of real nodes.
+
+It changes nothing except the file that it writes.
 """
 
 from __future__ import annotations
@@ -536,9 +537,8 @@ def with_deleted_segment(
         pytest.param({"again_end": 10}, None, id="uploaded-again"),
         pytest.param({"again_end": 12, "is_marked": True}, 11, id="marked"),
         pytest.param({"start_offset": 10}, None, id="records-deleted"),
-        pytest.param(
-            {"epochs": "2\n0 0\n1 6"}, 5, id="epoch-cut-short"
-        ),  # An unclean election has cut the epoch short.
+        # An unclean election has cut the epoch short.
+        pytest.param({"epochs": "2\n0 0\n1 6"}, 5, id="epoch-cut-short"),
     ],
 )
 def test_kafka_would_not_upload_records_again(
@@ -560,7 +560,7 @@ def test_kafka_would_not_upload_records_again(
 
 
 @pytest.mark.parametrize("known", [TIERED_TOPIC[:1], ()], ids=["not tiered", "unknown"])
-def test_a_note_names_a_topic_that_kafka_must_not_tier(
+def test_a_note_names_a_topic_that_kafka_must_not_upload(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], known: tuple[r.MetadataRecord, ...]
 ) -> None:
     prepare(tmp_path / "node", archive_url=tmp_path.as_posix())

@@ -1,5 +1,6 @@
-"""What `raftlog doctor DIR` says about the quorum, and the refusals of `raftlog quorum recover`
-that need no node.
+"""What `raftlog doctor DIR` says about the quorum.
+
+The refusals of `raftlog quorum recover` that need no node are also tested here.
 """
 
 from __future__ import annotations

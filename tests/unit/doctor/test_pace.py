@@ -1,4 +1,4 @@
-"""The pace of a group between several looks at it."""
+"""The pace of a group, measured from several samples."""
 
 from __future__ import annotations
 

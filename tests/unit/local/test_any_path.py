@@ -1,6 +1,4 @@
-"""Clusters and nodes in directories with commas, backslashes, quotes and other scripts in their
-paths.
-"""
+"""Clusters and nodes whose paths have commas, backslashes, quotes or other alphabets."""
 
 from __future__ import annotations
 
@@ -61,7 +59,7 @@ def test_files_for_java_have_escapes_for_other_scripts() -> None:
 
 @pytest.mark.parametrize(("first", "second"), list(zip(NAMES, (*NAMES[1:], NAMES[0]), strict=True)))
 @pytest.mark.parametrize("how", [shutil.copytree, shutil.move])
-def test_a_cluster_is_copied_or_moved(
+def test_a_cluster_is_cloned_or_moved(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: str, second: str, how: object
 ) -> None:
     monkeypatch.setattr("raftlog.local.up.cluster_files.check_port", lambda *_: None)
@@ -92,7 +90,7 @@ def test_a_cluster_is_copied_or_moved(
 
 
 @pytest.mark.parametrize("name", NAMES[1:])
-def test_a_single_node_is_copied(tmp_path: Path, name: str) -> None:
+def test_a_single_node_is_cloned(tmp_path: Path, name: str) -> None:
     old = tmp_path / name / "old"
     new = tmp_path / name / "new"
     assert (
@@ -135,10 +133,8 @@ def test_files_of_the_user_do_not_stop_a_moved_node(tmp_path: Path) -> None:
         run(["quorum", "init", "--node-id", "1", "--voters", "1@127.0.0.1:9093", "--dir", str(old)])
         == 0
     )
-    jaas, binary = (
-        'KafkaClient {\n  Module required\n  keyTab="%s/security/a.keytab";\n};\n',
-        bytes(range(256)),
-    )
+    jaas = 'KafkaClient {\n  Module required\n  keyTab="%s/security/a.keytab";\n};\n'
+    binary = bytes(range(256))
     (old / "security").mkdir(exist_ok=True)
     (old / "security" / "jaas.conf").write_text(jaas % old)
     (old / "security" / "binary.conf").write_bytes(binary)

@@ -128,7 +128,7 @@ def test_the_doctor_finds_a_missing_archive_and_a_broker_without_it(up: Up, tmp_
     assert texts() == ["the restore into shop has not finished"]
 
 
-def test_an_existing_cluster_gets_an_archive_but_no_tiering(up: Up, tmp_path: Path) -> None:
+def test_an_existing_cluster_gets_an_archive_but_no_tiered_storage(up: Up, tmp_path: Path) -> None:
     assert up(nodes=1).files.notes == ()
     assert "backed up as copies" in up(archive="backup", nodes=2).files.notes[-1]
     assert values(URL) == [str(tmp_path / "backup")] * 2

@@ -28,9 +28,8 @@ ARCHIVE = "archive.url=/a\n"
     [
         pytest.param("", None, None, False, id="no-archive"),
         pytest.param("", LACKING, None, False, id="archive-given-up"),  # The archive was given up.
-        pytest.param(
-            "", None, LACKING, True, id="archive-in-a-variable"
-        ),  # The archive is in a variable.
+        # The archive is in a variable.
+        pytest.param("", None, LACKING, True, id="archive-in-a-variable"),
         pytest.param(ARCHIVE, LACKING, "", False, id="complete-at-stop"),
         pytest.param(ARCHIVE, "", LACKING, True, id="incomplete-at-stop"),
         pytest.param(ARCHIVE, "", None, True, id="killed"),  # The node was killed.

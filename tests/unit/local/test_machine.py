@@ -49,7 +49,10 @@ from tests.waiting import eventually
 
 VOTERS = "1@north:9093,2@south:9093,3@east:9093"
 LOOPBACK = "1@127.0.0.1:9093,2@127.0.0.1:9094,3@127.0.0.1:9095"
-REPORTS = """print('{"READY": "1"}\\n{"WATCHDOG": "1", "STATUS": "ready"}', flush=True); import time; time.sleep(600)"""
+REPORTS = (
+    """print('{"READY": "1"}\\n{"WATCHDOG": "1", "STATUS": "ready"}', flush=True); """
+    "import time; time.sleep(600)"
+)
 
 
 @pytest.fixture(autouse=True)

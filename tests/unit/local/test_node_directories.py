@@ -84,7 +84,7 @@ def check_paths(directory: Path, original: Path) -> None:
 
 @pytest.mark.parametrize("is_kept", [True, False], ids="is_kept={}".format)
 @pytest.mark.parametrize("is_node_started", [True, False], ids="is_node_started={}".format)
-def test_a_copied_or_moved_cluster_uses_its_own_files(
+def test_a_cloned_or_moved_cluster_uses_its_own_files(
     tmp_path: Path, *, is_kept: bool, is_node_started: bool
 ) -> None:
     original = tmp_path / "first"
@@ -121,7 +121,7 @@ def test_settings_in_another_encoding_are_corrected_too(tmp_path: Path, encoding
     check_paths(copy, original)
 
 
-def test_a_copy_that_an_earlier_version_started_with_the_data_of_the_original(
+def test_a_clone_that_an_earlier_version_started_with_the_data_of_the_original(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     original = tmp_path / "first"
@@ -206,7 +206,7 @@ def test_more_nodes_are_brokers_with_ports_of_their_own(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("shared", ["log.dirs", "metadata.log.dir", "link"])
-def test_a_copy_does_not_use_a_disk_of_the_original(tmp_path: Path, shared: str) -> None:
+def test_a_clone_does_not_use_a_disk_of_the_original(tmp_path: Path, shared: str) -> None:
     original = tmp_path / "first"
     copy = tmp_path / "second"
     disk = tmp_path / "disk"

@@ -58,7 +58,8 @@ def test_systemd_accepts_the_unit_and_reads_its_paths(tmp_path: Path, name: str)
     python.symlink_to(sys.executable)
     unit.write_text(unit_of(home, user="raftlog", python=str(python)), encoding="utf-8")
     verified = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True)
-    assert verified.returncode == 0 and "raftlog.service" not in verified.stderr, verified.stderr
+    assert verified.returncode == 0, verified.stderr
+    assert "raftlog.service" not in verified.stderr, verified.stderr
     dump = subprocess.run(
         ["systemd-analyze", "verify", unit],
         capture_output=True,
@@ -99,7 +100,7 @@ def test_the_folder_of_the_settings_is_given_away_only_if_it_is_the_nodes_own(
     assert (given_away(node), given_away(etc / name)) == ([node], [node / "data"])
 
 
-def test_the_unit_of_a_copied_or_moved_node_names_its_new_place(tmp_path: Path) -> None:
+def test_the_unit_of_a_cloned_or_moved_node_names_its_new_place(tmp_path: Path) -> None:
     prepare(old := tmp_path / "original")
     settings = (old / "server.properties").read_bytes()
     for bring, place in (

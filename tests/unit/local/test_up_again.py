@@ -1,7 +1,6 @@
-"""`raftlog up` in a directory that has a cluster: what a person wrote stays, and what has vanished
-is noticed.
+"""`raftlog up` in a directory that already has a cluster.
 
-No node is started.
+It keeps the user's edits, and notices lost nodes. No node is started.
 """
 
 from __future__ import annotations
@@ -98,9 +97,8 @@ def test_what_a_person_wrote_stays(tmp_path: Path, up: Up) -> None:
     assert up("--base-port", "7000") == 0
     assert contents(tmp_path) == grown
 
-    assert up("--base-port", "7003") == 2 and contents(tmp_path) == grown, (
-        "one of its ports is that of a further listener"
-    )
+    assert up("--base-port", "7003") == 2, "one of its ports is that of a further listener"
+    assert contents(tmp_path) == grown, "one of its ports is that of a further listener"
     assert up("--base-port", "8000") == 0
     moved = (
         grown[config]

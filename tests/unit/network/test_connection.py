@@ -1,5 +1,6 @@
-"""Connections with real sockets: order of responses, limits, malformed frames, half-closed clients
-and upgrades.
+"""Connections with real sockets.
+
+The tests cover the order of responses, limits, malformed frames, half-closed clients and upgrades.
 """
 
 from __future__ import annotations

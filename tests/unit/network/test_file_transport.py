@@ -45,7 +45,7 @@ def file(tmp_path: Path) -> Iterator[OsFile]:
     (tmp_path / "log").write_bytes(CONTENT)
     with closing(OsFiles().open(str(tmp_path / "log"))) as opened:
         if not opened.supports_zero_copy():
-            pytest.skip("this file system lends nothing")
+            pytest.skip("this file system does not support zero-copy")
         yield opened
 
 
@@ -96,13 +96,10 @@ def test_a_response_that_was_ready_early_waits_for_a_range(run: Any, file: OsFil
         late = asyncio.get_running_loop().create_future()
 
         def dispatch(context: RequestContext, body: memoryview) -> Any:
-            return (
-                [*answer(context), file.zero_copy_range(0, len(CONTENT), CONTENT[:HEAD_BYTES])]
-                if body == RANGE
-                else answer(context, SMALL)
-                if body
-                else late
-            )
+            if body == RANGE:
+                head = CONTENT[:HEAD_BYTES]
+                return [*answer(context), file.zero_copy_range(0, len(CONTENT), head)]
+            return answer(context, SMALL) if body else late
 
         async with serving(dispatch, socket_send_buffer_bytes=65536) as server:
             reader, writer = await server.connect()
@@ -268,7 +265,7 @@ def test_a_slow_client_gets_its_response_although_no_descriptor_is_left(
 def test_the_cache_is_known_beyond_the_first_mapping(tmp_path: Path) -> None:
     with closing(OsFiles().open(str(tmp_path / "sparse"), create=True)) as file:
         if not file.supports_zero_copy():
-            pytest.skip("this file system lends nothing")
+            pytest.skip("this file system does not support zero-copy")
         positions = [(64 << 20) - 5000, 200 << 20, 0]
         for position in positions:
             file.write_at(position, (CONTENT[:10_000],))

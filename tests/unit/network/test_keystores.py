@@ -99,9 +99,8 @@ def test_pem_as_people_write_it(tmp_path: Path) -> None:
         context = tls_context(
             settings(f"ssl.truststore.location={tmp_path}/trusted.pem"), is_server=False
         )
-        assert len(context.get_ca_certs()) == 1 and context.cert_store_stats()["x509"] == 2, (
-            encoding
-        )
+        assert len(context.get_ca_certs()) == 1, encoding
+        assert context.cert_store_stats()["x509"] == 2, encoding
 
 
 def test_a_truststore_without_a_whole_certificate_is_refused(tmp_path: Path) -> None:

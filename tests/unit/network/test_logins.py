@@ -625,9 +625,7 @@ def test_the_syntax_of_jaas(text: str, options: dict[str, str] | None) -> None:
 
 
 def hostile(rng: random.Random) -> bytes:
-    """A message of a client that is not logged in: parts of right ones, changed and mixed with
-    chance bytes.
-    """
+    """Return a message before login: parts of valid ones, changed and mixed with random bytes."""
     api_key, version = rng.choice(
         [
             (17, 0),

@@ -201,12 +201,10 @@ def test_an_unreachable_node_and_a_silent_one(run: Any) -> None:
     "content",
     [
         pytest.param(b"", id="empty"),  # Too short for a correlation id.
-        pytest.param(
-            struct.pack(">i", 12345), id="wrong-correlation-id"
-        ),  # An unknown correlation id.
-        pytest.param(
-            struct.pack(">ih", 0, 0) + b"garbage", id="garbage"
-        ),  # The right correlation id, but not a response.
+        # An unknown correlation id.
+        pytest.param(struct.pack(">i", 12345), id="wrong-correlation-id"),
+        # The right correlation id, but not a response.
+        pytest.param(struct.pack(">ih", 0, 0) + b"garbage", id="garbage"),
     ],
 )
 def test_an_invalid_response_closes_the_connection(run: Any, content: bytes) -> None:

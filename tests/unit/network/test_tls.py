@@ -1,6 +1,4 @@
-"""Listeners and connections with TLS: keystores, client certificates, renewal, and clients that do
-it wrong.
-"""
+"""TLS: keystores, client certificates, renewal, and clients that make mistakes."""
 
 from __future__ import annotations
 
@@ -232,7 +230,8 @@ def test_certificates_that_cant_be_loaded_are_tried_again(
                 for record in caplog.records
                 if record.name == "raftlog.network.certificates"
             ]
-            assert len(found) == 1 and problem in found[0], found
+            assert len(found) == 1, found
+            assert problem in found[0], found
 
     with caplog.at_level(logging.WARNING):
         run(main())

@@ -1,5 +1,6 @@
-"""Every message in every version, compared with kio's own reader and writer; field names, defaults
-and headers.
+"""Every message in every version, compared with kio's own reader and writer.
+
+Field names, defaults and headers are also tested here.
 """
 
 from __future__ import annotations
@@ -101,10 +102,8 @@ def test_flexible_versions_and_header_versions_are_kios() -> None:
         for version in sorted(
             set(range(low, high + 1)) & set(schema_name_map.get(API_NAMES[api_key], ()))
         ):
-            request, response = (
-                load_request_schema(api_key, version),
-                load_response_schema(api_key, version),
-            )
+            request = load_request_schema(api_key, version)
+            response = load_response_schema(api_key, version)
             assert messages.has_flexible_header(api_key, version) == request.__flexible__, (
                 api_key,
                 version,
@@ -164,6 +163,13 @@ TOPIC_ID = "00000000000000000000000000000007"
         ),
         (94, 0, True, {"controller_id": 7}, "00000007 00"),
         (94, 0, False, {"error_code": 136, "error_message": None}, "00000000 0088 00 00"),
+    ],
+    ids=[
+        "api-versions",
+        "delete-groups",
+        "txn-offset-commit",
+        "unregister-controller-request",
+        "unregister-controller-response",
     ],
 )
 def test_messages_that_kio_lacks(

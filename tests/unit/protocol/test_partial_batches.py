@@ -102,8 +102,15 @@ def test_kept_records_do_not_change(compression: Compression, stamped: bool) -> 
 
 
 def test_an_empty_batch_keeps_all_but_its_records() -> None:
-    batch = encode_batch(random_records(random.Random(1), 5), base_offset=40, leader_epoch=3, producer_id=8, producer_epoch=1, base_sequence=10,
-                         compression=Compression.ZSTD)  # fmt: skip
+    batch = encode_batch(
+        random_records(random.Random(1), 5),
+        base_offset=40,
+        leader_epoch=3,
+        producer_id=8,
+        producer_epoch=1,
+        base_sequence=10,
+        compression=Compression.ZSTD,
+    )
     header = parse_header(batch)
     empty = without_records(parse_header(batch))
     left = verify(empty)

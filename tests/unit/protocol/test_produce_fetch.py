@@ -1,5 +1,6 @@
-"""The hand-written codecs of Produce and Fetch, compared byte by byte with the schemas, in every
-version and both directions.
+"""The specialized codecs of Produce and Fetch, compared byte by byte with the schemas.
+
+Every version is tested in both directions.
 """
 
 from __future__ import annotations
@@ -261,7 +262,8 @@ def test_random_bytes_are_malformed_or_parsed() -> None:
                 refused[parse] += 1
             except Exception as error:
                 raise AssertionError(f"seed {seed}") from error
-    assert len(refused) == 3 and min(refused.values()) > 1600, "few random bytes are a message"
+    assert len(refused) == 3, "few random bytes are a message"
+    assert min(refused.values()) > 1600, "few random bytes are a message"
 
 
 @pytest.mark.parametrize("version", [3, 9, 13], ids="version={}".format)

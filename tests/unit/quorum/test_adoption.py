@@ -22,7 +22,10 @@ from raftlog.slices import at_once
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 DIRECTORY = "/d/__cluster_metadata-0"
-STATE = b'{"clusterId":"","leaderId":2,"leaderEpoch":9,"votedId":-1,"appliedOffset":0,"currentVoters":[{"voterId":1}],"data_version":0}'
+STATE = (
+    b'{"clusterId":"","leaderId":2,"leaderEpoch":9,"votedId":-1,"appliedOffset":0,'
+    b'"currentVoters":[{"voterId":1}],"data_version":0}'
+)
 # The epoch and the number of records of each batch. The first of an epoch is its leader's.
 SIZES = [(5, 1), (5, 4), (5, 3), (7, 1), (7, 5), (7, 2)]
 

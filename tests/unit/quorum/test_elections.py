@@ -1,5 +1,6 @@
-"""PreVote: a voter that can't win leaves the others their leader, and one that can win is not held
-up.
+"""PreVote: a voter that can't win does not disturb the leader.
+
+A voter that can win is not delayed.
 """
 
 from __future__ import annotations

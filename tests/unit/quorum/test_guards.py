@@ -1,5 +1,6 @@
-"""Each guard with the case that needs it: with the guard nothing happens, without it an invariant
-breaks.
+"""The guards of the Raft voter, each with the case that needs it.
+
+With the guard the case is harmless. Without the guard an invariant breaks.
 """
 
 from __future__ import annotations
@@ -183,7 +184,7 @@ def test_append_sanitized(guarded: bool) -> None:
 def test_answers_carry_term(guarded: bool) -> None:
     """A response to the leader's first term arrives in its third.
 
-    Without the guard an entry commits with two copies of five.
+    Without the guard an entry commits with two replicas of five.
     """
     bench = Bench(5, guards=Guards(answers_carry_term=guarded))
     bench.elect(1)

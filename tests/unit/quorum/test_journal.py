@@ -1,6 +1,4 @@
-"""The journal: Kafka's record batches on disk, offsets and Raft indexes, and recovery after a
-crash.
-"""
+"""The journal: record batches on disk, offsets and Raft indexes, and crash recovery."""
 
 from __future__ import annotations
 

@@ -40,7 +40,8 @@ def test_a_deposed_leader_is_notified_before_it_gets_the_next_leaders_entries() 
         events.append(leadership.active)
         tell(leadership)
 
-    values.apply, values.leadership_changed = apply, leadership_changed  # type: ignore[method-assign]
+    values.apply = apply  # type: ignore[method-assign]
+    values.leadership_changed = leadership_changed  # type: ignore[method-assign]
     term = bench.voters[2].raft.term
     message = {
         "type": "append_entries",

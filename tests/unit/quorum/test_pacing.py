@@ -1,4 +1,4 @@
-"""Bulk data waits for what the link takes, so that heartbeats arrive in time."""
+"""Bulk data is paced to the link's bandwidth, so that heartbeats arrive in time."""
 
 from __future__ import annotations
 

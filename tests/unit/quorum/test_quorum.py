@@ -443,9 +443,7 @@ def test_a_voter_of_another_cluster_is_refused(
 def test_a_directory_that_was_replaced_is_refused(
     directory: Path, caplog: pytest.LogCaptureFixture, node_id: int
 ) -> None:
-    """It lacks the votes and entries of its successor, also if it has once copied a lost log
-    itself.
-    """
+    """It lacks its successor's votes and entries, even if it once replicated a lost log itself."""
 
     async def test(voters: Voters) -> None:
         node = voters.nodes[node_id]
@@ -478,7 +476,7 @@ def test_a_directory_that_was_replaced_is_refused(
 
 
 def test_a_new_directory_learns_which_directories_were_replaced(directory: Path) -> None:
-    """Otherwise it would admit the old directory of voter 2, and take the successor for replaced."""
+    """Otherwise it would admit the old directory of voter 2, and treat the new one as replaced."""
 
     async def test(voters: Voters) -> None:
         await voters.commit(b"a")

@@ -1,5 +1,7 @@
-"""Adding and removing voters: what is refused, when a set is in force, and what the log and its
-snapshots say.
+"""Adding and removing voters.
+
+The tests check what is refused, when a voter set takes effect, and what the log and its snapshots
+store.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ def change(bench: Bench, leader: int, decide: Callable[[VoterChanges], VoterSet]
 
 
 def settle(bench: Bench, leader: int) -> None:
-    """Send some heartbeats, so that nodes that copy the log have caught up."""
+    """Send some heartbeats, so that nodes that replicate the log have caught up."""
     for _ in range(8):
         bench.heartbeat(leader)
         bench.run()

@@ -1,5 +1,6 @@
-"""Voters for tests: time stands still, and messages wait until the test delivers, drops or repeats
-them.
+"""Voters for tests, with a manual clock and network.
+
+Messages wait until the test delivers, drops or repeats them.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ class Bench:
         snapshot_bytes: int = 10**9,
         segment_bytes: int = 10**9,
     ) -> None:
-        """`others` is the number of further nodes, which are no voters."""
+        """Create the voters, and `others` further nodes that are not voters."""
         self.first_voters = range(1, voters + 1)
         self.now_s = 0.0
         self.guards = guards or Guards()
@@ -134,8 +135,9 @@ class Bench:
         return voter
 
     def elect(self, node_id: int, *, by: Iterable[int] | None = None) -> Voter:
-        """Let a voter win an election with the votes of `by` (default: all), and deliver the
-        messages that follow among them.
+        """Let a voter win an election with the votes of `by` (default: all).
+
+        Then deliver the messages that follow among them.
         """
         group = {node_id, *(self.voters if by is None else by)}
         voter = self.voters[node_id]
@@ -175,9 +177,8 @@ class Bench:
     ) -> int:
         """Deliver all messages among some voters, in order, until there are no more.
 
-        Drop the others.
-
-        Messages for which `keep` is true stay in `sent`. Return the number of delivered messages.
+        Drop the other messages. Those for which `keep` is true stay in `sent`. Return the number of
+        delivered messages.
         """
         group = set(self.voters if among is None else among)
         kept: list[Sent] = []

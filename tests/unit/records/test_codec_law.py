@@ -1,5 +1,6 @@
-"""What confluent-kafka's serializers write is the same after it was decoded and encoded again, for
-random schemas and values.
+"""The output of confluent-kafka's serializers survives decoding and encoding.
+
+Schemas and values are random.
 """
 
 from __future__ import annotations
@@ -63,10 +64,8 @@ def test_avro(seed: int) -> None:
     for _ in range(20):
         schema = AvroSchema(rng)
         part = rng.choice(("key", "value"))
-        serialize, codec = (
-            AvroSerializer(client(), Stored(schema.text, "AVRO"), conf=BY_TOPIC),
-            codec_of("AVRO", schema.text),
-        )
+        serialize = AvroSerializer(client(), Stored(schema.text, "AVRO"), conf=BY_TOPIC)
+        codec = codec_of("AVRO", schema.text)
         for _ in range(10):
             data = serialize(schema.value(), SerializationContext("t", part))
             assert again(codec, data, part) == data, (schema.text, codec.decode(data))
@@ -75,7 +74,7 @@ def test_avro(seed: int) -> None:
 
 
 def is_counted_alike(message: Any) -> bool:
-    """True if Java and confluent-kafka give a message the same place: no map is declared before it."""
+    """True if no map precedes a message, so that Java and confluent-kafka agree on its index."""
     siblings = [] if message.containing_type is None else list(message.containing_type.nested_types)
     return not any(
         other.GetOptions().map_entry
@@ -92,10 +91,8 @@ def test_protobuf(seed: int) -> None:
         pool = Protobuf(text, {}).pool()
         codec = codec_of("PROTOBUF", text)
         for name in (f"shop.M{index}{inner}" for index in range(3) for inner in ("", ".Inner")):
-            kind, part = (
-                GetMessageClass(pool.FindMessageTypeByName(name)),
-                rng.choice(("key", "value")),
-            )
+            kind = GetMessageClass(pool.FindMessageTypeByName(name))
+            part = rng.choice(("key", "value"))
             serialize = ProtobufSerializer(kind, client(), BY_TOPIC)
             for _ in range(10):
                 message = fill(rng, kind())
@@ -156,10 +153,8 @@ def test_json_schema(seed: int) -> None:
     for _ in range(20):
         schema = json_schema(rng) | {"title": "T"}
         part = rng.choice(("key", "value"))
-        serialize, codec = (
-            JSONSerializer(json.dumps(schema), client(), conf=BY_TOPIC),
-            codec_of("JSON", json.dumps(schema)),
-        )
+        serialize = JSONSerializer(json.dumps(schema), client(), conf=BY_TOPIC)
+        codec = codec_of("JSON", json.dumps(schema))
         for value in (json_value(rng, schema) for _ in range(5)):
             if value is not None:  # The serializer makes a tombstone of it.
                 written = again(codec, serialize(value, SerializationContext("t", part)), part)

@@ -1,6 +1,4 @@
-"""A reader gets all records or an error, whatever a broker sends in the fields that the CRC does
-not cover.
-"""
+"""A reader gets all records or an error, even if fields outside the CRC are damaged."""
 
 from __future__ import annotations
 

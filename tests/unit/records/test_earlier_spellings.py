@@ -45,10 +45,8 @@ def is_found(
 
 @pytest.fixture
 def change() -> Consumed:
-    key, value = (
-        CODEC.encode(json.dumps(VALUE["e"]).encode(), 2),
-        CODEC.encode(json.dumps(VALUE).encode(), 1),
-    )
+    key = CODEC.encode(json.dumps(VALUE["e"]).encode(), 2)
+    value = CODEC.encode(json.dumps(VALUE).encode(), 1)
     record = Decoder(CODEC, ["t-key", "t-value"], warn=None)(Consumed("t", 0, 0, 0, key, value, []))
     assert json.loads(record.value or "") == VALUE
     return record

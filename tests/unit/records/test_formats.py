@@ -245,7 +245,7 @@ extend google.protobuf.FieldOptions { bool secret = 50001; }
 message Order {
   message Line { string sku = 1 [(secret) = true]; int32 count = 2; }
   map<string, string> labels = 1; google.protobuf.Any more = 2; google.protobuf.Timestamp at = 3;
-}"""
+}"""  # noqa: E501
 
 
 @pytest.mark.parametrize(

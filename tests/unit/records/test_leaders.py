@@ -1,6 +1,4 @@
-"""A reader's choice between metadata of different ages, and what it does with the answers of
-leaders.
-"""
+"""How a reader chooses between metadata of different ages, and handles leaders' responses."""
 
 from __future__ import annotations
 

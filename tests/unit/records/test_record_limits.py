@@ -1,6 +1,4 @@
-"""Records that are deep, that claim more than they have, or whose work would double with each
-level.
-"""
+"""Records that are deeply nested, overstate their size, or would take exponential work."""
 
 from __future__ import annotations
 
@@ -172,12 +170,10 @@ def test_ten_times_the_record_is_ten_times_the_work(
 
 @pytest.mark.parametrize("deepest", [None, "wrong"], ids="deepest={}".format)
 def test_branches_that_fail_late_are_not_tried_again_and_again(deepest: Any) -> None:
-    codec, value = (
-        codec_of(
-            tree(And={"type": "array", "items": "int"}, Or={"type": "array", "items": "string"})
-        ),
-        deepest,
+    codec = codec_of(
+        tree(And={"type": "array", "items": "int"}, Or={"type": "array", "items": "string"})
     )
+    value = deepest
     for _ in range(40):
         value = {"next": value, "last": ["text"]}
     text = json.dumps({"next": value, "last": [7]}).encode()

@@ -269,9 +269,10 @@ def test_the_encoding_of_the_input(tmp_path: Path) -> None:
 def test_a_warning_for_text_in_another_encoding() -> None:
     notes: list[str] = []
     texts = (b"a\n", b"Z\xfcrich\n", b"Z\xfcrich\n")
-    assert [record.value for record in records_of_lines(texts, key=None, key_separator=None, headers=[], partition=-1, note=notes.append)] == [
-        b"a", b"Z\xfcrich", b"Z\xfcrich"
-    ]  # fmt: skip
+    records = records_of_lines(
+        texts, key=None, key_separator=None, headers=[], partition=-1, note=notes.append
+    )
+    assert [record.value for record in records] == [b"a", b"Z\xfcrich", b"Z\xfcrich"]
     assert len(notes) == 1
     assert notes[0].startswith(
         "line 2: the byte 0xfc is not UTF-8, so its bytes are sent as they are"

@@ -1,6 +1,4 @@
-"""Avro schemas as Avro for Java reads them: names, aliases, defaults, and which schemas are the
-same.
-"""
+"""Avro schemas as Avro for Java reads them: names, aliases, defaults and equality."""
 
 from __future__ import annotations
 

@@ -116,10 +116,8 @@ def test_a_relative_reference_below_an_id(
     ids=lambda text: ascii(text[:20]),
 )
 def test_patterns_are_those_of_ecma_262(pattern: str, matching: str, other: str) -> None:
-    values, names = (
-        schema({"pattern": pattern}),
-        schema({"patternProperties": {pattern: True}, "additionalProperties": False}),
-    )
+    values = schema({"pattern": pattern})
+    names = schema({"patternProperties": {pattern: True}, "additionalProperties": False})
     assert values.problem_of(matching) is None
     assert names.problem_of({matching: 1}) is None
     assert values.problem_of(other) is not None

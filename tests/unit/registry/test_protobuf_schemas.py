@@ -34,11 +34,11 @@ message M {
   optional double d = 7 [default = 1e10]; optional E e = 9 [default = Y, json_name = "ee"]; optional . a . b.Rule r = 11;
 }
 service S { rpc A (stream M) returns (stream .a.b.Rule) { option idempotency_level = IDEMPOTENT; }; rpc B (M) returns (M); }
-"""
+"""  # noqa: E501
 EDITION = """
 edition = "2023"; option features.field_presence = IMPLICIT;
 message M { reserved old; int32 a = 1 [features.field_presence = EXPLICIT, default = 3]; M m = 2 [features = { message_encoding: DELIMITED }]; }
-"""
+"""  # noqa: E501
 SECRET = (
     PROTO3 + 'import "google/protobuf/descriptor.proto"; '
     "extend google.protobuf.FieldOptions { bool secret = 50001; } "

@@ -142,10 +142,8 @@ class Generator:
         return self.anything()
 
     def schema(self) -> dict[str, Any]:
-        kind, names = (
-            self.pick(["AVRO", "AVRO", "JSON", "PROTOBUF"]),
-            self.rng.sample("wxyz", self.rng.randrange(3)),
-        )
+        kind = self.pick(["AVRO", "AVRO", "JSON", "PROTOBUF"])
+        names = self.rng.sample("wxyz", self.rng.randrange(3))
         needs = (
             [{"name": "R0", "subject": self.pick(SUBJECTS), "version": self.pick([1, 2, -1])}]
             if self.is_one_in(5)
@@ -244,13 +242,12 @@ class Generator:
         )
         body = None
         if method in ("POST", "PUT"):
-            given = (
-                self.schema()
-                if method == "POST"
-                else {"mode": self.pick(MODES)}
-                if "mode" in pattern
-                else self.settings()
-            )
+            if method == "POST":
+                given = self.schema()
+            elif "mode" in pattern:
+                given = {"mode": self.pick(MODES)}
+            else:
+                given = self.settings()
             body = json.dumps(self.damaged(given) if self.is_one_in(5) else given).encode()
             if self.is_one_in(30):
                 body = body[: self.rng.randrange(len(body))] + self.rng.randbytes(2)

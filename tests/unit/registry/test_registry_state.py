@@ -35,7 +35,8 @@ def test_bytes_are_those_of_confluent() -> None:
     assert (
         encode_value(schema)
         == (
-            '{"subject":"a","version":2,"id":7,"schemaType":"AVRO","references":[{"name":"R","subject":"r","version":1}],'
+            '{"subject":"a","version":2,"id":7,"schemaType":"AVRO","references":[{"name":"R",'
+            '"subject":"r","version":1}],'
             '"schema":"{\\"é\\":\\"\\n\\"}","deleted":false}'
         ).encode()
     )

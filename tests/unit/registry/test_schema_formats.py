@@ -1,6 +1,4 @@
-"""Which changes of a schema can read older data, by the published rules of each format, and the
-text that is stored.
-"""
+"""Schema compatibility by the published rules of each format, and the stored text."""
 
 from __future__ import annotations
 
@@ -174,19 +172,24 @@ def test_levels() -> None:
             '{"fields": [{"type": {"type": "int"}, "name": "a", "order": "ascending", "doc": '
             'null}], "name": "shop.Order", "type": "record", "x": 1}',
             (
-                '{"type":"record","name":"Order","namespace":"shop","fields":[{"name":"a","type":"int"}],"x":1}'
+                '{"type":"record","name":"Order","namespace":"shop","fields":[{"name":"a",'
+                '"type":"int"}],"x":1}'
             ),
         ),
         (
-            '{"type":"record","name":"n.A","fields":[{"name":"b","type":{"type":"record","name":"B","namespace":"","fields":['
+            '{"type":"record","name":"n.A","fields":[{"name":"b","type":{"type":"record",'
+            '"name":"B","namespace":"","fields":['
             '{"name":"c","type":["null","B","n.A"]}]}}]}',
-            '{"type":"record","name":"A","namespace":"n","fields":[{"name":"b","type":{"type":"record","name":"B","namespace":"","fields":['
+            '{"type":"record","name":"A","namespace":"n","fields":[{"name":"b",'
+            '"type":{"type":"record","name":"B","namespace":"","fields":['
             '{"name":"c","type":["null","B","n.A"]}]}}]}',
         ),
         (
-            '{"type":"record","name":"A","namespace":"n","fields":[{"name":"b","type":{"type":"fixed","size":2,"name":"B","namespace":"n"}},'
+            '{"type":"record","name":"A","namespace":"n","fields":[{"name":"b",'
+            '"type":{"type":"fixed","size":2,"name":"B","namespace":"n"}},'
             '{"name":"c","type":["null","n.B"],"default":null}]}',
-            '{"type":"record","name":"A","namespace":"n","fields":[{"name":"b","type":{"type":"fixed","name":"B","size":2}},'
+            '{"type":"record","name":"A","namespace":"n","fields":[{"name":"b",'
+            '"type":{"type":"fixed","name":"B","size":2}},'
             '{"name":"c","type":["null","B"],"default":null}]}',
         ),
     ],

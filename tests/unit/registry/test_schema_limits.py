@@ -1,6 +1,4 @@
-"""Schemas that are large, deep or built to be expensive get an answer, or a refusal that names the
-limit.
-"""
+"""Large, deep or expensive schemas get an answer, or a refusal that names the limit."""
 
 from __future__ import annotations
 

@@ -23,7 +23,10 @@ from raftlog.registry.topic import Topic
 from raftlog.testing import AsyncCluster, Cluster
 
 FIRST = '{"type":"record","name":"Order","fields":[{"name":"item","type":"string"}]}'
-SECOND = '{"type":"record","name":"Order","fields":[{"name":"item","type":"string"},{"name":"n","type":"int","default":0}]}'
+SECOND = (
+    '{"type":"record","name":"Order","fields":[{"name":"item","type":"string"},'
+    '{"name":"n","type":"int","default":0}]}'
+)
 OTHER = '{"type":"record","name":"Order","fields":[{"name":"n","type":"int"}]}'
 
 
@@ -573,7 +576,7 @@ def test_the_async_cluster_has_the_same_registry(started: Cluster) -> None:
 
 
 def test_web_pages_have_no_access(ask: Client) -> None:
-    """A page from elsewhere can send requests through the browser of somebody who runs a registry."""
+    """A foreign page can send requests through the browser of a user who runs a registry."""
     assert (
         ask("POST", "/subjects/a/versions", {"schema": FIRST}, Origin="http://example.com") == 403
     )

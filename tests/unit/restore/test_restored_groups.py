@@ -157,10 +157,8 @@ def test_groups_are_as_at_the_moment_and_a_later_one_begins_at_the_start() -> No
 
 
 def test_share_groups_are_as_at_the_moment_and_a_later_one_begins_at_the_start() -> None:
-    first, later = (
-        share.SharePartition("first", ORDERS, 0),
-        share.SharePartition("later", ORDERS, 0),
-    )
+    first = share.SharePartition("first", ORDERS, 0)
+    later = share.SharePartition("later", ORDERS, 0)
     states = log(
         batch(first, snapshot(10)),
         batch(first, snapshot(30)),

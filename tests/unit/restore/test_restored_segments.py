@@ -114,10 +114,8 @@ def read(
             reader.note(stored)
         for item in reader.unread([NAME]):
             await reader.read_manifest(*item)
-        downloads, kind = (
-            Downloads(store, Path(tempfile.mkdtemp(dir=root))),
-            Kind(is_tiered=True, is_excluded=False, is_kept=True),
-        )
+        downloads = Downloads(store, Path(tempfile.mkdtemp(dir=root)))
+        kind = Kind(is_tiered=True, is_excluded=False, is_kept=True)
         position = Position(0, 0, start_offset, archived_end, archived_end, 0)
         found = await choose(
             store,
@@ -161,7 +159,7 @@ def test_segments_may_overlap_and_an_unfinished_one_is_ignored(tmp_path: Path) -
 
 @pytest.mark.parametrize("epoch", [1, 2_000_001], ids="epoch={}".format)
 def test_the_highest_epoch_wins_over_a_longer_log(tmp_path: Path, epoch: int) -> None:
-    """As after an unclean election, or if the former cluster has added a segment after a restore."""
+    """As after an unclean election, or if the original cluster added a segment after a restore."""
     put(tmp_path, 0, 20)
     put(tmp_path, 20, 50)
     put(tmp_path, 15, 25, {0: 0, epoch: 15})
@@ -333,18 +331,16 @@ def salvaged(content: bytes, manifest: Manifest) -> bytes:
 @pytest.mark.parametrize(
     ("offsets", "kept"),
     [
-        pytest.param(
-            [12, 13, 14, 18, 21], [12, 13, 14, 18, 21], id="intact"
-        ),  # Only the first read was wrong.
+        # Only the first read was wrong.
+        pytest.param([12, 13, 14, 18, 21], [12, 13, 14, 18, 21], id="intact"),
         pytest.param([12, 13, 14, 16, 21], [12, 13, 14, 18, 21], id="fourth-too-low"),
         pytest.param([12, 13, 14, 15, 21], [12, 13, 14, 18, 21], id="fourth-at-start-of-gap"),
         pytest.param([12, 13, 14, 18, 24], [12, 13, 14, 18, 21], id="last-too-high"),
         pytest.param([10, 13, 14, 18, 21], [12, 13, 14, 18, 21], id="first-too-low"),
         pytest.param([12, 13, 14, 22, 21], [12, 13, 14, 18, 21], id="fourth-too-high"),
         pytest.param([12, 13, 14, 2**40, 21], [12, 13, 14, 21], id="fourth-far-too-high"),
-        pytest.param(
-            [12, 13, 14, 16, 23], [13], id="two-moved"
-        ),  # Nothing tells which of the others have moved.
+        # Nothing tells which of the others have moved.
+        pytest.param([12, 13, 14, 16, 23], [13], id="two-moved"),
         pytest.param([12, 13, 2, 18, 99], [12, 13, 18], id="two-out-of-range"),
         pytest.param([99, 97, 95, 93, 91], [], id="all-wrong"),
     ],

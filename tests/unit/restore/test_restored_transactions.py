@@ -175,8 +175,10 @@ class Model:
         return batches, ArchivedEnd(producers_of(batches), complete_ms + skew_ms, cut_ms + skew_ms)
 
     def compacted(self, batches: list[bytes]) -> list[bytes]:
-        """The copy may have fallen behind, so that only its middle is compacted, and by records
-        that it lacks.
+        """Return the batches after a partial compaction.
+
+        The backup may have fallen behind. Then only its middle is compacted, and by records that it
+        lacks.
         """
         start, end = sorted(self.rng.randrange(len(self.logs[STATE])) for _ in range(2))
         start = self.rng.choice((0, start))

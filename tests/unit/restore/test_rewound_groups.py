@@ -38,13 +38,9 @@ def test_an_offset_from_before_a_deletion_does_not_count_for_the_next_topic() ->
     assert found.groups.moved_groups == [MovedGroup("g", "orders", 0, 50, 0, "recreated")]
 
 
-def test_a_group_goes_back_before_lost_transactions_unless_compaction_may_have_removed_that_offset() -> (
-    None
-):
-    first, second = (
-        (commit(1, producer_id=1), marker(1, time_ms=10)),
-        (commit(2, producer_id=1), marker(1, time_ms=20)),
-    )
+def test_a_group_rewinds_before_lost_transactions_unless_that_offset_may_be_compacted() -> None:
+    first = (commit(1, producer_id=1), marker(1, time_ms=10))
+    second = (commit(2, producer_id=1), marker(1, time_ms=20))
     rewinds = {1: Rewind(0, 15)}
     found = restored([log(*first, *second, start_offset=50)], ENDS, rewinds)
     assert (found.groups.moved_groups, found.rewinds) == (
@@ -138,10 +134,8 @@ def test_one_commit_is_later_for_one_partition_and_earlier_for_another() -> None
 
 
 def test_a_later_commit_outside_a_transaction_is_no_earlier_offset_and_a_deletion_stays() -> None:
-    batches, rewinds = (
-        (commit(20, producer_id=1), marker(1, time_ms=20), commit(21)),
-        {1: Rewind(0, 15)},
-    )
+    batches = (commit(20, producer_id=1), marker(1, time_ms=20), commit(21))
+    rewinds = {1: Rewind(0, 15)}
     assert restored([log(*batches)], ENDS, rewinds).groups.moved_groups == [
         MovedGroup("g", "orders", 0, 21, 0, "transaction")
     ]

@@ -1,4 +1,4 @@
-"""Denied requests in their log, and the address for which the ACLs of a forwarded request count."""
+"""The log of denied requests, and the address that ACLs check for a forwarded request."""
 
 from __future__ import annotations
 

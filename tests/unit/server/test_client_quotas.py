@@ -8,12 +8,10 @@ import pytest
 
 from raftlog.server.apis.client_quotas import in_kafkas_order
 
-PRODUCER, CONSUMER, REQUEST, CONTROLLER = (
-    "producer_byte_rate",
-    "consumer_byte_rate",
-    "request_percentage",
-    "controller_mutation_rate",
-)
+PRODUCER = "producer_byte_rate"
+CONSUMER = "consumer_byte_rate"
+REQUEST = "request_percentage"
+CONTROLLER = "controller_mutation_rate"
 
 
 @pytest.mark.parametrize(

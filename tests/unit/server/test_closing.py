@@ -1,5 +1,6 @@
-"""Stopping a node whose parts fail, hang or ignore cancellation, in virtual time: all other parts
-are still stopped in time.
+"""Stopping a node whose parts fail, hang or ignore cancellation, in virtual time.
+
+All other parts are still stopped in time.
 """
 
 from __future__ import annotations

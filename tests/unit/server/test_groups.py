@@ -106,10 +106,8 @@ class Client:
         start_image = image()
         partition = start_image.topics[GROUP_METADATA_TOPIC].partitions[0]
         topic = Topic(name="t", topic_id=TOPIC_ID, partitions={0: partition, 1: partition})
-        topics, names = (
-            start_image.topics.changed({"t": topic}),
-            start_image.topic_names.changed({TOPIC_ID: "t"}),
-        )
+        topics = start_image.topics.changed({"t": topic})
+        names = start_image.topic_names.changed({TOPIC_ID: "t"})
         start_image = replace(
             start_image, topics=topics, topic_names=names, features={"group.version": 1}
         )

@@ -1,5 +1,6 @@
-"""Whole nodes in this process: a controller joins a running cluster, replaces the first one, and
-brokers follow it.
+"""A controller joins a running cluster and replaces the first one, and brokers follow it.
+
+Whole nodes run in this process.
 """
 
 from __future__ import annotations

@@ -99,7 +99,7 @@ async def leader_of(observers: int) -> Leader:
         pytest.param(32, {"epoch": 4}, (0, ErrorCode.fenced_leader_epoch, 0), id="fenced"),
     ],
 )
-def test_only_fetches_of_a_crowd_wait_and_no_longer_than_they_allow(
+def test_only_fetches_in_a_burst_wait_and_no_longer_than_they_allow(
     observers: int, request_has: dict[str, int], answer: tuple[int, ...]
 ) -> None:
     async def main() -> None:

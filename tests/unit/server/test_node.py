@@ -224,7 +224,8 @@ def test_a_failed_start_gives_one_clear_error(tmp_path: Path) -> None:
             clash = settings(
                 tmp_path / "b",
                 listeners=(
-                    f"PLAINTEXT://127.0.0.1:{node.ports['PLAINTEXT']},CONTROLLER://127.0.0.1:{free_ports(1)[0]}"
+                    f"PLAINTEXT://127.0.0.1:{node.ports['PLAINTEXT']},"
+                    f"CONTROLLER://127.0.0.1:{free_ports(1)[0]}"
                 ),
             )
             with pytest.raises(

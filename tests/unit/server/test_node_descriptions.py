@@ -1,6 +1,4 @@
-"""What a whole node says about its cluster, topics and configs, and that each request is
-authorized.
-"""
+"""How a whole node describes its cluster, topics and configs, and authorizes each request."""
 
 from __future__ import annotations
 
@@ -24,7 +22,7 @@ follower.replication.throttled.replicas compression.lz4.level segment.bytes rete
 compression.zstd.level max.compaction.lag.ms file.delete.delay.ms max.message.bytes min.compaction.lag.ms message.timestamp.type
 local.retention.bytes preallocate index.interval.bytes min.cleanable.dirty.ratio unclean.leader.election.enable retention.bytes
 delete.retention.ms message.timestamp.after.max.ms message.timestamp.before.max.ms segment.ms segment.index.bytes
-"""
+"""  # noqa: E501
 
 
 def test_metadata_of_brokers_topics_and_unknown_topics(tmp_path: Path) -> None:

@@ -71,7 +71,7 @@ def test_a_node_goes_on_without_a_failed_directory_and_uses_it_again_after_a_res
     asyncio.run(main())
 
 
-def test_the_only_copy_waits_for_its_disk_and_needs_no_consent_when_it_is_back(
+def test_the_only_replica_waits_for_its_disk_and_then_needs_no_unclean_election(
     tmp_path: Path,
 ) -> None:
     both = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b")
@@ -94,7 +94,7 @@ def test_the_only_copy_waits_for_its_disk_and_needs_no_consent_when_it_is_back(
 
 
 @pytest.mark.parametrize("is_back", [True, False], ids="is_back={}".format)
-def test_the_source_of_a_move_does_not_lead_without_consent(tmp_path: Path, is_back: bool) -> None:
+def test_the_source_of_a_move_leads_only_by_unclean_election(tmp_path: Path, is_back: bool) -> None:
     """The source is put back, as if a backup had held it until the stop."""
     source = tmp_path / "a" / "t-0"
     disk = tmp_path / "b"
@@ -143,7 +143,7 @@ def test_the_source_of_a_move_does_not_lead_without_consent(tmp_path: Path, is_b
     asyncio.run(main())
 
 
-def test_an_old_copy_of_a_disk_does_not_lead_without_consent(tmp_path: Path) -> None:
+def test_a_stale_clone_of_a_disk_leads_only_by_unclean_election(tmp_path: Path) -> None:
     both = settings(
         tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b", log_flush_interval_messages="1"
     )
@@ -240,7 +240,7 @@ def test_the_only_replica_leads_after_a_crash_and_closes_its_lost_end(tmp_path: 
 
 
 @pytest.mark.parametrize("damage", ["copy without an inventory", "vanished, then a new disk"])
-def test_a_log_that_has_lost_records_does_not_lead_without_consent(
+def test_a_log_that_has_lost_records_leads_only_by_unclean_election(
     tmp_path: Path, damage: str
 ) -> None:
     both = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b")

@@ -119,6 +119,7 @@ def test_certificates_of_another_authority(
         {"controller.quorum.voters": "1@renamed:7001"},
         {"ssl.keystore.location": "{}/new.pem"},
     ],
+    ids=["listener-renamed", "voter-renamed", "other-keystore"],
 )
 def test_doctor_and_the_node_name_the_command(
     config: Path, changes: dict[str, str], capsys: pytest.CaptureFixture[str]
@@ -179,10 +180,8 @@ def test_an_authority_that_expires_is_renewed(
         )
     config = tmp_path / "server.properties"
     trusted = tmp_path / "security" / "ca.pem"
-    foreign, old = (
-        Authority.create("another").certificate,
-        config.with_name("node.pem").read_bytes(),
-    )
+    foreign = Authority.create("another").certificate
+    old = config.with_name("node.pem").read_bytes()
     trusted.write_text(foreign + trusted.read_text())
     assert run(["certificates", "issue", "-c", str(config)]) == 0
     assert f"the authority in {trusted} expires" in capsys.readouterr().err

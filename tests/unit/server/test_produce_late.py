@@ -1,5 +1,6 @@
-"""Batches that must be decoded before they are appended: a thread does it while the connection's
-next requests wait.
+"""Batches that must be decoded before they are appended.
+
+A thread decodes them, while the connection's next requests wait.
 """
 
 from __future__ import annotations

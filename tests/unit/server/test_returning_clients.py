@@ -1,4 +1,4 @@
-"""Requests of clients that were answered together: how long the first of them waits for the others."""
+"""Clients that were answered together: how long the first next request waits for the others."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Dispatching of requests: ApiVersions, unsupported versions, and errors in each API's response
-format.
-"""
+"""Dispatching of requests: ApiVersions, unsupported versions, and each API's error format."""
 
 from __future__ import annotations
 
@@ -71,7 +69,7 @@ def dispatch(target: Router, frame: bytes) -> bytes:
     return b"".join(response)
 
 
-def test_a_crowd_of_members_is_handled_in_order_over_several_turns() -> None:
+def test_a_burst_of_members_is_handled_in_order_over_several_turns() -> None:
     handled: list[int] = []
     released: list[int] = []
 
@@ -89,11 +87,9 @@ def test_a_crowd_of_members_is_handled_in_order_over_several_turns() -> None:
         )
 
     async def main() -> None:
-        target, contexts, responses = (
-            router({ApiKey.HEARTBEAT: heartbeat, ApiKey.METADATA: metadata}),
-            [],
-            [],
-        )
+        target = router({ApiKey.HEARTBEAT: heartbeat, ApiKey.METADATA: metadata})
+        contexts = []
+        responses = []
         for number in range(100):
             frame = messages.encode_request(
                 ApiKey.HEARTBEAT,
@@ -145,7 +141,7 @@ def test_a_crowd_of_members_is_handled_in_order_over_several_turns() -> None:
     asyncio.run(main())
 
 
-def test_a_request_of_a_crowd_holds_its_connection_also_before_the_router_opens() -> None:
+def test_a_request_in_a_burst_holds_its_connection_also_before_the_router_opens() -> None:
     """Otherwise a later request of the same client could pass it while it waits for its turn."""
 
     async def main() -> None:
@@ -425,7 +421,7 @@ def test_errors_are_returned_for_each_item(api_key: int) -> None:
 
 
 def test_errors_for_topics_without_a_name() -> None:
-    """In Metadata v10 and v11 the request may leave out the topic name, but the response may not."""
+    """In Metadata v10 and v11 the request may omit the topic name, but the response may not."""
 
     def refuse(context: RequestContext, request: Fields) -> Mapping[str, Any]:
         raise InvalidRequest("by name")

@@ -40,7 +40,8 @@ class Process:
         config.write_text(
             f"node.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller_port}\n"
             f"log.dirs={directory}/data\n"
-            f"listeners=PLAINTEXT://127.0.0.1:{self.port},CONTROLLER://127.0.0.1:{controller_port}\n"
+            f"listeners=PLAINTEXT://127.0.0.1:{self.port},"
+            f"CONTROLLER://127.0.0.1:{controller_port}\n"
             f"{more}\n"
         )
         run_after = (

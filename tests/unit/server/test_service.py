@@ -1,5 +1,6 @@
-"""A node under a service manager or in a container: notifications, exit statuses, probes, variables
-and empty volumes.
+"""A node under a service manager or in a container.
+
+The tests cover notifications, exit statuses, probes, variables and empty volumes.
 """
 
 from __future__ import annotations
@@ -111,10 +112,8 @@ class Manager:
 
     def prepare_second(self, voters: str, number: int, *, cluster_id: str | None = None) -> Path:
         """Prepare a node with the id 2 at one of the other addresses, and return its directory."""
-        directory, cluster_id = (
-            self.directory.with_name(f"second-{number}"),
-            cluster_id or found_cluster_id(self.directory / "data"),
-        )
+        directory = self.directory.with_name(f"second-{number}")
+        cluster_id = cluster_id or found_cluster_id(self.directory / "data")
         options = [
             "--node-id",
             "2",
@@ -720,11 +719,9 @@ def test_the_snapshot_of_a_leader_that_has_committed_nothing_is_not_all_metadata
     epoch: int, is_up_to_date: bool
 ) -> None:
     fetcher = MetadataFetcher.__new__(MetadataFetcher)
-    fetcher.high_watermark, fetcher._leader_epoch, fetcher._image = (
-        100,
-        5,
-        MetadataImage(offset=100, epoch=epoch),
-    )
+    fetcher.high_watermark = 100
+    fetcher._leader_epoch = 5
+    fetcher._image = MetadataImage(offset=100, epoch=epoch)
     assert fetcher.is_up_to_date == is_up_to_date
 
 

@@ -108,10 +108,8 @@ def test_add_partitions(version: int):
     async def scenario() -> None:
         client = Client()
         producer = await client.start()
-        not_attempted, unknown = (
-            ErrorCode.operation_not_attempted,
-            ErrorCode.unknown_topic_or_partition,
-        )
+        not_attempted = ErrorCode.operation_not_attempted
+        unknown = ErrorCode.unknown_topic_or_partition
         assert await client.add(version, producer, DATA, UNKNOWN, MISSING) == [
             not_attempted,
             unknown,

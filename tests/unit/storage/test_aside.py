@@ -1,5 +1,6 @@
-"""The copy of records that are set aside: whole and on disk before it counts, whenever the power
-fails.
+"""Records that are set aside are complete and on disk before they count.
+
+This holds for a power loss at any step.
 """
 
 from __future__ import annotations

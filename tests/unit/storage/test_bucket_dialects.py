@@ -1,6 +1,6 @@
-"""Buckets that lack a part of the S3 API, or have objects of others.
+"""Buckets that lack a part of the S3 API, or contain foreign objects.
 
-The server here answers as users report it of real ones.
+The fake server answers as users report that real stores do.
 """
 
 from __future__ import annotations
@@ -30,22 +30,20 @@ class Handler(BaseHTTPRequestHandler):
     server: Any
 
     def result(self) -> tuple[int, str]:
-        objects, (path, _, query) = self.server.objects, self.path.partition("?")
-        key, content = (
-            re.sub("^(/bucket/|http://bucket[^/]*/)", "", unquote(path)),
-            self.rfile.read(int(self.headers.get("Content-Length", 0))),
-        )
+        objects = self.server.objects
+        path, _, query = self.path.partition("?")
+        key = re.sub("^(/bucket/|http://bucket[^/]*/)", "", unquote(path))
+        content = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.requests.append((self.command, str(self.headers).lower()))
         if refusal := self.server.refuses(*self.server.requests[-1]):
             return refusal
         if "list-type" in query:
-            entry = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
-            return (
-                200,
-                (
-                    f"<Result>{''.join(entry.format(name, len(objects[name])) for name in sorted(objects))}</Result>"
-                ),
+            entry = (
+                "<Contents><Key>{}</Key><Size>{}</Size>"
+                "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
             )
+            entries = "".join(entry.format(name, len(objects[name])) for name in sorted(objects))
+            return 200, f"<Result>{entries}</Result>"
         if self.command == "POST":
             return (
                 (400, "NotImplemented")

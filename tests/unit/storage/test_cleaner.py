@@ -211,7 +211,7 @@ def test_the_cleaner_runs_unless_it_is_disabled(tmp_path: Path) -> None:
     run(main())
 
 
-def test_a_damaged_log_does_not_stop_the_cleaning_of_others(
+def test_a_damaged_log_does_not_stop_the_compaction_of_others(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""Compaction of a log on disk: the remaining records, reads within gaps, and crashes at every step."""
+"""Compaction of a log on disk: remaining records, reads in gaps, and crashes at every step."""
 
 from __future__ import annotations
 
@@ -260,7 +260,7 @@ def test_timestamps_epochs_and_producers_are_still_found() -> None:
     assert {producer: log.producers.get(producer).last_sequence for producer in (0, 1)} == sequences  # type: ignore[union-attr]
 
 
-def test_a_follower_copies_a_compacted_log() -> None:
+def test_a_follower_replicates_a_compacted_log() -> None:
     files = MemoryFiles()
     other = MemoryFiles()
     log = filled(files)
@@ -426,7 +426,8 @@ def test_the_next_start_completes_an_interrupted_round() -> None:
             swapped.set()
             await asyncio.Event().wait()
 
-        real, files.sync_directory_later = files.sync_directory_later, never  # type: ignore[method-assign]
+        real = files.sync_directory_later
+        files.sync_directory_later = never  # type: ignore[method-assign]
         work = asyncio.ensure_future(
             cleaning_of(
                 log, files, dirt=await assess(log, cleaned_offset=0, stable_offset=10**6, now_ms=T0)

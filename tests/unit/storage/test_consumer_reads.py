@@ -1,4 +1,4 @@
-"""Consumers that move on only by records get through any compacted log."""
+"""Consumers that advance only past records can read through any compacted log."""
 
 from __future__ import annotations
 

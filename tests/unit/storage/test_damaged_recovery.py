@@ -263,12 +263,10 @@ def test_a_truncation_that_reads_producers_from_a_cut_segment_asks_for_a_replay(
 @pytest.mark.parametrize(
     ("bases", "pieces"),
     [
-        pytest.param(
-            (0, 11, 10, 30), [0, range(3, 30), 30], id="both-uncertain"
-        ),  # Either 11 or 10 is wrong.
-        pytest.param(
-            (0, 28, 27, 30), [0, range(3, 27), 27, 30], id="confirmed-by-the-next"
-        ),  # The last batch vouches for 27.
+        # Either 11 or 10 is wrong.
+        pytest.param((0, 11, 10, 30), [0, range(3, 30), 30], id="both-uncertain"),
+        # The last batch vouches for 27.
+        pytest.param((0, 28, 27, 30), [0, range(3, 27), 27, 30], id="confirmed-by-the-next"),
     ],
 )
 def test_neither_of_two_overlapping_batches_among_gaps_is_believed(bases, pieces) -> None:

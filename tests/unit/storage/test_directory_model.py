@@ -1,7 +1,7 @@
-"""A log directory compared with a simple model, through several lives that end with a kill, a power
-loss or a clean stop.
+"""A log directory compared with a simple model, across several restarts.
 
-Unlike in test_log_model.py, the next start only knows what is on disk, the checkpoints included.
+Each run ends with a kill, a power loss or a clean stop. Unlike in test_log_model.py, the next start
+only knows what is on disk, including the checkpoints.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""A start after a crash finds the same log with a flush mark as without one, also if the mark is
-stale or torn.
+"""Recovery after a crash finds the same log with a flush mark as without one.
+
+This also holds if the mark is stale or torn.
 """
 
 from __future__ import annotations

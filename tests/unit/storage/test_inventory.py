@@ -1,5 +1,6 @@
-"""An acceptance counts only for the loss that the operator has seen, also if it lay hidden below a
-mount.
+"""An acceptance applies only to the loss that the operator has seen.
+
+This also holds if the acceptance was hidden below a mount point.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Where a lent range begins, and what lending costs in addresses."""
+"""Where a zero-copy range begins, and how much address space zero-copy needs."""
 
 from __future__ import annotations
 

@@ -504,7 +504,7 @@ def test_closed_logs_refuse_appends() -> None:
 
 
 def test_a_time_index_sealed_after_the_last_flush_is_not_trusted_after_a_power_loss() -> None:
-    """Found by the model: everything was flushed before the roll, so nothing seemed left to flush."""
+    """Everything was flushed before the roll, so nothing seems to be left to flush."""
     for seed in range(20):
         for flushes in (0, 1):
             files = MemoryFiles()
@@ -519,7 +519,8 @@ def test_a_time_index_sealed_after_the_last_flush_is_not_trusted_after_a_power_l
             files.crash(random.Random(seed))
             log = open_log(files, recovery_point=1)
             found = run(offset_for_timestamp(log, T0))
-            assert found is not None and found.offset == 0, f"seed {seed}"
+            assert found is not None, f"seed {seed}"
+            assert found.offset == 0, f"seed {seed}"
 
 
 def test_after_a_failed_sync_a_restart_writes_the_tail_and_the_topic_id_again() -> None:
@@ -580,9 +581,7 @@ def test_a_power_loss_does_not_bring_back_records_that_were_cut(end_offset: int,
 
 
 class NamesLost(random.Random):
-    """The chance of a power loss that keeps all written data, but no change of a directory that was
-    not synced.
-    """
+    """A random source for a power loss that keeps all data but loses unsynced directory changes."""
 
     def random(self) -> float:
         return 0.5

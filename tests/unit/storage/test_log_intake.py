@@ -1,6 +1,4 @@
-"""Clients' batches in the log of a topic with its own compression, LogAppendTime or limits for
-timestamps.
-"""
+"""Produced batches in a topic with its own compression, LogAppendTime or timestamp limits."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""A log compared with a simple model: appends, truncations, restarts, crashes and power losses in
-random order.
+"""A log compared with a simple model.
+
+Appends, truncations, restarts, crashes and power losses happen in random order.
 
 The model is the list of batches that must be readable. After a power loss everything below the
 recovery point must be there. Records above it may be lost, and the model continues with what was

@@ -99,11 +99,11 @@ def test_compaction_keeps_the_tombstones_after_a_batch_that_is_too_large() -> No
         keys = KeyOffsets(start_offset=0, size_bytes_max=MIB, content_bytes_max=1000)
         for one in batches:
             at_once(keys.learn(parse_header(one), one))
-        survival = CompactionFilter(
+        compaction_filter = CompactionFilter(
             keys, is_last_of_producer=lambda _: False, now_ms=now_ms, delete_retention_ms=1
         )
         batches = [
-            bytes(at_once(survival.filter(parse_header(one), one, is_last=False)) or b"")
+            bytes(at_once(compaction_filter.filter(parse_header(one), one, is_last=False)) or b"")
             for one in batches
         ]
     assert batches[0] == large

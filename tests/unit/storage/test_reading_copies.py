@@ -1,5 +1,6 @@
-"""What a restore reads of the copies and of the brokers' progress, also if objects are missing or
-damaged.
+"""What a restore reads of the backups and of the brokers' progress.
+
+Objects may be missing or damaged.
 """
 
 from __future__ import annotations

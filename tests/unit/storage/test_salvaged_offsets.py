@@ -1,4 +1,4 @@
-"""After damage in neighbouring batches, each offset is salvaged with its own batch, or is missing."""
+"""After damage to neighbouring batches, each offset is salvaged with its own batch or lost."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_a_compacted_segment_that_counts_as_dense_keeps_the_batches_away_from_da
 
 
 def kept_by_a_start(offsets: range, flipped_bytes: list[int], **known) -> list[int]:
-    """Return the offsets that keep their records, if a closed segment had these and is mended."""
+    """Return the offsets that keep their records when a closed segment with these is repaired."""
     files = MemoryFiles()
     log = new_log(files)
     for _ in range(offsets[-1] + 1):

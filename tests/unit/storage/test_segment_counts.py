@@ -46,12 +46,10 @@ def log_with(*bases, start=0, end=50):
         pytest.param(log_with(10, 20, 30, 40), (), False, id="complete"),
         pytest.param(log_with(20, 30, 40), (), True, id="first-removed"),
         pytest.param(log_with(10, 30, 40), (), True, id="middle-removed"),
-        pytest.param(
-            log_with(20, 30, 40), (10,), False, id="deleted-before-a-crash"
-        ),  # The node has deleted it just before a crash.
-        pytest.param(
-            log_with(20, 30, 40), (0,), True, id="deleted-before-the-mark"
-        ),  # The mark already allows for this one.
+        # The node has deleted it just before a crash.
+        pytest.param(log_with(20, 30, 40), (10,), False, id="deleted-before-a-crash"),
+        # The mark already allows for this one.
+        pytest.param(log_with(20, 30, 40), (0,), True, id="deleted-before-the-mark"),
         pytest.param(log_with(10, 20, end=30), (), False, id="shortened"),  # Only shortened.
         pytest.param(log_with(20, end=30), (), True, id="shortened-and-first-removed"),
     ],

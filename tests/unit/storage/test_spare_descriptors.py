@@ -29,7 +29,9 @@ async def main(path):
     resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))
     SPARE.hold()
     directory = PartitionDirectory(OpenFiles(files), path)
-    segments = [Segment(directory, offset, index_interval_bytes=4096, now_ms=0) for offset in range(50)]
+    segments = [
+        Segment(directory, offset, index_interval_bytes=4096, now_ms=0) for offset in range(50)
+    ]
     take_all()
     for segment in segments:
         segment.create()

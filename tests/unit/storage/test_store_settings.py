@@ -55,17 +55,14 @@ class Handler(BaseHTTPRequestHandler):
             else (404, b"<Error><Code>NoSuchKey</Code></Error>")
         )
         if self.command == "POST":
-            status, body = (
-                200,
-                (
-                    b"<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>"
-                ),
+            status = 200
+            body = (
+                b"<InitiateMultipartUploadResult><UploadId>1</UploadId>"
+                b"</InitiateMultipartUploadResult>"
             )
         elif self.server.refusal:
-            status, body = (
-                self.server.refusal,
-                f"<Error>\n<Request>{self.headers}</Request></Error>".encode(),
-            )
+            status = self.server.refusal
+            body = f"<Error>\n<Request>{self.headers}</Request></Error>".encode()
         self.send_response(status)
         for name, value in {
             "Content-Length": len(body),

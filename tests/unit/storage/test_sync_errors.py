@@ -1,4 +1,4 @@
-"""An error of the disk is never forgotten, and a file that was removed on purpose is none."""
+"""A disk error is never forgotten. A file that was removed on purpose is not an error."""
 
 from __future__ import annotations
 

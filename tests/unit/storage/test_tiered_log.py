@@ -1,5 +1,6 @@
-"""A log whose first records are only in the archive: its extracts, and losses of power while its
-local start moves.
+"""A log whose first records are only in the archive.
+
+The tests cover its upload ranges, and power losses while its local start offset moves.
 """
 
 from __future__ import annotations
@@ -138,8 +139,8 @@ def test_after_a_power_loss_a_log_has_continued_wholly_or_not_at_all() -> None:
         assert_knows_its_past(log)
 
 
-def test_segments_without_a_copy_stay_until_the_next_check_after_the_start_has_moved() -> None:
-    """A start takes all records between the checkpointed start and the first segment for archived."""
+def test_unarchived_segments_stay_until_the_next_check_after_the_start_has_moved() -> None:
+    """A restart treats records between the checkpointed start and the first segment as archived."""
     log = run(filled(MemoryFiles()))
     steps = []
     for size_bytes in (2700, 1800, 0, 0):

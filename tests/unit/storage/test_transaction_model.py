@@ -240,11 +240,9 @@ class TransactionMachine(RuleBasedStateMachine):
 
         The log need not know of those of its batches that compaction has removed.
         """
-        first, end, starts = (
-            self.log.segments.bases[0],
-            self.log.log_end_offset,
-            self.log.producers.transactions.starts,
-        )
+        first = self.log.segments.bases[0]
+        end = self.log.log_end_offset
+        starts = self.log.producers.transactions.starts
         stored = {
             header.base_offset
             for segment, _ in self.log.segments.with_ends(end)

@@ -25,7 +25,8 @@ from tests.waiting import WAIT_S, eventually
 ROOT = Path(__file__).parents[3]
 ON_MACOS = os.environ | {"PYTHONPATH": str(ROOT / "scripts" / "checks" / "macos")}
 OF_ONE_SYSTEM = re.compile(
-    r"\bsys\.platform\b|\bos\.name\b|\bplatform\.system\b|\bSO_REUSEADDR\b|\bhasattr\((?:os|signal|socket),"
+    r"\bsys\.platform\b|\bos\.name\b|\bplatform\.system\b|\bSO_REUSEADDR\b|"
+    r"\bhasattr\((?:os|signal|socket),"
     r"|^\s*(?:import|from) (?:fcntl|resource|termios|pwd|grp|msvcrt|winreg|_winapi)\b",
     re.MULTILINE,
 )

@@ -1,5 +1,6 @@
-"""What volumes, containers and desktops do to a node: network file systems, foreign files, missing
-homes and shared variables.
+"""Nodes on volumes, in containers and on desktops.
+
+The tests cover network file systems, foreign files, missing home directories and shared variables.
 """
 
 from __future__ import annotations

@@ -408,16 +408,14 @@ def test_offsets_and_records_of_a_transaction_of_unknown_outcome_agree() -> None
             script.committed(told)
             final(script, "t-0", *([(0, 1)] if is_visible else []))
             agree = is_visible == (told == 5)
-            assert script.anomalies() == (
-                [] if agree else ["group_offset_moved_back" if is_visible else "group_offset_lost"]
-            ), (is_visible, told)
+            anomaly = "group_offset_moved_back" if is_visible else "group_offset_lost"
+            assert script.anomalies() == ([] if agree else [anomaly]), (is_visible, told)
 
 
 def copying(*copies: tuple[int, int]) -> list[str]:
-    """Return the anomalies after copies of (original offset, value) were committed, each in a
-    transaction.
+    """Return the anomalies after records were mirrored, each in its own transaction.
 
-    The original has two records.
+    `copies` are pairs of the original offset and the value. The original has two records.
     """
     script = Script()
     for value in range(2):
@@ -429,7 +427,7 @@ def copying(*copies: tuple[int, int]) -> list[str]:
     return script.anomalies()
 
 
-def test_a_copy_equals_its_original() -> None:
+def test_a_mirror_equals_its_original() -> None:
     assert copying((0, 10), (1, 11)) == []
     assert copying((0, 10)) == ["not_copied"]
     assert copying((0, 10), (1, 11), (1, 12)) == ["copied_twice"]

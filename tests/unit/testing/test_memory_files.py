@@ -1,5 +1,6 @@
-"""In-memory files: durable data survives a crash, other data may be lost, and errors can be
-injected.
+"""In-memory files: durable data survives a crash, and other data may be lost.
+
+Errors can be injected.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Errors of tests have the right form in every API and version."""
+"""Injected errors have the right form in every API and version."""
 
 from __future__ import annotations
 

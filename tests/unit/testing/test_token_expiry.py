@@ -1,4 +1,4 @@
-"""What a cluster's clock does that no client can see: delegation tokens are removed."""
+"""Advancing a cluster's clock removes expired delegation tokens, which no client can see."""
 
 from __future__ import annotations
 

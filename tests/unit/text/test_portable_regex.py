@@ -15,7 +15,7 @@ from tests.seeds import SEED
 PIECES = r"""
 a b A k é 1 _ - . ^ $ | | ( ( ) ) ) (?: (?i) (?i: (?-i: (?s) (?m) (?U) (?= (?x) [ [ [^ ] ] ] * + ? *? {2} {1,} {0,2} {2,1} {,2} {01} { } && ~~ -- #
 \d \D \w \W \s \S \b \B \A \z \Z \. \- \] \\ \n \1 \101 \0 \x61 \x{e9} \e \Q \E \Q.*\E \pL \p{Lu} \PL \p{^Greek} [:alpha:] [:^digit:] [:no:] a-z \<
-""".split()  # noqa: SIM905
+""".split()  # noqa: E501, SIM905
 CHARACTERS = "aaabbAkK\u212aé1٣_-. \n\v]{}&~#*<"
 
 
@@ -34,7 +34,8 @@ def test_both_engines_accept_and_match_the_same() -> None:
         try:
             found = compile_portable(source, is_whole=True)
         except ValueError as error:
-            assert "too large" in str(error) and "(?i" in source, source
+            assert "too large" in str(error), source
+            assert "(?i" in source, source
             continue
         names = ["".join(rng.choices(CHARACTERS, k=rng.randint(0, 3))) for _ in range(30)]
         assert list(filter(found, names)) == list(filter(expected, names)), source

@@ -1,6 +1,4 @@
-"""The remote segments of a partition, their retention and their catalog, compared with plain
-models.
-"""
+"""A partition's remote segments, their retention and catalog, compared with simple models."""
 
 from __future__ import annotations
 
@@ -181,10 +179,8 @@ def test_each_damaged_or_cut_snapshot_is_refused() -> None:
 
 
 def test_a_manifest_describes_its_segment_and_guards_its_indexes() -> None:
-    segment, indexes = (
-        segment_of([0] * 5 + [2] * 5, 3, 10),
-        Indexes(b"o" * 8, b"t" * 12, b"producers", b"epochs", b"a" * 34),
-    )
+    segment = segment_of([0] * 5 + [2] * 5, 3, 10)
+    indexes = Indexes(b"o" * 8, b"t" * 12, b"producers", b"epochs", b"a" * 34)
     content, encoded = encode_objects(NAME, segment, indexes, (1,), broker_id=1)
     manifest = Manifest.parse(encoded)
     assert manifest.described() == (NAME, segment)

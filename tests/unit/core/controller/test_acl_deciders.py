@@ -1,6 +1,4 @@
-"""CreateAcls and DeleteAcls: their records, errors of single ACLs and filters, and the search by
-filter.
-"""
+"""CreateAcls and DeleteAcls: records, errors of single ACLs and filters, and searching."""
 
 from __future__ import annotations
 

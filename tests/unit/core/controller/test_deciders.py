@@ -1,4 +1,4 @@
-"""The controller's deciders: cases that the transcripts in tests/scenarios/controller do not cover."""
+"""The controller's deciders: cases that tests/scenarios/controller does not cover."""
 
 from __future__ import annotations
 
@@ -428,9 +428,8 @@ class TestBrokers:
     def test_sessions(self) -> None:
         sessions = BrokerSessions()
         sessions.restart([(1, BrokerSession(5, 0, 100))])
-        assert sessions.is_alive(1, now_ms=99) and not sessions.is_held(1, now_ms=99), (
-            "no heartbeat has arrived yet"
-        )
+        assert sessions.is_alive(1, now_ms=99), "no heartbeat has arrived yet"
+        assert not sessions.is_held(1, now_ms=99), "no heartbeat has arrived yet"
         assert sessions.expired([1, 2], now_ms=99) == [2]
         assert sessions.expired([1], now_ms=100) == [1]
         session = sessions.touch(1, 5, now_ms=50, timeout_ms=100)
@@ -444,9 +443,8 @@ class TestBrokers:
     @pytest.mark.parametrize(
         ("given", "interval_ms", "timeout_ms"),
         [
-            pytest.param(
-                {}, None, 9000, id="unknown-interval"
-            ),  # Kafka's brokers, and those of the first release.
+            # Kafka's brokers, and those of the first release.
+            pytest.param({}, None, 9000, id="unknown-interval"),
             pytest.param({}, 500, 2000, id="four-intervals"),
             pytest.param({}, 100, 2000, id="lower-bound"),
             pytest.param({}, 1000, 4000, id="longer-interval"),

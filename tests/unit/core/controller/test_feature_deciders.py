@@ -23,11 +23,9 @@ from raftlog.protocol.messages import (
 
 VOTERS = (1, 2)
 SETTINGS = Settings(node_id=1, controller_quorum_voters=("1@h:1", "2@h:2"))
-UPGRADE, SAFE, UNSAFE = (
-    UpgradeType.UPGRADE,
-    UpgradeType.SAFE_DOWNGRADE,
-    UpgradeType.UNSAFE_DOWNGRADE,
-)
+UPGRADE = UpgradeType.UPGRADE
+SAFE = UpgradeType.SAFE_DOWNGRADE
+UNSAFE = UpgradeType.UNSAFE_DOWNGRADE
 KEY = 57
 METADATA = "metadata.version"
 GROUPS = "group.version"

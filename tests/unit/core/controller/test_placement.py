@@ -231,9 +231,8 @@ def test_each_replica_needs_a_machine() -> None:
         pytest.param((10, 20), [(11, 10)], False, id="onto-a-used-machine"),
         # Both have a replica during the move, but they may not keep them.
         pytest.param((10, 20), [(11, 20), (10, 11, 20)], False, id="during-another-move"),
-        pytest.param(
-            (10, 11), [(11, 10, 20)], True, id="already-shared"
-        ),  # They had their replicas before the machine had a name.
+        # They had their replicas before the machine had a name.
+        pytest.param((10, 11), [(11, 10, 20)], True, id="already-shared"),
     ],
 )
 def test_a_reassignment_brings_no_second_replica_to_a_machine(

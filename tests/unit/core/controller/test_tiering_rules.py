@@ -106,7 +106,7 @@ def test_new_topics_are_tiered_where_they_can_be(name, configs, expected) -> Non
     assert (error, image.topic_configs(name).get("remote.storage.enable")) == (None, expected)
 
 
-def test_tiering_waits_for_all_nodes() -> None:
+def test_tiered_storage_waits_for_all_nodes() -> None:
     image, _ = create(cluster(BOTH, ()), "orders", {})
     assert not image.topic_configs("orders")
     assert "broker 2 has no archive.url" in alter(image, "orders", TIERED)
@@ -185,7 +185,7 @@ def test_changes_of_a_tiered_topic(changes, problem) -> None:
         pytest.param(DELETING | {"remote.storage.enable": "false"}, {}, id="disabled-and-deleted"),
     ],
 )
-def test_a_request_that_replaces_all_configs_ends_tiering_only_with_consent(configs, kept) -> None:
+def test_replacing_all_configs_ends_tiered_storage_only_explicitly(configs, kept) -> None:
     image, _ = create(cluster(BOTH), "orders", {"segment.ms": "1000"})
     listed = [Fields(name=name, value=value) for name, value in configs.items()]
     request = Fields(

@@ -1,9 +1,10 @@
-"""A streams group with instances that join, stall, crash and leave, a coordinator that fails over,
-and lost responses.
+"""A model of a streams group under random events.
 
-All decisions are taken by one shard, whose records pass through their stored form. The instances do
-what Kafka Streams does: they take the tasks of a response, close those that are not in it, and say
-what they have. `check` compares what they really run.
+Instances join, stall, crash and leave, the coordinator fails over, and responses are lost.
+
+One shard makes all decisions, and its records pass through their stored form. The instances behave
+like Kafka Streams: they open the tasks of a response, close the others, and report what they have.
+`check` compares the tasks that they really run.
 """
 
 from __future__ import annotations
@@ -133,7 +134,7 @@ class Bench:
         return self.shard.require_type(GROUP, StreamsGroup)
 
     def decide(self, decision: Callable[[GroupShard, TurnContext], Outcome[Any]]) -> Any:
-        """Take a decision and all that follow it in the same turn. Returns the reply."""
+        """Make a decision and those that follow it in the same turn. Return the reply."""
         reply: Any = LATER
         outcome: Outcome[Any] | None = decision(self.shard, self.context)
         while outcome is not None:
@@ -167,8 +168,9 @@ class Bench:
         return reply
 
     def fail_over(self) -> None:
-        """Another coordinator reads the log."""
-        self.shard, self.leader_epoch = GroupShard(), self.leader_epoch + 1
+        """Replace the coordinator with a new one that loads the log."""
+        self.shard = GroupShard()
+        self.leader_epoch += 1
         for key, value in self.log.items():
             record = decode(key, value)
             assert record is not None
@@ -230,7 +232,10 @@ class Instance:
                 member_id=self.member_id, member_epoch=self.epoch, owned=owned, **fields
             )
         except (FencedMemberEpoch, UnknownMemberId):
-            self.epoch, self.has, self.told, self.must_tell = 0, TaskSets(), TaskSets(), True
+            self.epoch = 0
+            self.has = TaskSets()
+            self.told = TaskSets()
+            self.must_tell = True
             return
         # A member that loses a response while it opens tasks says that it lacks them. The protocol
         # can't tell that from a member that has given them up. Kafka's brokers take it for that,
@@ -245,7 +250,7 @@ class Instance:
 
 
 class World:
-    """Random events from one seed. `check` after each, and `settle` at the end."""
+    """Random events from one seed. Call `check` after each event, and `settle` at the end."""
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
@@ -293,7 +298,7 @@ class World:
         self.check()
 
     def check(self) -> None:
-        """No task is active on two members, and no instance has a task twice."""
+        """Assert that no task is active on two members, and that no instance has a task twice."""
         active = Counter(task for one in self.instances for task in one.has.active)
         assert not [task for task, number in active.items() if number > 1], (
             f"active twice: {active}"
@@ -308,10 +313,13 @@ class World:
         )
 
     def settle(self) -> None:
-        """Without more events, each task is soon active on one member, and the numbers are even."""
+        """Assert that, without more events, each task is soon active once and the load is even."""
         for one in self.instances:
             one.topology = self.topology
-            one.epoch, one.has, one.told, one.restored = 0, TaskSets(), TaskSets(), 100
+            one.epoch = 0
+            one.has = TaskSets()
+            one.told = TaskSets()
+            one.restored = 100
         for _ in range(60):
             for one in self.instances:
                 one.beat(self.bench, loses_reply=False)

@@ -1,5 +1,6 @@
-"""The records of `__consumer_offsets`, compared with bytes written by hand from Kafka's schemas,
-and damaged records.
+"""The records of `__consumer_offsets`, valid and damaged.
+
+They are compared with bytes that were derived from Kafka's schemas.
 """
 
 from __future__ import annotations

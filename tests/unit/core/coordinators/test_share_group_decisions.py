@@ -1,5 +1,7 @@
-"""Share groups: the assignor, members, the states of their partitions, offsets set by
-administrators, and what is left after a reload.
+"""The decisions of share groups.
+
+The tests cover the assignor, members, the states of their partitions, offsets that administrators
+set, and the state after a reload.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""The stored state of share partitions: ranges of records, Kafka's records, fencing, snapshots, and
-what is left after a reload.
+"""The stored state of share partitions.
+
+The tests cover ranges of records, Kafka's records, fencing, snapshots, and the state after a
+reload.
 """
 
 from __future__ import annotations

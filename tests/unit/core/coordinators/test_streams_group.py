@@ -1,6 +1,4 @@
-"""One streams group: who joins, what each member is told, and what the group refuses without losing
-what it had.
-"""
+"""One streams group: joining, the responses to members, and refusals that keep its state."""
 
 from __future__ import annotations
 

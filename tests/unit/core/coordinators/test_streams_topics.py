@@ -1,5 +1,6 @@
-"""The topics of a Kafka Streams topology: how many partitions they need, and what a member is told
-if they do not fit.
+"""The topics of a Kafka Streams topology.
+
+The tests check how many partitions they need, and what a member is told if they do not fit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Which records survive compaction, compared with a simple model."""
+"""The compaction filter: which records it keeps, compared with a simple model."""
 
 from __future__ import annotations
 
@@ -69,11 +69,11 @@ def clean(
     now_ms: int = 0,
     is_last: Callable[[BatchHeader], bool] = lambda _: False,
 ) -> list[bytes]:
-    survival = CompactionFilter(
+    compaction_filter = CompactionFilter(
         keys, is_last_of_producer=is_last, now_ms=now_ms, delete_retention_ms=RETENTION_MS
     )
     left = [
-        run(survival.filter(parse_header(batch), batch, is_last=batch is batches[-1]))
+        run(compaction_filter.filter(parse_header(batch), batch, is_last=batch is batches[-1]))
         for batch in batches
     ]
     return [batch for batch in left if batch is not None]
@@ -272,15 +272,16 @@ def test_a_marker_stays_until_its_transaction_is_gone_and_then_for_the_retention
         for batch in batches:
             run(keys.learn(parse_header(batch), batch))
         assert (keys.last_of(b"a"), keys.last_of(b"b"), keys.last_of(b"c")) == (4, -1, 7)
-        survival = CompactionFilter(
+        compaction_filter = CompactionFilter(
             keys, is_last_of_producer=is_last, now_ms=now_ms, delete_retention_ms=RETENTION_MS
         )
-        survival.transactions.expect(aborted)
+        compaction_filter.transactions.expect(aborted)
         left = [
-            run(survival.filter(parse_header(batch), batch, is_last=False)) for batch in batches
+            run(compaction_filter.filter(parse_header(batch), batch, is_last=False))
+            for batch in batches
         ]
         batches = [batch for batch in left if batch is not None]
-        aborted = survival.aborted
+        aborted = compaction_filter.aborted
         return [parse_header(batch).base_offset for batch in batches]
 
     # The last batch of the producer is empty now.
@@ -311,10 +312,10 @@ def test_slices_are_short() -> None:
     header: BatchHeader = parse_header(batch)
     keys = KeyOffsets(start_offset=0, size_bytes_max=1 << 20)
     assert len(list(keys.learn(header, batch))) == 3
-    survival = CompactionFilter(
+    compaction_filter = CompactionFilter(
         keys, is_last_of_producer=lambda _: False, now_ms=0, delete_retention_ms=0
     )
-    assert len(list(survival.filter(header, batch, is_last=True))) == 3
+    assert len(list(compaction_filter.filter(header, batch, is_last=True))) == 3
 
 
 def test_long_keys_are_distinguished() -> None:

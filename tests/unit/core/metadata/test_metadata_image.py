@@ -1,5 +1,6 @@
-"""The metadata image: the effect of each record, the difference between images, and that older
-images never change.
+"""The metadata image: the effect of each record, and the difference between images.
+
+Older images never change.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""The encoding of metadata records: fixed examples, round trips of every type and version, and
-damaged bytes.
+"""The encoding of metadata records.
+
+The tests use fixed examples, round trips of every type and version, and damaged bytes.
 """
 
 from __future__ import annotations

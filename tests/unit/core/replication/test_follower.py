@@ -39,14 +39,12 @@ def cut(log: list[int], diverging: tuple[int, int]) -> int:
 @pytest.mark.parametrize(
     ("log", "diverging", "offset"),
     [
-        pytest.param(
-            [0, 0, 0], (0, 2), 2, id="leader-ends-earlier"
-        ),  # The same epoch ends earlier in the leader's log.
+        # The same epoch ends earlier in the leader's log.
+        pytest.param([0, 0, 0], (0, 2), 2, id="leader-ends-earlier"),
         # The follower lacks this epoch: the end of the largest one below it.
         pytest.param([0, 0, 2, 2], (1, 3), 2, id="follower-lacks-the-epoch"),
-        pytest.param(
-            [0, 0, 2, 2], (0, 5), 2, id="follower-ends-earlier"
-        ),  # The follower's own end of this epoch is earlier.
+        # The follower's own end of this epoch is earlier.
+        pytest.param([0, 0, 2, 2], (0, 5), 2, id="follower-ends-earlier"),
         # All records are newer than the leader's: the epoch is below the first one.
         pytest.param([3, 3], (1, 1), 0, id="all-records-newer"),
         pytest.param([], (1, 1), 0, id="empty-log"),

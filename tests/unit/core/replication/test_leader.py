@@ -145,7 +145,7 @@ def test_the_high_watermark_waits_for_replicas_that_may_join_the_isr() -> None:
 
 
 @pytest.mark.parametrize(
-    "standing",
+    "status",
     [
         None,
         BrokerStatus(20, fenced=True),
@@ -155,10 +155,10 @@ def test_the_high_watermark_waits_for_replicas_that_may_join_the_isr() -> None:
     ],
     ids=["unknown", "fenced", "stopping", "another life", "a later life"],
 )
-def test_who_may_not_be_admitted(standing: BrokerStatus | None) -> None:
+def test_who_may_not_be_admitted(status: BrokerStatus | None) -> None:
     state = leader(isr=(1, 3))
     fetch(state, 2, 0, end=0, brokers={})
-    brokers = {**BROKERS, 2: standing} if standing else {1: BROKERS[1]}
+    brokers = {**BROKERS, 2: status} if status else {1: BROKERS[1]}
     assert state.propose_expansion(brokers, log_start_offset=0, own_broker_epoch=10) is None
     assert state.maximal_isr == {1, 3}
 

@@ -1,5 +1,6 @@
-"""What the ACLs allow: Kafka's rules, the same rules applied one by one to random ACLs, and the
-cost of a decision.
+"""The authorizer: Kafka's rules, and the cost of a decision.
+
+For random ACLs, it is compared with the same rules applied one by one.
 """
 
 from __future__ import annotations
@@ -242,12 +243,10 @@ def test_random_acls_are_applied_as_if_each_was_looked_at() -> None:
             tested.take_over(1)  # A decision does the rest.
             continue
         for _ in range(20):
-            who, operation, kind, name = (
-                rng.choice([ALICE, BOB]),
-                rng.choice([READ, WRITE, DESCRIBE]),
-                rng.choice([TOPIC, GROUP]),
-                rng.choice(names),
-            )
+            who = rng.choice([ALICE, BOB])
+            operation = rng.choice([READ, WRITE, DESCRIBE])
+            kind = rng.choice([TOPIC, GROUP])
+            name = rng.choice(names)
             expected = allowed_by_search(
                 list(present.values()), str(who), HOST, operation, kind, name
             )

@@ -1,4 +1,4 @@
-"""Which quota counts for a client, which clients share it, and how much may pass."""
+"""Which quota applies to a client, which clients share it, and how much it allows."""
 
 from __future__ import annotations
 

@@ -199,13 +199,11 @@ def test_records_that_the_log_has_lost_are_new() -> None:
     ("member", "first", "end", "error"),
     [
         pytest.param("b", 2, 4, InvalidRecordState, id="other-member"),  # Another member has them.
-        pytest.param(
-            "a", 5, 6, InvalidRecordState, id="already-acknowledged"
-        ),  # It was acknowledged before.
+        # It was acknowledged before.
+        pytest.param("a", 5, 6, InvalidRecordState, id="already-acknowledged"),
         pytest.param("a", 4, 7, InvalidRecordState, id="partly-acknowledged"),
-        pytest.param(
-            "a", 8, 12, InvalidRequest, id="never-delivered"
-        ),  # They were never delivered.
+        # They were never delivered.
+        pytest.param("a", 8, 12, InvalidRequest, id="never-delivered"),
     ],
 )
 def test_a_wrong_acknowledgement_changes_nothing(
@@ -221,10 +219,8 @@ def test_a_wrong_acknowledgement_changes_nothing(
 
 
 def test_a_lock_can_not_be_renewed_if_the_group_forbids_it() -> None:
-    records, rules = (
-        RecordsInFlight(0),
-        Rules(lock_ms=1000, deliveries_max=5, locks_max=100, may_renew=False),
-    )
+    records = RecordsInFlight(0)
+    rules = Rules(lock_ms=1000, deliveries_max=5, locks_max=100, may_renew=False)
     acquire(records, batch(0, 10))
     with pytest.raises(InvalidRecordState):
         settle(records, "a", (0, 1, RENEW), rules=rules)

@@ -18,11 +18,9 @@ def test_spans_are_like_one_value_for_each_offset(seed: int) -> None:
     model: dict[int, int] = {}
     end = start
     for _ in range(200):
-        first, stop, value = (
-            rng.randrange(start - 5, end + 8),
-            rng.randrange(start - 5, end + 8),
-            rng.randrange(3),
-        )
+        first = rng.randrange(start - 5, end + 8)
+        stop = rng.randrange(start - 5, end + 8)
+        value = rng.randrange(3)
         match rng.randrange(6):
             case 0 | 1:
                 spans.extend(stop, value)
