@@ -194,7 +194,7 @@ class PartitionBackup:
     def unrecorded_head_ms(self) -> int:
         """Return for how long the newest head has been waiting for a moment.
 
-        The older heads stay until one has it.
+        The older heads are kept until a moment refers to the newest one.
         """
         recorded = self.progress.recorded
         if not self._generation or self._newest == (None if recorded is None else recorded.head):
@@ -260,7 +260,11 @@ class PartitionBackup:
         )
 
     def _is_outdated(self, head: Head) -> bool:
-        """Return True if the backup has many records that the log has lost, or some for long."""
+        """Return True if the backup should be renewed, to drop records that the log has removed.
+
+        That is so if it is more than twice as large as the log. A compacted log that has changed is
+        also renewed after `RENEWAL_INTERVALS`.
+        """
         log = self.progress.partition.log
         archive = self._archive
         log_bytes = log.segments.size_bytes

@@ -72,10 +72,10 @@ def some_segments(remote: RemotePartition) -> list[RemoteSegment]:
 def _is_replaced(
     progress: PartitionProgress, remote: RemotePartition, segment: RemoteSegment
 ) -> bool:
-    """Return True if no restore needs the records of a segment from that segment.
+    """Return True if every restore can do without this segment.
 
-    A finished segment must lie below the needed start. For an unfinished or marked one, it is
-    enough that other segments have its records.
+    No restore needs records below `needed_start`, and a finished segment must lie entirely below
+    it. For an unfinished or marked one, it is enough that other segments have its records.
     """
     if remote.state_of(segment.id) is SegmentState.COPY_FINISHED and not remote.is_marked(segment):
         return segment.end_offset <= progress.needed_start

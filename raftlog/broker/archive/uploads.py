@@ -80,6 +80,7 @@ class Uploads:
 
         first, *later = log.segments.from_offset(start_offset)
         committed_ms = tiered_state.committed.since_ms(start_offset) or 0
+        # After `raftlog cluster archive`, the records from before that command must not wait.
         is_ordered = self._archive.is_ordered(committed_ms)
         if not is_ordered and _is_delayed(
             log.config,

@@ -68,7 +68,7 @@ class RegistrationRefused(RaftlogError):
 
 
 class State(enum.Enum):
-    """The state of a broker. Only the task of BrokerLifecycle changes it."""
+    """The state of a broker. `NEXT` lists the allowed transitions."""
 
     REGISTERING = "registering"
     FENCED = "fenced"

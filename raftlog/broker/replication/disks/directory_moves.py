@@ -209,7 +209,8 @@ class DirectoryMoves(OccasionalWork):
             self._require_active(move, partition, log)
             copy = await target.open_future(name, partition.topic_id, log.config)
             # Wait until an earlier log of this name, whose files another program has open, is gone.
-            # At startup, only the directory in the metadata shows that it is stale.
+            # Until then, the metadata must name the source directory: after a restart, nothing else
+            # would show that the earlier log is stale.
             while not self._logs.is_vacant(name):
                 await self._clock.sleep_ms(HELD_PAUSE_MS)
                 self._require_active(move, partition, log)
@@ -323,6 +324,7 @@ class DirectoryMoves(OccasionalWork):
             snapshot,
             is_wanted=lambda: changes == log.segments.changes,
         ):
+            # No file is held here, but this error makes the caller pause and try again.
             raise FilesHeld(f"{log.topic_partition} has changed")
 
     async def _read(self, log: Log, start_offset: Offset) -> Buffer | None:

@@ -182,7 +182,8 @@ class MissingLogs(OccasionalWork):
         if log.topic_id != found_id:
             await directory.retag_checkpoints()
         if log.topic_id == topic_id and log.topic_partition in directory.trusted_before:
-            # The checkpoint was the old one, and not the log.
+            # The log and its checkpoint named different topics. The metadata agrees with the log,
+            # so only the checkpoint was outdated, and the log is trusted as before.
             self._log_trust.untrusted.discard(log.topic_partition)
 
     async def _mark_lost_records(

@@ -166,7 +166,7 @@ class LeaderResponses:
             )
             self._begin_repair(followed, partial(self._verify, followed, is_damaged=True))
         except (ApiError, FilesHeld) as error:
-            # Otherwise the partition has a new leader epoch, which the fetcher learns in a moment.
+            # After a change of the leader epoch, an error is expected, and is not logged.
             if followed.is_current():
                 logger.info("%s: %s", partition.name, error)
             self._fetcher.back_off(followed)
