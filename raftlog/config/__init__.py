@@ -1,9 +1,19 @@
-"""The settings of a node (node.py), a topic, a group and client metrics.
+"""The settings of a node, and the configs of topics, groups and client metrics.
 
-types.py says what a setting is.
+Start with types.py, then read node.py and loading.py. To add a setting, add a field to the class of
+its subject. The description of that field appears on the page `configuration` of the manual.
 
-To add a setting, add a field to the class in the module it belongs to. loading.py reads and checks
-the settings of a node, and variables.py finds them in the environment. ignored.py has those of
-Kafka without an effect here. archive_url.py reads the addresses of the archive. fields.py compares
-and prints settings.
+types.py           what a setting is: its name, type, default and valid values
+node.py            `Settings`, which has all settings of a node
+security.py        the settings of TLS and SASL
+share.py           the settings of share groups
+streams.py         the settings of streams groups
+archive.py         the settings of the archive; archive_url.py parses its addresses
+fields.py          the base class that compares and prints settings
+ignored.py         Kafka's settings that are accepted but have no effect
+loading.py         loads and validates the settings of a node
+variables.py       finds settings in environment variables
+topic.py           the configs of a topic
+group.py           the configs of a group
+client_metrics.py  the configs of a subscription to client metrics
 """

@@ -15,7 +15,8 @@ from raftlog.config.streams import StreamsSettings
 from raftlog.config.types import ConfigType, Long, Short, UpdateMode, setting
 from raftlog.ids import SCHEMAS_TOPIC
 
-LIKE_RETENTION: Final = -2  # As a local retention: the same as the topic's whole retention.
+# This value of a local retention means: use the topic's total retention.
+LIKE_RETENTION: Final = -2
 CLAIM_SETTING: Final = "archive.claim"
 _NO_LIMIT: Final = 2**63 - 1
 _CLUSTER_WIDE: Final = UpdateMode.CLUSTER_WIDE
@@ -23,16 +24,16 @@ _CLUSTER_WIDE: Final = UpdateMode.CLUSTER_WIDE
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False)
 class ArchiveSettings(StreamsSettings):
-    """The part of `Settings` about the archive.
+    """The archive's part of `Settings`.
 
-    It extends that about streams groups, since slots allow one base only.
+    It extends `StreamsSettings` only because a class can have just one base class with slots.
     """
 
     archive_url: str = setting(
         "",
         (
-            "Where the cluster keeps its archive: a directory, or s3://BUCKET/PREFIX. Default: "
-            "it has none."
+            "The location of the cluster's archive: a directory, or s3://BUCKET/PREFIX. "
+            "Default: no archive."
         ),
     )
     archive_interval_ms: Long = setting(
@@ -41,8 +42,8 @@ class ArchiveSettings(StreamsSettings):
     archive_history_ms: Long = setting(
         86400000,
         (
-            "How far back a restore can return. Deleted records stay in the archive for so long. "
-            "0: only to the newest moment."
+            "How far back in time a restore can go. Deleted records stay in the archive for "
+            "this long. 0: only to the newest moment."
         ),
         _CLUSTER_WIDE,
         minimum=0,
@@ -53,14 +54,15 @@ class ArchiveSettings(StreamsSettings):
     archive_claim: str = setting(
         "",
         (
-            "A request that counts at once or never, and only if set for all brokers. new: "
-            "begin an empty archive. take: take the one that is there."
+            "A one-shot override of the archive's owner. It is applied at once or discarded, "
+            "and must be set for all brokers. new: begin an empty archive. take: take over the "
+            "existing archive."
         ),
         _CLUSTER_WIDE,
         one_of=("", "new", "take"),
     )
     archive_cache_bytes: Long = setting(
-        64 * 2**20, "The memory for what was read from the archive.", minimum=16 * 2**20
+        64 * 2**20, "The size of the memory cache for reads from the archive.", minimum=16 * 2**20
     )
     archive_exclude_topics: tuple[str, ...] = setting(
         (),
@@ -73,8 +75,8 @@ class ArchiveSettings(StreamsSettings):
     archive_schemas_topics: tuple[str, ...] = setting(
         (SCHEMAS_TOPIC,),
         (
-            "The topics of schema registries, comma-separated. They are archived at once, "
-            "and before all other records."
+            "The topics of schema registries, comma-separated. They are archived at once, and "
+            "before all other records."
         ),
         _CLUSTER_WIDE,
     )
@@ -86,17 +88,21 @@ class ArchiveSettings(StreamsSettings):
     )
 
     log_remote_storage_enable: bool = setting(
-        False, "New topics that are not compacted are tiered. They stay so if this is turned off."
+        False,
+        (
+            "Turn on tiered storage for new topics that are not compacted. They stay tiered if "
+            "this is turned off later."
+        ),
     )
     archive_s3_endpoint: str | None = setting(
-        None, "The server of the bucket, such as https://s3.example.com:9000. Default: Amazon S3."
+        None, "The S3 endpoint, such as https://s3.example.com:9000. Default: Amazon S3."
     )
     archive_s3_region: str | None = setting(None, "The region of the bucket. Default: us-east-1.")
     archive_s3_bucket_in_host: bool = setting(
         False,
         (
-            "Name the bucket in the host name of each request, not in the path. "
-            "Some servers need that."
+            "Put the bucket in the host name of each request (virtual-hosted style), not in the "
+            "path. Some servers need that."
         ),
     )
     archive_s3_credentials: str | None = setting(
@@ -111,17 +117,17 @@ class ArchiveSettings(StreamsSettings):
         None, "The id of the access key for the bucket.", type=ConfigType.PASSWORD
     )
     archive_s3_secret_access_key: str | None = setting(
-        None, "The secret of that key.", type=ConfigType.PASSWORD
+        None, "The secret access key for the bucket.", type=ConfigType.PASSWORD
     )
     archive_s3_ca_location: str | None = setting(
-        None, "A PEM file with more certificate authorities to trust for the server of the bucket."
+        None, "A PEM file with additional certificate authorities to trust for the S3 endpoint."
     )
 
     log_local_retention_ms: Long = setting(
         LIKE_RETENTION,
         (
-            "A tiered segment leaves the broker's disk when its newest record has this age. -1: "
-            "never. -2: as retention.ms."
+            "A tiered segment is deleted from the broker's disk when its newest record has this "
+            "age. -1: never. -2: use retention.ms."
         ),
         _CLUSTER_WIDE,
         minimum=LIKE_RETENTION,
@@ -129,8 +135,8 @@ class ArchiveSettings(StreamsSettings):
     log_local_retention_bytes: Long = setting(
         LIKE_RETENTION,
         (
-            "Tiered segments leave the broker's disk while a partition has more than this there. "
-            "-1: never. -2: as retention.bytes."
+            "Tiered segments are deleted from the broker's disk while the partition uses more "
+            "bytes than this there. -1: never. -2: use retention.bytes."
         ),
         _CLUSTER_WIDE,
         minimum=LIKE_RETENTION,
@@ -147,8 +153,8 @@ class ArchiveSettings(StreamsSettings):
     log_remote_copy_lag_bytes: Long = setting(
         -1,
         (
-            "Segments are uploaded earlier if so many bytes follow them. 0: at once. -1: "
-            "the local retention."
+            "A segment is uploaded before that age if this many bytes follow it. 0: at once. "
+            "-1: the local retention."
         ),
         _CLUSTER_WIDE,
         minimum=-1,
@@ -158,36 +164,45 @@ class ArchiveSettings(StreamsSettings):
     )
     remote_list_offsets_request_timeout_ms: Long = setting(
         30000,
-        "The longest time that a search by time waits for the archive.",
+        "The longest time that an offset lookup by timestamp waits for the archive.",
         _CLUSTER_WIDE,
         minimum=1,
     )
     remote_log_manager_task_interval_ms: Long = setting(
         2000,
         (
-            "The time between two looks for segments to upload or to delete. "
-            "At most a tenth of archive.interval.ms is used."
+            "The interval between checks for segments to upload or to delete. It is capped at a "
+            "tenth of archive.interval.ms."
         ),
         minimum=1,
     )
     remote_log_manager_copy_max_bytes_per_second: Long = setting(
-        _NO_LIMIT, "The limit of a broker's uploads.", _CLUSTER_WIDE, minimum=1
+        _NO_LIMIT,
+        "The maximum rate of a broker's uploads, in bytes per second.",
+        _CLUSTER_WIDE,
+        minimum=1,
     )
     remote_log_manager_fetch_max_bytes_per_second: Long = setting(
-        _NO_LIMIT, "The limit of a broker's reads from the archive.", _CLUSTER_WIDE, minimum=1
+        _NO_LIMIT,
+        "The maximum rate of a broker's reads from the archive, in bytes per second.",
+        _CLUSTER_WIDE,
+        minimum=1,
     )
     rlmm_config_remote_log_metadata_topic_num_partitions: int = setting(
-        1, "The partitions of __remote_log_metadata.", minimum=1, maximum=10_000
+        1, "The number of partitions of __remote_log_metadata.", minimum=1, maximum=10_000
     )
     rlmm_config_remote_log_metadata_topic_replication_factor: Short = setting(
-        3, "The replicas of __remote_log_metadata, if there are so many machines.", minimum=1
+        3,
+        "The number of replicas of __remote_log_metadata, if there are enough machines.",
+        minimum=1,
     )
 
 
 def check_addresses(settings: ArchiveSettings) -> None:
-    """Raises ConfigError.
+    """Raise ConfigError if archive.url or archive.s3.endpoint is invalid.
 
-    The check of a single setting can't do this, because its error repeats the value.
+    This is not a `check` of those settings, because the error of a `check` repeats the value, which
+    may contain a password.
     """
     if settings.archive_url:
         parse_url(settings.archive_url)

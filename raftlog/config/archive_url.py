@@ -1,6 +1,6 @@
-"""Reads the addresses of the archive.
+"""Parses the addresses of the archive.
 
-An error never repeats one, because it may contain a password.
+An error message never repeats an address, because it may contain a password.
 """
 
 from __future__ import annotations
@@ -12,14 +12,16 @@ from urllib.parse import unquote
 from raftlog.errors import ConfigError
 from raftlog.system.files import absolute_path
 
-# A single letter is a drive of Windows.
+# A scheme has at least two letters, because a single letter is a Windows drive.
 _SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]+):(//)?")
 _ABSOLUTE: Final = re.compile(r"/|\\\\|[A-Za-z]:[/\\]")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 _BUCKET: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,254}")
 _FOLDER: Final = re.compile(r"(?!\.\.?$)[A-Za-z0-9._=-]+")
 _ENDPOINT: Final = re.compile(
-    r"https?://(?:[A-Za-z0-9][\w.-]*|\[[0-9A-Fa-f:.]+\])(?::([0-9]{1,5}))?(?:/[\w./-]*)?", re.ASCII
+    r"https?://(?:[A-Za-z0-9][\w.-]*|\[[0-9A-Fa-f:.]+\])"
+    r"(?::(?P<port>[0-9]{1,5}))?(?:/[\w./-]*)?",
+    re.ASCII,
 )
 _FORMS: Final = "an absolute directory or s3://BUCKET/PREFIX"
 _NO_SECRETS: Final = (
@@ -29,6 +31,8 @@ _NO_SECRETS: Final = (
 
 
 class Bucket(NamedTuple):
+    """An S3 bucket, and the prefix of the archive's keys in it."""
+
     name: str
     prefix: str  # It has no `/` at either end, and may be empty.
 
@@ -44,29 +48,37 @@ def parse_url(text: str) -> Bucket | str:
     scheme = _SCHEME.match(text)
     if scheme is None:
         return _directory(text)
-    kind = scheme[1].lower()
+    name, slashes = scheme.groups()
+    kind = name.lower()
     rest = text[scheme.end() :]
-    if not scheme[2]:
+    if not slashes:
         raise ConfigError(f"archive.url must be {_FORMS}")
     if kind not in ("s3", "file"):
         raise ConfigError(
             f"archive.url must be {_FORMS}, not {kind}://. For another store with the API of S3, "
             "also set archive.s3.endpoint"
         )
-    if re.search("[?#]", rest) or "@" in (rest if kind == "s3" else rest.partition("/")[0]):
-        raise ConfigError(f"archive.url {_NO_SECRETS}")
     host, _, path = rest.partition("/")
-    if kind == "file":
-        if host not in ("", "localhost") or not path:
-            raise ConfigError(
-                "archive.url must have three slashes before a directory, as in file:///mnt/archive"
-            )
-        try:
-            return _directory(
-                unquote(path if re.match("[A-Za-z]:/", path) else f"/{path}", errors="strict")
-            )
-        except UnicodeDecodeError:
-            raise ConfigError("the %-escapes in archive.url must be UTF-8") from None
+    # The path of a directory may contain `@`. Anywhere else, it marks a user or a password.
+    has_user = "@" in (rest if kind == "s3" else host)
+    if has_user or re.search("[?#]", rest):
+        raise ConfigError(f"archive.url {_NO_SECRETS}")
+    return _file_url_directory(host, path) if kind == "file" else _bucket(host, path)
+
+
+def _file_url_directory(host: str, path: str) -> str:
+    if host not in ("", "localhost") or not path:
+        raise ConfigError(
+            "archive.url must have three slashes before a directory, as in file:///mnt/archive"
+        )
+    has_drive = re.match("[A-Za-z]:/", path)
+    try:
+        return _directory(unquote(path if has_drive else f"/{path}", errors="strict"))
+    except UnicodeDecodeError:
+        raise ConfigError("the %-escapes in archive.url must be UTF-8") from None
+
+
+def _bucket(host: str, path: str) -> Bucket:
     prefix = path.removesuffix("/")
     if not _BUCKET.fullmatch(host):
         raise ConfigError(
@@ -99,19 +111,14 @@ def absolute_url(text: str) -> str:
 
     Raises ConfigError.
     """
-    return str(
-        parse_url(
-            absolute_path(text)
-            if text and not _SCHEME.match(text) and not _ABSOLUTE.match(text)
-            else text
-        )
-    )
+    is_relative = text and not _SCHEME.match(text) and not _ABSOLUTE.match(text)
+    return str(parse_url(absolute_path(text) if is_relative else text))
 
 
 def check_endpoint(text: str, *, name: str = "archive.s3.endpoint") -> None:
-    """Raises ConfigError, unless this is the address of a server."""
+    """Raise ConfigError unless the text is the HTTP or HTTPS address of a server."""
     if re.search("[@?#]", text):
         raise ConfigError(f"{name} {_NO_SECRETS}")
     found = _ENDPOINT.fullmatch(text)
-    if found is None or not 0 < int(found[1] or 1) < 2**16:
+    if found is None or not 0 < int(found["port"] or 1) < 2**16:
         raise ConfigError(f"{name} must be https://HOST[:PORT] or http://HOST[:PORT]")

@@ -1,8 +1,8 @@
-"""The configs of a subscription to client metrics (KIP-714): which metrics, how often, and from
-which clients.
+"""The configs of a subscription to client metrics (KIP-714).
 
-The error messages are Kafka's. Patterns are regular expressions of RE2, which match in linear time.
-Java's syntax is nearly the same.
+A subscription says which clients push which metrics, and how often. The error messages are Kafka's.
+Patterns are RE2 regular expressions, which match in linear time. Their syntax is nearly the same as
+Java's.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ KEYS: Final[Mapping[str, ConfigKey]] = {
             type=ConfigType.LIST,
             default=(),
             doc=(
-                "Only clients that match all of these push metrics: attribute=pattern, "
-                "comma-separated."
+                "A client pushes metrics only if it matches all of these patterns: "
+                "attribute=pattern, comma-separated."
             ),
         ),
     )
@@ -64,7 +64,8 @@ KEYS: Final[Mapping[str, ConfigKey]] = {
 class ClientMetricsConfig(Struct, frozen=True):
     """One subscription.
 
-    `metrics` are prefixes. `patterns` are attributes of clients and their compiled patterns.
+    `metrics` has prefixes of metric names. `patterns` has pairs of a client attribute and the
+    function that matches its value.
     """
 
     metrics: tuple[str, ...]
@@ -73,7 +74,9 @@ class ClientMetricsConfig(Struct, frozen=True):
 
     @classmethod
     def parse(cls, values: Mapping[str, str]) -> ClientMetricsConfig:
-        """Raises InvalidRequest for an unknown name or an interval out of range, InvalidConfig for
+        """Return the subscription with these configs.
+
+        Raises InvalidRequest for an unknown name or an interval out of range, and InvalidConfig for
         any other bad value.
         """
         for name in values:
@@ -89,9 +92,9 @@ class ClientMetricsConfig(Struct, frozen=True):
             raise InvalidRequest(
                 f"Invalid value {interval_ms} for interval.ms, interval must be {limits}"
             )
-        return cls(
-            parsed["metrics"], interval_ms, tuple(dict(map(_pattern, parsed["match"])).items())
-        )
+        # If an attribute has several patterns, the last one applies.
+        patterns = dict(map(_pattern, parsed["match"]))
+        return cls(parsed["metrics"], interval_ms, tuple(patterns.items()))
 
     def matches(self, attributes: Mapping[str, str]) -> bool:
         """True if the subscription applies to a client with these attributes."""
@@ -101,6 +104,7 @@ class ClientMetricsConfig(Struct, frozen=True):
 
 
 def _pattern(text: str) -> tuple[str, Callable[[str], bool]]:
+    """Parse `attribute=pattern`. Raises InvalidConfig."""
     name, separator, expression = text.partition("=")
     name = name.strip()
     expression = expression.strip()

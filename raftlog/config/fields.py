@@ -12,7 +12,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True, repr=False, eq=False)
 class SettingFields:
-    """The base of those classes. They are declared with `repr=False` and `eq=False`."""
+    """The base of the settings classes, which are declared with `repr=False` and `eq=False`."""
 
     def __repr__(self) -> str:
         shown = [field.name for field in fields(self) if field.repr]  # Passwords are left out.

@@ -1,8 +1,8 @@
 """The configs of consumer, share and streams groups, with Kafka's names.
 
-Broker settings give the default, the minimum and the maximum of most.
+For most configs, broker settings give the default, the minimum and the maximum. The error messages
+are Kafka's.
 
-The error messages are Kafka's.
 Source: KIP-848, KIP-932, KIP-1071, KIP-1092, KIP-1191.
 """
 
@@ -20,9 +20,9 @@ from raftlog.errors import InvalidConfig
 
 
 class GroupKey(ConfigKey, frozen=True, kw_only=True):
-    """A group config, and the broker settings for it.
+    """A group config, and the names of the broker settings that give its default and limits.
 
-    Without `setting`, it has the same default for all groups.
+    If `setting` is None, `default` applies on every broker.
     """
 
     setting: str | None = None
@@ -64,15 +64,12 @@ class ShareGroupConfig(NamedTuple):
 
         Unknown and invalid ones are ignored.
         """
-        return cls(
-            *_overridden(
-                SHARE_KEYS, [_default(key, settings) for key in SHARE_KEYS.values()], overrides
-            )
-        )
+        defaults = [_default(key, settings) for key in SHARE_KEYS.values()]
+        return cls(*_overridden(SHARE_KEYS, defaults, overrides))
 
 
 class StreamsGroupConfig(NamedTuple):
-    """The configs of a streams group. `assignor` None: the default one."""
+    """The configs of a streams group. `assignor_name` is None for the default assignor."""
 
     session_timeout_ms: int
     heartbeat_interval_ms: int
@@ -91,16 +88,14 @@ class StreamsGroupConfig(NamedTuple):
 
         Unknown and invalid ones are ignored.
         """
-        return cls(
-            *_overridden(
-                STREAMS_KEYS, [_default(key, settings) for key in STREAMS_KEYS.values()], overrides
-            )
-        )
+        defaults = [_default(key, settings) for key in STREAMS_KEYS.values()]
+        return cls(*_overridden(STREAMS_KEYS, defaults, overrides))
 
 
 def _overridden(
     keys: Mapping[str, GroupKey], defaults: Iterable[Any], overrides: Mapping[str, str]
 ) -> Iterable[Any]:
+    """Return the value of each key, in order: its override if that is valid, or its default."""
     values = dict(zip(keys, defaults, strict=True))
     for name, text in overrides.items():
         if name in keys:
@@ -112,7 +107,7 @@ def _overridden(
 
 
 def _key(kind: str, name: str, doc: str) -> GroupKey:
-    """Return the config `kind.name`."""
+    """Return the config `KIND.NAME`, whose default is the broker setting `group.KIND.NAME`."""
     setting = SETTING_KEYS[f"group.{kind}.{name}"]
     return GroupKey(
         name=f"{kind}.{name}",
@@ -127,6 +122,7 @@ def _key(kind: str, name: str, doc: str) -> GroupKey:
 
 
 def _limit(name: str) -> str | None:
+    """Return the name if a broker has such a setting, or None."""
     return name if name in SETTING_KEYS else None
 
 
@@ -167,16 +163,17 @@ SHARE_KEYS: Final[Mapping[str, GroupKey]] = {
         _key(
             "share",
             "record.lock.duration.ms",
-            "A record that a member has got is free again after this time.",
+            "The lock on a record that a member has acquired expires after this time.",
         ),
-        _key("share", "delivery.count.limit", "The group gets a record this many times at most."),
+        _key(
+            "share",
+            "delivery.count.limit",
+            "The maximum number of times that a record is delivered to the group.",
+        ),
         _key(
             "share",
             "partition.max.record.locks",
-            (
-                "The maximum number of records of one partition that the group can have "
-                "at the same time."
-            ),
+            "The maximum number of records of one partition that the group can have in flight.",
         ),
         GroupKey(
             name="share.auto.offset.reset",
@@ -199,13 +196,16 @@ SHARE_KEYS: Final[Mapping[str, GroupKey]] = {
             name="share.renew.acknowledge.enable",
             type=ConfigType.BOOLEAN,
             default=True,
-            doc="Whether members can ask for more time for a record.",
+            doc="Whether members can renew the lock on a record.",
         ),
         GroupKey(
             name="errors.deadletterqueue.topic.name",
             type=ConfigType.STRING,
             default="",
-            doc="The topic for records that the group has given up. Default: none.",
+            doc=(
+                "The dead-letter topic, for records that the group could not process. Default: "
+                "none."
+            ),
             check=lambda name: (
                 "DLQ topic name must not start with '__'" if name.startswith("__") else None
             ),
@@ -215,8 +215,8 @@ SHARE_KEYS: Final[Mapping[str, GroupKey]] = {
             type=ConfigType.BOOLEAN,
             default=False,
             doc=(
-                "Whether that topic gets the records themselves, "
-                "or only headers that say where they are."
+                "Whether the dead-letter topic gets the records themselves, or only headers that "
+                "say where they are."
             ),
         ),
     )
@@ -230,52 +230,52 @@ STREAMS_KEYS: Final[Mapping[str, GroupKey]] = {
             "streams",
             "initial.rebalance.delay.ms",
             (
-                "The first tasks of the empty group are assigned after this time, "
-                "so that more members can join."
+                "The first assignment of an empty group waits this long, so that more members can "
+                "join."
             ),
         ),
         _key(
             "streams",
             "assignment.interval.ms",
-            "The group's tasks are assigned again after this time at the earliest.",
+            "The minimum time between two assignments of the group's tasks.",
         ),
         _key(
             "streams",
             "num.standby.replicas",
-            "How many other instances keep a copy of a task's state.",
+            "The number of other instances that keep a copy of a task's state.",
         ),
         _key(
             "streams",
             "rack.aware.assignment.tags",
-            "The client.tag.* that the members should have.",
+            "The client.tag.* keys that the members should have.",
         ),
         _key(
             "streams",
             "num.warmup.replicas",
             (
-                "How many tasks restore their state on another instance at the same time, "
-                "before they move there."
+                "The number of tasks that may warm up at the same time: they restore their state "
+                "on another instance before they move there."
             ),
         ),
         _key(
             "streams",
             "acceptable.recovery.lag",
             (
-                "A task may move to an instance whose copy of its state lacks no more "
-                "records than this."
+                "A task may move to an instance whose copy of its state lags by at most this many "
+                "records."
             ),
         ),
         _key(
             "streams",
             "task.offset.interval.ms",
-            "The time after which a member says again how much state of its tasks it has.",
+            "The interval at which a member reports the offsets of its tasks' state.",
         ),
         GroupKey(
             name="streams.assignor.name",
             type=ConfigType.STRING,
             default=None,
             one_of=TASK_ASSIGNOR_NAMES,
-            doc="The assignor of the group's tasks. Default: the first of the broker's.",
+            doc="The assignor of the group's tasks. Default: the first of group.streams.assignors.",
         ),
     )
 }
@@ -296,28 +296,25 @@ def check_group_config(overrides: Mapping[str, str], settings: Settings) -> None
             continue
         values = {}
         for name, key in keys.items():
-            value = values[name] = (
-                key.parse(overrides[name]) if name in overrides else _default(key, settings)
-            )
-            if key.minimum_setting is not None and value < _of_setting(
-                key.minimum_setting, settings
-            ):
-                raise InvalidConfig(
-                    f"{name} must be greater than or equal to {key.minimum_setting}"
-                )
-            if key.maximum_setting is not None and value > _of_setting(
-                key.maximum_setting, settings
-            ):
-                raise InvalidConfig(f"{name} must be less than or equal to {key.maximum_setting}")
+            value = key.parse(overrides[name]) if name in overrides else _default(key, settings)
+            _check_limits(key, value, settings)
+            values[name] = value
         if values[session_timeout.name] <= values[heartbeat_interval.name]:
             raise InvalidConfig(
                 f"{session_timeout.name} must be greater than {heartbeat_interval.name}"
             )
 
 
+def _check_limits(key: GroupKey, value: Any, settings: Settings) -> None:
+    if key.minimum_setting is not None and value < _setting_value(key.minimum_setting, settings):
+        raise InvalidConfig(f"{key.name} must be greater than or equal to {key.minimum_setting}")
+    if key.maximum_setting is not None and value > _setting_value(key.maximum_setting, settings):
+        raise InvalidConfig(f"{key.name} must be less than or equal to {key.maximum_setting}")
+
+
 def _default(key: GroupKey, settings: Settings) -> Any:
-    return key.default if key.setting is None else _of_setting(key.setting, settings)
+    return key.default if key.setting is None else _setting_value(key.setting, settings)
 
 
-def _of_setting(name: str, settings: Settings) -> Any:
+def _setting_value(name: str, settings: Settings) -> Any:
     return getattr(settings, SETTING_KEYS[name].field)

@@ -1,8 +1,8 @@
-"""Loads a node's settings, and checks them together.
+"""Loads a node's settings, and checks that they do not contradict each other.
 
-They come from the defaults, the .properties file, the environment (`RAFTLOG_LOG_DIRS` sets
-`log.dirs`) and `--set`. Later ones override earlier ones. Configs in the metadata log override them
-all, unless the setting is READ_ONLY (KIP-226).
+The sources are the defaults, the .properties file, the environment (`RAFTLOG_LOG_DIRS` sets
+`log.dirs`) and `--set`. A later source overrides an earlier one. Configs in the metadata log
+override them all, unless the setting is READ_ONLY (KIP-226).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from raftlog.text.properties import parse_properties
 PROVIDERS: Final = "config.providers"
 OF_DIRECTORIES: Final = ("log.dirs", "log.dir", "metadata.log.dir")
 
-# It is escaped, or stands before the name of a folder.
+# Matches an escaped backslash, or a single one that seems to stand before the name of a folder.
 _BACKSLASH: Final = re.compile(r"\\\\|\\(?=[\w$])(?!u[0-9a-fA-F]{4})")
 
 
@@ -46,23 +46,51 @@ def load(
     overrides: Mapping[str, str] | None = None,
     host_name: str | None = None,
 ) -> Settings:
-    """Return the settings from the text of a .properties file, the environment and the pairs of
-    `--set`.
+    """Return the settings from a .properties file, the environment and `--set` (`overrides`).
 
-    With a `host_name`, the node has no file, and its id and roles have the defaults for containers.
-    Raises ConfigError for a setting that is unknown, missing or invalid, or contradicts another
-    one.
+    `host_name` is given only for a node without a file. Its id and roles then have the defaults for
+    containers.
+
+    Raises ConfigError for a setting that is unknown, missing or invalid, or that contradicts
+    another one.
     """
+    texts = _merged_sources(file_text, environ or {}, overrides or {})
+    if host_name is not None:
+        texts = defaults_of_container(texts, host_name) | texts
+    _check_names(texts)
+
+    of_listeners = {name: text for name, text in texts.items() if listener_key(name) is not None}
+    values = _field_values(texts, of_listeners)
+    without_effect = {
+        name: text for name, text in texts.items() if name not in KEYS and name not in of_listeners
+    }
+    settings = Settings(
+        given=frozenset(texts),
+        has_file=host_name is None,
+        ignored=without_effect,
+        of_listeners=of_listeners,
+        **values,
+    )
+    _check_together(settings)
+    return settings
+
+
+def _merged_sources(
+    file_text: str, environ: Mapping[str, str], overrides: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the unparsed value of each setting that is given, by its name."""
     try:
         texts = parse_properties(file_text)
     except ValueError as error:
         raise ConfigError(str(error)) from None
-    later = {**settings_in(environ or {}), **(overrides or {})}
+    later = {**settings_in(environ), **overrides}
     if problem := backslash_problem(file_text, without=later):
         raise ConfigError(problem)
     texts.update(later)
-    if host_name is not None:
-        texts = defaults_of_container(texts, host_name) | texts
+    return texts
+
+
+def _check_names(texts: Mapping[str, str]) -> None:
     if any(name.startswith(f"{PROVIDERS}.") for name in texts):
         raise ConfigError(
             "config providers are not supported: give such values in variables, "
@@ -73,12 +101,12 @@ def load(
     ]
     if unknown:
         raise ConfigError(f"unknown setting{'s' if len(unknown) > 1 else ''} {', '.join(unknown)}")
-    values: dict[str, Any] = {
-        "of_listeners": {
-            name: text for name, text in texts.items() if listener_key(name) is not None
-        }
-    }
-    for name in texts.keys() & (KEYS.keys() | values["of_listeners"].keys()):
+
+
+def _field_values(texts: Mapping[str, str], of_listeners: Mapping[str, str]) -> dict[str, Any]:
+    """Parse the given settings, and return their values by their fields in `Settings`."""
+    values: dict[str, Any] = {}
+    for name in texts.keys() & (KEYS.keys() | of_listeners.keys()):
         key = key_of(name)
         assert key is not None
         try:
@@ -87,8 +115,10 @@ def load(
             raise ConfigError(str(error)) from None
         except ValueError as error:
             raise ConfigError(f"setting {name!r}: {error}") from None
+        # A setting of one listener has no field. It is parsed here only to validate it.
         if key.field:
             values[key.field] = value
+
     if values.get("log_dir") is not None and "log_dirs" not in values:
         values["log_dirs"] = (values["log_dir"],)
     if values.get("security_inter_broker_protocol") is not None:
@@ -96,23 +126,14 @@ def load(
     for name, key in KEYS.items():
         if key.default is REQUIRED and key.field not in values:
             raise ConfigError(f"setting {name!r} is missing")
-    without_effect = {
-        name: text
-        for name, text in texts.items()
-        if name not in KEYS and name not in values["of_listeners"]
-    }
-    settings = Settings(
-        given=frozenset(texts), has_file=host_name is None, ignored=without_effect, **values
-    )
-    _check_together(settings)
-    return settings
+    return values
 
 
 def backslash_problem(file_text: str, *, without: Collection[str] = ()) -> str | None:
-    """Return the error for a path of Windows whose backslashes a .properties file takes for
-    escapes, or None.
+    """Return an error if a Windows path in a .properties file loses its backslashes, or None.
 
-    Raises ValueError.
+    Such a file reads a backslash as an escape. The settings in `without` are not checked, because
+    another source overrides them. Raises ValueError.
     """
     read = parse_properties(file_text)
     meant = parse_properties(_BACKSLASH.sub(r"\\\\", file_text))
@@ -145,10 +166,19 @@ def _check_paths(settings: Settings) -> None:
 def _check_together(settings: Settings) -> None:
     _check_groups(settings)
     check_addresses(settings)
-    if settings.max_connections_per_ip == 0 and not connection_overrides(
-        settings.max_connections_per_ip_overrides
-    ):
+    _check_connection_limits(settings)
+    _check_roles_and_voters(settings)
+    _check_listeners(settings)
+    _check_directories(settings)
+
+
+def _check_connection_limits(settings: Settings) -> None:
+    overrides = settings.max_connections_per_ip_overrides
+    if settings.max_connections_per_ip == 0 and not connection_overrides(overrides):
         raise ConfigError(f"setting {ONLY_OVERRIDES}")
+
+
+def _check_roles_and_voters(settings: Settings) -> None:
     roles = set(settings.process_roles)
     if not roles or not roles <= {"broker", "controller"}:
         raise ConfigError(
@@ -163,23 +193,23 @@ def _check_together(settings: Settings) -> None:
         )
     if len({voter.node_id for voter in voters}) != len(voters):
         raise ConfigError("setting 'controller.quorum.voters' has a node id twice")
-    if voters and settings.is_controller != any(
-        voter.node_id == settings.node_id for voter in voters
-    ):
+    is_voter = any(voter.node_id == settings.node_id for voter in voters)
+    if voters and settings.is_controller != is_voter:
         raise ConfigError(
             f"node {settings.node_id} must be in 'controller.quorum.voters' if it is a "
             "controller, and only then"
         )
+
+
+def _check_listeners(settings: Settings) -> None:
     names = [endpoint.listener for endpoint in settings.endpoints]
-    if (
-        settings.is_controller
-        and not voters
-        and set(names) & set(settings.controller_listener_names)
-    ):
+    has_controller_listener = not set(names).isdisjoint(settings.controller_listener_names)
+    if settings.is_controller and not settings.voters and has_controller_listener:
+        # The property raises ConfigError if other controllers can't connect to the address.
         _ = settings.controller_endpoint
     if len(set(names)) != len(names):
         raise ConfigError("setting 'listeners' has a listener twice")
-    if settings.is_controller and not set(names) & set(settings.controller_listener_names):
+    if settings.is_controller and not has_controller_listener:
         raise ConfigError("a controller needs one of 'controller.listener.names' in 'listeners'")
     if settings.is_broker and settings.inter_broker_listener_name not in names:
         raise ConfigError(
@@ -194,6 +224,9 @@ def _check_together(settings: Settings) -> None:
     for name in names:
         if settings.protocol_of(name).has_sasl:
             check_mechanisms(name, settings.for_listener(name).sasl_enabled_mechanisms)
+
+
+def _check_directories(settings: Settings) -> None:
     if not settings.log_dirs:
         raise ConfigError("setting 'log.dirs' must name a directory")
     _check_paths(settings)
@@ -207,11 +240,9 @@ def cordon_problem(settings: Settings, cordoned_log_dirs: Collection[str]) -> st
     unknown = sorted(cordoned - {*settings.log_dirs, ALL_DIRECTORIES})
     if unknown:
         return f"'cordoned.log.dirs' must name directories of log.dirs, not {unknown[0]!r}"
-    return (
-        "'cordoned.log.dirs' must be * or a list of directories, not both"
-        if ALL_DIRECTORIES in cordoned and len(cordoned) > 1
-        else None
-    )
+    if ALL_DIRECTORIES in cordoned and len(cordoned) > 1:
+        return "'cordoned.log.dirs' must be * or a list of directories, not both"
+    return None
 
 
 def _check_groups(settings: Settings) -> None:
@@ -219,19 +250,17 @@ def _check_groups(settings: Settings) -> None:
     records = ("record_lock_duration_ms", "delivery_count_limit", "partition_max_record_locks")
     for group_type, names in (("consumer", members), ("share", (*members, *records))):
         for name in names:
-            low, value, high = (
-                getattr(settings, f"group_{group_type}_{kind}{name}")
-                for kind in ("min_", "", "max_")
-            )
+            low = getattr(settings, f"group_{group_type}_min_{name}")
+            value = getattr(settings, f"group_{group_type}_{name}")
+            high = getattr(settings, f"group_{group_type}_max_{name}")
             if not low <= value <= high:
                 setting = f"group.{group_type}.{name.replace('_', '.')}"
                 raise ConfigError(
                     f"setting {setting!r} must be between {low} and {high} (its minimum and "
                     f"maximum settings), not {value}"
                 )
-        session_ms, interval_ms = (
-            getattr(settings, f"group_{group_type}_{name}") for name in members
-        )
+        session_ms = getattr(settings, f"group_{group_type}_session_timeout_ms")
+        interval_ms = getattr(settings, f"group_{group_type}_heartbeat_interval_ms")
         if interval_ms >= session_ms:
             raise ConfigError(
                 f"setting 'group.{group_type}.heartbeat.interval.ms' must be below "

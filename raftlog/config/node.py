@@ -72,8 +72,11 @@ CLUSTER_WIDE: Final = UpdateMode.CLUSTER_WIDE
 
 
 def _super_users_problem(text: str) -> str | None:
-    wrong = [name for name in super_users_of(text) if not name.partition(":")[2]]
-    return f"{wrong[0]!r} is not of the form User:NAME" if wrong else None
+    for principal in super_users_of(text):
+        _, _, name = principal.partition(":")
+        if not name:
+            return f"{principal!r} is not of the form User:NAME"
+    return None
 
 
 def super_users_of(text: str) -> tuple[str, ...]:
@@ -82,10 +85,9 @@ def super_users_of(text: str) -> tuple[str, ...]:
 
 
 def connection_overrides(text: str) -> Mapping[str, int]:
-    """Return the limit of each host in a value of `max.connections.per.ip.overrides`: `host:limit`,
-    comma-separated.
+    """Parse `max.connections.per.ip.overrides`, and return the limit of each host.
 
-    Raises ValueError.
+    The text is a comma-separated list of `host:limit`. Raises ValueError.
     """
     pairs = (part.strip().rpartition(":") for part in text.split(",") if part.strip())
     return {host.strip().strip("[]"): int(limit) for host, _, limit in pairs}
@@ -96,26 +98,22 @@ def _overrides_problem(text: str) -> str | None:
         overrides = connection_overrides(text)
     except ValueError:
         return "it must be a list of HOST:NUMBER"
-    return (
-        "it must be a list of HOST:NUMBER"
-        if "" in overrides or any(limit < 0 for limit in overrides.values())
-        else None
-    )
+    if "" in overrides or any(limit < 0 for limit in overrides.values()):
+        return "it must be a list of HOST:NUMBER"
+    return None
 
 
 def _machine_problem(name: str) -> str | None:
-    return (
-        None
-        if re.fullmatch(r"[\w.:%-]{0,255}", name)
-        else "it must have at most 255 letters, digits and . : % _ -"
-    )
+    if re.fullmatch(r"[\w.:%-]{0,255}", name):
+        return None
+    return "it must have at most 255 letters, digits and . : % _ -"
 
 
 def _retention_problem(time: int) -> str | None:
-    """Kafka's rule and message: 0 would delete everything."""
-    return (
-        None if time == -1 or time >= 1 else "it must be unlimited (-1) or, equal or greater than 1"
-    )
+    """Refuse 0, which would delete everything. The rule and the message are Kafka's."""
+    if time == -1 or time >= 1:
+        return None
+    return "it must be unlimited (-1) or, equal or greater than 1"
 
 
 def _idle_problem(time_ms: int) -> str | None:
@@ -123,19 +121,19 @@ def _idle_problem(time_ms: int) -> str | None:
 
 
 def _gzip_level_problem(level: int) -> str | None:
-    """Kafka's rule and message: 0, which means no compression, is refused."""
-    return (
-        None if level == -1 or 1 <= level <= 9 else "Value must be between 1 and 9 or equal to -1"
-    )
+    """Refuse 0, which means no compression. The rule and the message are Kafka's."""
+    if level == -1 or 1 <= level <= 9:
+        return None
+    return "Value must be between 1 and 9 or equal to -1"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False)
 class Settings(ArchiveSettings):
     """All settings of one node. `load` creates and validates them."""
 
-    # The names that are set, not defaults.
+    # The names of the settings that were set explicitly.
     given: frozenset[str] = dataclasses.field(default=frozenset(), compare=False)
-    # False for a node that was started from variables alone.
+    # False for a node that was started from environment variables alone.
     has_file: bool = dataclasses.field(default=True, compare=False)
     # Kafka's settings that have no effect here.
     ignored: Mapping[str, str] = dataclasses.field(default_factory=dict, compare=False, repr=False)
@@ -151,8 +149,8 @@ class Settings(ArchiveSettings):
     broker_machine: str | None = setting(
         None,
         (
-            "The name of this broker's machine. Brokers with the same name never get two replicas "
-            "of one partition. Default: a machine of its own."
+            "The name of this broker's machine. Brokers with the same name never get two "
+            "replicas of one partition. Default: the broker counts as a separate machine."
         ),
         check=_machine_problem,
     )
@@ -160,14 +158,14 @@ class Settings(ArchiveSettings):
         (),
         (
             "The voters of the quorum: id@host:port, comma-separated. From kraft.version 1 on, "
-            "the metadata log says who they are."
+            "the metadata log records the voters."
         ),
     )
     controller_quorum_bootstrap_servers: tuple[str, ...] = setting(
         (),
         (
-            "The addresses of some controllers: host:port, comma-separated. "
-            "There this node finds the voters, if the log says who they are."
+            "The addresses of some controllers: host:port, comma-separated. This node asks them "
+            "for the voters, if the metadata log records the voters."
         ),
     )
     controller_listener_names: tuple[str, ...] = setting(
@@ -202,15 +200,15 @@ class Settings(ArchiveSettings):
     max_connections_per_ip: int = setting(
         2147483647,
         (
-            "The maximum number of connections from one address to one listener. 0: "
-            "only for addresses in max.connections.per.ip.overrides."
+            "The maximum number of connections from one address to one listener. 0: only "
+            "addresses in max.connections.per.ip.overrides may connect."
         ),
         CLUSTER_WIDE,
         minimum=0,
     )
     max_connections_per_ip_overrides: str = setting(
         "",
-        "Other limits than max.connections.per.ip: HOST:NUMBER, comma-separated.",
+        ("Overrides of max.connections.per.ip for single hosts: HOST:NUMBER, comma-separated."),
         CLUSTER_WIDE,
         check=_overrides_problem,
     )
@@ -227,8 +225,8 @@ class Settings(ArchiveSettings):
     authorizer_class_name: str = setting(
         "",
         (
-            "What decides who may do what. Kafka's StandardAuthorizer goes by the ACLs of the "
-            "cluster. Default: everybody may do everything."
+            "The authorizer. Kafka's StandardAuthorizer enforces the cluster's ACLs. Default: "
+            "none, so everybody may do everything."
         ),
         one_of=("", STANDARD_AUTHORIZER),
     )
@@ -243,8 +241,8 @@ class Settings(ArchiveSettings):
     schema_registry_acls_enable: bool = setting(
         False,
         (
-            "In schema registries, a subject follows the ACLs of its topic. "
-            "`--secure` turns it on for new clusters."
+            "Schema registries apply the ACLs of a topic to its subjects. `--secure` turns this "
+            "on for new clusters."
         ),
         CLUSTER_WIDE,
     )
@@ -252,21 +250,21 @@ class Settings(ArchiveSettings):
     quota_window_num: int = setting(
         11,
         (
-            "With quota.window.size.seconds: "
-            "a client that was quiet may use this much of its quota at once."
+            "The number of quota windows. A client that was idle may use the quota of this many "
+            "windows in one burst."
         ),
         minimum=1,
     )
     quota_window_size_seconds: int = setting(
-        1, "The seconds in each of quota.window.num windows.", minimum=1
+        1, "The length of one quota window, in seconds.", minimum=1
     )
 
     # Quorum
     controller_quorum_election_timeout_ms: int = setting(
         1000,
         (
-            "A voter without a leader starts an election after this time at most, "
-            "and after half of it at least."
+            "A voter without a leader starts an election after between half of this time and "
+            "all of it."
         ),
         minimum=50,
     )
@@ -348,8 +346,8 @@ class Settings(ArchiveSettings):
     cordoned_log_dirs: tuple[str, ...] = setting(
         (),
         (
-            "Those of log.dirs that get no new partitions, or * for all: "
-            "then the controller gives this broker no new replicas."
+            "The directories of log.dirs that get no new partitions. With *, the controller "
+            "gives this broker no new replicas at all."
         ),
         CLUSTER_WIDE,
     )
@@ -358,7 +356,7 @@ class Settings(ArchiveSettings):
     )
     log_segment_bytes: int = setting(
         1073741824,
-        "A new segment begins when the last one has this size.",
+        "A new segment is rolled when the active segment has this size.",
         CLUSTER_WIDE,
         minimum=1024,
     )
@@ -368,8 +366,8 @@ class Settings(ArchiveSettings):
     log_roll_ms: Long | None = setting(
         None,
         (
-            "A new segment begins when the first record of the last one has this age. Default: "
-            "log.roll.hours."
+            "A new segment is rolled when the first record of the active segment has this age. "
+            "Default: log.roll.hours."
         ),
         CLUSTER_WIDE,
         minimum=1,
@@ -378,8 +376,8 @@ class Settings(ArchiveSettings):
     log_roll_jitter_ms: Long | None = setting(
         None,
         (
-            "A segment ends up to this much earlier, at random, so that not all end together. "
-            "Default: log.roll.jitter.hours."
+            "A segment is rolled up to this much earlier, at random, so that not all segments "
+            "roll together. Default: log.roll.jitter.hours."
         ),
         CLUSTER_WIDE,
         minimum=0,
@@ -415,8 +413,8 @@ class Settings(ArchiveSettings):
     num_recovery_threads_per_data_dir: int = setting(
         8,
         (
-            "The number of logs that are opened at the same time. "
-            "Up to 100 logs are closed in the same way."
+            "The number of logs that are opened in parallel. Up to 100 logs are also closed "
+            "this way."
         ),
         minimum=1,
     )
@@ -430,19 +428,22 @@ class Settings(ArchiveSettings):
         one_of=("compact", "delete"),
     )
     log_retention_check_interval_ms: Long = setting(
-        300000, "The time between two searches for segments to delete.", minimum=1
+        300000, "The interval between checks for segments to delete.", minimum=1
     )
     log_scrub_interval_ms: Long = setting(
         604800000,
         (
-            "A broker reads and checks all its files this long after it last did. "
-            "0 turns regular scrubs off."
+            "The interval between scrubs, in which a broker reads and checks all its files. 0 "
+            "turns regular scrubs off."
         ),
         CLUSTER_WIDE,
         minimum=0,
     )
     log_scrub_bytes_per_second: Long = setting(
-        8388608, "The rate at which a regular scrub reads.", CLUSTER_WIDE, minimum=1024
+        8388608,
+        "The rate at which a regular scrub reads, in bytes per second.",
+        CLUSTER_WIDE,
+        minimum=1024,
     )
     log_cleaner_enable: bool = setting(
         True, "Compact the logs with the cleanup policy compact. Otherwise they only grow."
@@ -470,7 +471,7 @@ class Settings(ArchiveSettings):
     )
     log_cleaner_min_cleanable_ratio: float = setting(
         0.5,
-        "A log is compacted when this share of it was written since the last time.",
+        "A log is compacted when this fraction of it was written after its last compaction.",
         CLUSTER_WIDE,
         minimum=0,
         maximum=1,
@@ -489,7 +490,7 @@ class Settings(ArchiveSettings):
     )
     log_cleaner_max_compaction_lag_ms: Long = setting(
         9223372036854775807,
-        "A log is compacted at the latest when a record that was never compacted has this age.",
+        "The maximum age that a record can reach before its log is due for compaction.",
         CLUSTER_WIDE,
         minimum=1,
     )
@@ -541,8 +542,8 @@ class Settings(ArchiveSettings):
     log_flush_interval_messages: Long = setting(
         9223372036854775807,
         (
-            "Acknowledgements wait while this many records of a partition are not on disk. 1: "
-            "every record is on disk first."
+            "Acknowledgements wait while this many records of a partition are not flushed to "
+            "disk. 1: every record is flushed before it is acknowledged."
         ),
         CLUSTER_WIDE,
         minimum=1,
@@ -613,19 +614,19 @@ class Settings(ArchiveSettings):
     )
     leader_replication_throttled_rate: Long = setting(
         2**63 - 1,
-        "The bytes per second that a throttled leader sends to followers out of sync.",
+        ("The maximum bytes per second that a throttled leader sends to out-of-sync followers."),
         CLUSTER_WIDE,
         minimum=0,
     )
     follower_replication_throttled_rate: Long = setting(
         2**63 - 1,
-        "The bytes per second that throttled followers out of sync fetch.",
+        "The maximum bytes per second that throttled out-of-sync followers fetch.",
         CLUSTER_WIDE,
         minimum=0,
     )
     replica_alter_log_dirs_io_max_bytes_per_second: Long = setting(
         2**63 - 1,
-        "The bytes per second that are copied when replicas move between log directories.",
+        "The maximum bytes per second for moving replicas between log directories.",
         CLUSTER_WIDE,
         minimum=1,
     )
@@ -642,10 +643,7 @@ class Settings(ArchiveSettings):
     )
     transaction_state_log_min_isr: int = setting(
         2,
-        (
-            "The number of replicas of __transaction_state that must have a record before it "
-            "counts. At most all replicas."
-        ),
+        ("The min.insync.replicas of __transaction_state. It is capped at the number of replicas."),
         minimum=1,
     )
     transaction_state_log_segment_bytes: int = setting(
@@ -662,8 +660,8 @@ class Settings(ArchiveSettings):
     transactional_id_expiration_ms: int = setting(
         604800000,
         (
-            "A transactional id is forgotten after this long without a transaction. "
-            "Its producer then has to start again."
+            "A transactional id expires after this long without a transaction. Its producer "
+            "must then restart."
         ),
         minimum=1,
     )
@@ -675,14 +673,17 @@ class Settings(ArchiveSettings):
     add_partitions_to_txn_retry_backoff_ms: int = setting(
         20,
         (
-            "While a producer's last transaction is ending, "
-            "the coordinator is asked again after this time at most."
+            "The longest pause between requests to the coordinator while a producer's previous "
+            "transaction is still completing."
         ),
         minimum=1,
     )
     add_partitions_to_txn_retry_backoff_max_ms: int = setting(
         100,
-        "After this time, the producer gets an error if its last transaction is still ending.",
+        (
+            "The producer gets an error if its previous transaction is still completing after "
+            "this time."
+        ),
         minimum=0,
     )
 
@@ -710,7 +711,7 @@ class Settings(ArchiveSettings):
         minimum=1,
     )
     offsets_retention_check_interval_ms: Long = setting(
-        600000, "The time between two searches for committed offsets to delete.", minimum=1
+        600000, "The interval between checks for expired committed offsets.", minimum=1
     )
     offset_metadata_max_bytes: int = setting(
         4096, "The maximum size of the metadata string of a committed offset.", minimum=0
@@ -771,7 +772,7 @@ class Settings(ArchiveSettings):
         minimum=10000,
     )
 
-    # Observation
+    # Metrics
     telemetry_max_bytes: int = setting(
         1048576,
         (
@@ -806,10 +807,9 @@ class Settings(ArchiveSettings):
 
     @property
     def controller_endpoint(self) -> Endpoint:
-        """The address of this controller for the others, if it is not in
-        `controller.quorum.voters`.
+        """The address at which other controllers reach this one.
 
-        Raises ConfigError.
+        It is used if `controller.quorum.voters` does not give the address. Raises ConfigError.
         """
         name = self.controller_listener_names[0]
         known = [parse_endpoint(text) for text in (*self.advertised_listeners, *self.listeners)]
@@ -836,10 +836,9 @@ class Settings(ArchiveSettings):
         )
 
     def for_listener(self, listener: str, mechanism: str = "") -> Settings:
-        """Return these settings with the values that were set for one listener, and for one of its
-        SASL mechanisms.
-        """
+        """Return these settings with the overrides for one listener and one SASL mechanism."""
         changes = {}
+        # The mechanism comes last, so that its values override those of the listener.
         for prefix in (
             f"listener.name.{listener}.".lower(),
             f"listener.name.{listener}.{mechanism}.".lower(),
@@ -852,16 +851,13 @@ class Settings(ArchiveSettings):
 
     @property
     def without_field(self) -> Mapping[str, str]:
-        """The settings that have no field here: settings of one listener, and Kafka's settings
-        without an effect.
-        """
+        """The settings that have no field: those of one listener, and the ignored ones."""
         return {**self.ignored, **self.of_listeners}
 
     def placeholders(self) -> Iterator[tuple[str, str]]:
-        """The names of settings with a placeholder like `${env:NAME}` in their value, and the
-        placeholder.
+        """Yield the name and the placeholder of each setting with a value like `${env:NAME}`.
 
-        Nothing replaces it.
+        raftlog does not replace such placeholders.
         """
         for name in sorted(self.given & KEYS.keys()):
             found = PLACEHOLDER.search(text_of(getattr(self, KEYS[name].field)) or "")
@@ -882,6 +878,7 @@ class Settings(ArchiveSettings):
 
 
 def _keys() -> dict[str, SettingKey]:
+    """Return the key of each field of `Settings` that was declared with `setting`."""
     types = {
         "bool": ConfigType.BOOLEAN,
         "int": ConfigType.INT,
@@ -895,9 +892,8 @@ def _keys() -> dict[str, SettingKey]:
         if not field.metadata:
             continue
         properties = dict(field.metadata)
-        properties["type"] = properties["type"] or types.get(
-            str(field.type).removesuffix(" | None"), ConfigType.STRING
-        )
+        annotation = str(field.type).removesuffix(" | None")
+        properties["type"] = properties["type"] or types.get(annotation, ConfigType.STRING)
         properties["default"] = REQUIRED if field.default is dataclasses.MISSING else field.default
         name = field.name.replace("_", ".")
         keys[name] = SettingKey(name=name, field=field.name, **properties)
@@ -912,29 +908,24 @@ _OF_LISTENERS: Final = frozenset(field.name for field in dataclasses.fields(Secu
     "max_connections"
 }
 _LISTENER: Final = re.compile(
-    rf"listener\.name\.[^.]+\.(?:(?:{'|'.join(SASL_MECHANISMS)})\.)?(.+)", re.IGNORECASE
+    rf"listener\.name\.[^.]+\.(?:(?:{'|'.join(SASL_MECHANISMS)})\.)?(?P<setting>.+)", re.IGNORECASE
 )
 
 
 def listener_key(name: str) -> SettingKey | None:
-    """Return the key of a setting of one listener.
+    """Return the key of a setting of one listener, or None for any other name.
 
-    It has no field in Settings: its value is in `of_listeners`.
+    Such a setting has no field in `Settings`. Its value is in `of_listeners`.
     """
     found = _LISTENER.fullmatch(name)
-    key = None if found is None else KEYS.get(found[1])
-    return (
-        msgspec.structs.replace(key, name=name, default=None, field="")
-        if key is not None and key.field in _OF_LISTENERS
-        else None
-    )
+    key = None if found is None else KEYS.get(found["setting"])
+    if key is None or key.field not in _OF_LISTENERS:
+        return None
+    return msgspec.structs.replace(key, name=name, default=None, field="")
 
 
 def key_of(name: str) -> SettingKey | None:
-    """Return the key of a setting, also of one listener, and of one without an effect.
-
-    None for an unknown name.
-    """
+    """Return the key of a node setting, a listener's setting or an ignored setting, or None."""
     return KEYS.get(name) or listener_key(name) or ignored.ignored_key(name)
 
 
@@ -957,13 +948,7 @@ def _parse_address(text: str) -> tuple[str, int]:
 def _parse_voter(text: str) -> Voter:
     node_id, separator, address = text.partition("@")
     host, colon, port = address.rpartition(":")
-    if not (
-        separator
-        and colon
-        and node_id.isdecimal()
-        and port.isdecimal()
-        and int(port) < 65536
-        and host
-    ):
+    has_node_id = separator and node_id.isdecimal()
+    if not (has_node_id and host and colon and port.isdecimal() and int(port) < 65536):
         raise ConfigError(f"voter {text!r} in 'controller.quorum.voters' is not id@host:port")
     return Voter(int(node_id), host.strip("[]"), int(port))

@@ -20,7 +20,7 @@ from raftlog.text.jaas import jaas_problem
 
 PER_BROKER: Final = UpdateMode.PER_BROKER
 PASSWORD: Final = ConfigType.PASSWORD
-# The name of a setting that every user may read.
+# Every user may read this setting.
 REGISTRY_ACLS: Final = "schema.registry.acls.enable"
 OAUTHBEARER: Final = "OAUTHBEARER"
 SASL_MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", OAUTHBEARER)
@@ -29,7 +29,7 @@ HTTPS: Final = "https"
 
 
 class SecurityProtocol(enum.IntEnum):
-    """What protects the connections of a listener. The numbers are those in the metadata log."""
+    """The security protocol of a listener. The numbers are those in the metadata log."""
 
     PLAINTEXT = 0
     SSL = 1
@@ -50,9 +50,9 @@ def store_type_problem(name: str) -> str | None:
 
     As in Java, its case does not matter.
     """
-    return (
-        None if name.upper() in STORE_TYPES else f"String must be one of: {', '.join(STORE_TYPES)}"
-    )
+    if name.upper() in STORE_TYPES:
+        return None
+    return f"String must be one of: {', '.join(STORE_TYPES)}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False)
@@ -75,7 +75,7 @@ class SecuritySettings(SettingFields):
     allow_insecure_listeners: bool = setting(
         False,
         (
-            "Listen on other addresses than this machine's loopback even if everybody who reaches "
+            "Allow listeners on addresses other than loopback even if everybody who reaches "
             "them has access."
         ),
     )
@@ -86,7 +86,7 @@ class SecuritySettings(SettingFields):
     )
     ssl_keystore_type: str = setting(
         "JKS",
-        "The type of ssl.keystore.location. The content decides between PKCS12 and PEM.",
+        ("The type of ssl.keystore.location. PKCS12 and PEM are detected from the file's content."),
         PER_BROKER,
         check=store_type_problem,
     )
@@ -109,7 +109,10 @@ class SecuritySettings(SettingFields):
     )
     ssl_truststore_type: str = setting(
         "JKS",
-        "The type of ssl.truststore.location. The content decides between PKCS12 and PEM.",
+        (
+            "The type of ssl.truststore.location. PKCS12 and PEM are detected from the file's "
+            "content."
+        ),
         PER_BROKER,
         check=store_type_problem,
     )
@@ -177,11 +180,11 @@ class SecuritySettings(SettingFields):
         524288, "The largest request that is accepted before the login, in bytes.", minimum=1024
     )
     connection_failed_authentication_delay_ms: int = setting(
-        100, "A failed login is answered after this time.", minimum=0
+        100, "The delay before the response to a failed login.", minimum=0
     )
     connections_max_reauth_ms: Long = setting(
         0,
-        "Clients must log in again after this time, without a new connection. 0: never.",
+        "Clients must re-authenticate on an open connection after this time. 0: never.",
         minimum=0,
     )
 
@@ -210,7 +213,7 @@ class SecuritySettings(SettingFields):
         30, "The clock of the identity provider may differ by this much.", minimum=0
     )
     sasl_oauthbearer_sub_claim_name: str = setting(
-        "sub", "The claim of a token that has the user's name."
+        "sub", "The token claim that contains the user's name."
     )
 
     sasl_oauthbearer_token_endpoint_url: str | None = setting(
@@ -221,10 +224,10 @@ class SecuritySettings(SettingFields):
         ),
     )
     sasl_oauthbearer_client_credentials_client_id: str | None = setting(
-        None, "This node's id at sasl.oauthbearer.token.endpoint.url."
+        None, "This node's client id at sasl.oauthbearer.token.endpoint.url."
     )
     sasl_oauthbearer_client_credentials_client_secret: str | None = setting(
-        None, "This node's secret at sasl.oauthbearer.token.endpoint.url.", type=PASSWORD
+        None, "This node's client secret at sasl.oauthbearer.token.endpoint.url.", type=PASSWORD
     )
     sasl_oauthbearer_scope: str | None = setting(
         None, "The scope of the tokens that this node gets."
@@ -234,8 +237,8 @@ class SecuritySettings(SettingFields):
     delegation_token_secret_key: str | None = setting(
         None,
         (
-            "The secret from which the passwords of delegation tokens are computed. "
-            "All nodes need the same. Default: no tokens."
+            "The secret from which the passwords of delegation tokens are computed. It must be "
+            "the same on all nodes. Default: tokens are disabled."
         ),
         type=PASSWORD,
     )
@@ -246,11 +249,11 @@ class SecuritySettings(SettingFields):
         86400000, "A delegation token must be renewed within this time.", minimum=1
     )
     delegation_token_expiry_check_interval_ms: Long = setting(
-        3600000, "The time between two searches for expired delegation tokens to delete.", minimum=1
+        3600000, "The interval between checks for expired delegation tokens.", minimum=1
     )
 
     def of_tls(self) -> tuple[object, ...]:
-        """Return the values of all settings of TLS, to be compared with others."""
+        """Return the values of all TLS settings, so that the caller can compare them."""
         return tuple(
             getattr(self, field.name)
             for field in fields(SecuritySettings)
@@ -258,9 +261,9 @@ class SecuritySettings(SettingFields):
         )
 
     def needs_login(self, listener: str) -> bool:
-        """True if only known clients can use a listener.
+        """True if clients must authenticate on a listener.
 
-        These must be its own settings (`Settings.for_listener`).
+        Call it on the listener's own settings, which `Settings.for_listener` returns.
         """
         protocol = self.protocol_of(listener)
         return protocol.has_sasl or (protocol.has_tls and self.ssl_client_auth == "required")
@@ -270,11 +273,9 @@ class SecuritySettings(SettingFields):
         protocols = dict(
             pair.split(":", 1) for pair in self.listener_security_protocol_map if ":" in pair
         )
-        name = protocols.get(listener) or (
-            listener
-            if listener in SecurityProtocol.__members__
-            else SecurityProtocol.PLAINTEXT.name
-        )
+        is_protocol_name = listener in SecurityProtocol.__members__
+        default = listener if is_protocol_name else SecurityProtocol.PLAINTEXT.name
+        name = protocols.get(listener) or default
         if name not in SecurityProtocol.__members__:
             raise ConfigError(
                 "listener.security.protocol.map: "
@@ -284,7 +285,7 @@ class SecuritySettings(SettingFields):
 
 
 def check_mechanisms(listener: str, mechanisms: tuple[str, ...]) -> None:
-    """Raises ConfigError if a listener can't offer these."""
+    """Raise ConfigError unless there is a SASL mechanism and all of them are supported."""
     unknown = set(mechanisms) - set(SASL_MECHANISMS)
     if unknown or not mechanisms:
         raise ConfigError(

@@ -1,6 +1,6 @@
 """The settings of share groups (KIP-932).
 
-Those for records are the defaults and the limits of the groups' own configs.
+The settings for records give the defaults and the limits of each group's own configs.
 """
 
 # ruff: noqa: RUF009 - `setting` makes a field of a dataclass.
@@ -36,6 +36,7 @@ def offset_reset_timestamp(text: str, *, now_ms: int) -> int:
 
 
 def offset_reset_problem(text: str) -> str | None:
+    """Return what is wrong with a value of `share.auto.offset.reset`, or None."""
     try:
         offset_reset_timestamp(text, now_ms=0)
     except ValueError as error:
@@ -45,9 +46,9 @@ def offset_reset_problem(text: str) -> str | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False, init=False)
 class ShareSettings(SecuritySettings):
-    """The part of `Settings` about share groups.
+    """The share groups' part of `Settings`.
 
-    It extends the part about connections, since slots allow one base only.
+    It extends `SecuritySettings` only because a class can have just one base class with slots.
     """
 
     # Members
@@ -76,10 +77,7 @@ class ShareSettings(SecuritySettings):
     )
     group_share_initialize_retry_interval_ms: int = setting(
         30000,
-        (
-            "If the state of a share group's new partitions could not be initialized, "
-            "that is tried again after this time."
-        ),
+        ("The time before a failed initialization of a share group's new partitions is retried."),
         minimum=1,
     )
     group_share_max_share_sessions: int = setting(
@@ -89,7 +87,10 @@ class ShareSettings(SecuritySettings):
     # Records
     group_share_record_lock_duration_ms: int = setting(
         30000,
-        "A record that a member of a share group has got is free again after this time.",
+        (
+            "The lock on a record that a member of a share group has acquired expires after "
+            "this time."
+        ),
         minimum=1000,
         maximum=3600000,
     )
@@ -100,7 +101,10 @@ class ShareSettings(SecuritySettings):
         60000, "The maximum of group.share.record.lock.duration.ms.", minimum=30000, maximum=3600000
     )
     group_share_delivery_count_limit: int = setting(
-        5, "A share group gets a record this many times at most.", minimum=2, maximum=10
+        5,
+        "The maximum number of times that a record is delivered to a share group.",
+        minimum=2,
+        maximum=10,
     )
     group_share_min_delivery_count_limit: int = setting(
         2, "The minimum of group.share.delivery.count.limit.", minimum=2, maximum=5
@@ -110,10 +114,7 @@ class ShareSettings(SecuritySettings):
     )
     group_share_partition_max_record_locks: int = setting(
         2000,
-        (
-            "The maximum number of records of one partition that a share group can have "
-            "at the same time."
-        ),
+        ("The maximum number of records of one partition that a share group can have in flight."),
         minimum=100,
         maximum=10000,
     )
@@ -133,10 +134,7 @@ class ShareSettings(SecuritySettings):
     )
     share_coordinator_state_topic_min_isr: Short = setting(
         2,
-        (
-            "The number of replicas of __share_group_state that must have a record before it "
-            "counts. At most all replicas."
-        ),
+        ("The min.insync.replicas of __share_group_state. It is capped at the number of replicas."),
         minimum=1,
     )
     share_coordinator_state_topic_segment_bytes: int = setting(
@@ -144,15 +142,15 @@ class ShareSettings(SecuritySettings):
     )
     share_coordinator_snapshot_update_records_per_snapshot: int = setting(
         500,
-        "After this many changes of a partition's state, the whole state is written.",
+        "A snapshot of a share partition's state is written after this many updates.",
         minimum=0,
         maximum=500,
     )
     share_coordinator_cold_partition_snapshot_interval_ms: int = setting(
         300000,
         (
-            "A partition's state that has not changed for this time is written again, "
-            "so that older records can be deleted."
+            "A new snapshot is written for a share partition that has not changed for this "
+            "long, so that older records can be deleted."
         ),
         minimum=1,
     )
@@ -164,11 +162,13 @@ class ShareSettings(SecuritySettings):
 
     # Dead letters
     errors_deadletterqueue_group_enable: bool = setting(
-        False, "Whether topics may take the dead letters of share groups.", UpdateMode.CLUSTER_WIDE
+        False,
+        "Whether topics may be used as dead-letter topics of share groups.",
+        UpdateMode.CLUSTER_WIDE,
     )
     errors_deadletterqueue_topic_name_prefix: str = setting(
-        "dlq.", "The names of topics for dead letters must begin with this."
+        "dlq.", "The prefix that the names of dead-letter topics must have."
     )
     errors_deadletterqueue_auto_create_topics_enable: bool = setting(
-        False, "Whether missing topics for dead letters are created."
+        False, "Whether missing dead-letter topics are created."
     )

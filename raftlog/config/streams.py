@@ -19,9 +19,9 @@ TASK_ASSIGNOR_NAMES: Final = ("sticky",)
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False, init=False)
 class StreamsSettings(ShareSettings):
-    """The part of `Settings` about streams groups.
+    """The streams groups' part of `Settings`.
 
-    It extends that about share groups, since slots allow one base only.
+    It extends `ShareSettings` only because a class can have just one base class with slots.
     """
 
     group_streams_session_timeout_ms: int = setting(
@@ -50,14 +50,14 @@ class StreamsSettings(ShareSettings):
     group_streams_initial_rebalance_delay_ms: int = setting(
         0,
         (
-            "The first tasks of an empty streams group are assigned after this time, "
-            "so that more members can join."
+            "The first assignment of an empty streams group waits this long, so that more "
+            "members can join."
         ),
         minimum=0,
     )
     group_streams_assignment_interval_ms: int = setting(
         1000,
-        "The tasks of a streams group are assigned again after this time at the earliest.",
+        "The minimum time between two assignments of a streams group's tasks.",
         UpdateMode.CLUSTER_WIDE,
         minimum=0,
     )
@@ -73,8 +73,8 @@ class StreamsSettings(ShareSettings):
     group_streams_num_standby_replicas: int = setting(
         0,
         (
-            "How many other instances keep a copy of a task's state, "
-            "so that the task can move there at once."
+            "The number of other instances that keep a copy of a task's state, so that the task "
+            "can move there at once."
         ),
         minimum=0,
     )
@@ -84,15 +84,17 @@ class StreamsSettings(ShareSettings):
     group_streams_rack_aware_assignment_tags: tuple[str, ...] = setting(
         (),
         (
-            "The client.tag.* that the members of a streams group should have. "
-            "A member without one of them gets a warning."
+            "The client.tag.* keys that the members of a streams group should have. A member "
+            "that lacks one gets a warning."
         ),
     )
     group_streams_num_warmup_replicas: int = setting(
         0,
-        "How many tasks of a streams group restore their state on another instance at the same "
-        "time, before they move there. "
-        "0: tasks move at once, and wait there for their state.",
+        (
+            "The number of tasks of a streams group that may warm up at the same time: they "
+            "restore their state on another instance before they move there. 0: tasks move at "
+            "once, and restore their state afterwards."
+        ),
         minimum=0,
     )
     group_streams_max_warmup_replicas: int = setting(
@@ -100,14 +102,17 @@ class StreamsSettings(ShareSettings):
     )
     group_streams_acceptable_recovery_lag: Long = setting(
         10000,
-        "A task may move to an instance whose copy of its state lacks no more records than this.",
+        (
+            "A task may move to an instance whose copy of its state lags by at most this many "
+            "records."
+        ),
         minimum=0,
     )
     group_streams_task_offset_interval_ms: int = setting(
         60000,
         (
-            "The time after which a member of a streams group says again how much state of "
-            "its tasks it has."
+            "The interval at which a member of a streams group reports the offsets of its "
+            "tasks' state."
         ),
         minimum=1,
     )

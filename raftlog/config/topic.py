@@ -35,26 +35,23 @@ class Synonym(NamedTuple):
 
 
 def of(setting: str, *more: Synonym, **own: Any) -> Any:
-    """A config whose default is the value of `setting`, or of the first one of `more` that is set.
+    """Declare a config whose default is `setting`, or else the first one of `more` that is set.
 
-    It also has the type, the valid values and the description of `setting`, unless `own` has
-    others.
+    The config also takes the type, the valid values and the description of `setting`, unless `own`
+    overrides them.
     """
     return dataclasses.field(metadata={"synonyms": (Synonym(setting), *more), **own})
 
 
 def _switch(doc: str) -> Any:
-    """A config that is off unless the topic turns it on. There is no broker setting for it."""
+    """Declare a config that is off unless the topic turns it on. It has no broker setting."""
     return dataclasses.field(
         metadata={"doc": doc, "synonyms": (), "type": ConfigType.BOOLEAN, "default": False}
     )
 
 
 def _throttled(rate: str) -> Any:
-    """The replicas that a throttle of replication applies to.
-
-    There is no broker setting for them.
-    """
+    """Declare a config that lists the replicas of a throttle. It has no broker setting."""
     doc = f"The replicas that {rate} applies to: partition:broker, comma-separated, or * for all."
     metadata = {
         "doc": doc,
@@ -77,7 +74,7 @@ def _throttled_replicas_problem(replicas: tuple[str, ...]) -> str | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicConfig:
-    """The configs of one topic: its own ones, and the broker's settings for the rest."""
+    """The configs of one topic: its overrides, and the broker's settings for the rest."""
 
     segment_bytes: int = of("log.segment.bytes")
     preallocate: bool = of(
@@ -86,12 +83,15 @@ class TopicConfig:
     segment_ms: int = of(
         "log.roll.ms",
         Synonym("log.roll.hours", MS_PER_HOUR),
-        doc="A new segment begins when the first record of the last one has this age.",
+        doc="A new segment is rolled when the first record of the active segment has this age.",
     )
     segment_jitter_ms: int = of(
         "log.roll.jitter.ms",
         Synonym("log.roll.jitter.hours", MS_PER_HOUR),
-        doc="A segment ends up to this much earlier, at random, so that not all end together.",
+        doc=(
+            "A segment is rolled up to this much earlier, at random, so that not all segments "
+            "roll together."
+        ),
     )
     index_interval_bytes: int = of("log.index.interval.bytes")
     segment_index_bytes: int = of("log.index.size.max.bytes")
@@ -111,23 +111,18 @@ class TopicConfig:
     )
     retention_bytes: int = of(
         "log.retention.bytes",
-        doc=(
-            "The oldest segments of a partition are deleted when it is larger than this. -1: never."
-        ),
+        doc="The oldest segments are deleted when a partition is larger than this. -1: never.",
     )
     cleanup_policy: tuple[str, ...] = of("log.cleanup.policy")
     min_cleanable_dirty_ratio: float = of(
         "log.cleaner.min.cleanable.ratio",
-        doc="Share of the log that must be dirty before it is compacted.",
+        doc="The fraction of the log that must be dirty before it is compacted.",
     )
     delete_retention_ms: int = of("log.cleaner.delete.retention.ms")
     min_compaction_lag_ms: int = of("log.cleaner.min.compaction.lag.ms")
     max_compaction_lag_ms: int = of(
         "log.cleaner.max.compaction.lag.ms",
-        doc=(
-            "The log is compacted at the latest when a record that was never "
-            "compacted has this age."
-        ),
+        doc="The maximum age that a record can reach before the log is due for compaction.",
     )
     message_timestamp_type: str = of("log.message.timestamp.type")
     message_timestamp_before_max_ms: int = of("log.message.timestamp.before.max.ms")
@@ -142,11 +137,11 @@ class TopicConfig:
     unclean_leader_election_enable: bool = of("unclean.leader.election.enable")
     errors_deadletterqueue_group_enable: bool = of(
         "errors.deadletterqueue.group.enable",
-        doc="Whether share groups may write records to this topic that they have given up.",
+        doc="Whether share groups may use this topic as their dead-letter topic.",
     )
     remote_storage_enable: bool = _switch(
-        "Upload the segments to the archive, "
-        "and read them there when they have left the brokers' disks."
+        "Turn on tiered storage: upload segments to the archive, and read them from there "
+        "after they are deleted from the brokers' disks."
     )
     remote_log_copy_disable: bool = of(
         "archive.read.only", doc="Upload no more segments. Those in the archive can still be read."
@@ -183,35 +178,25 @@ class TopicConfig:
     def segment_ms_max(self) -> int:
         """The maximum age of the active segment.
 
-        It is not compacted, so it must end before its records have to be.
+        The active segment is never compacted, so it must roll within max.compaction.lag.ms.
         """
-        return (
-            min(self.segment_ms, self.max_compaction_lag_ms)
-            if "compact" in self.cleanup_policy
-            else self.segment_ms
-        )
+        if "compact" in self.cleanup_policy:
+            return min(self.segment_ms, self.max_compaction_lag_ms)
+        return self.segment_ms
 
     @property
     def local_ms_max(self) -> int:
-        """The age at which a tiered segment leaves the disk, or -1."""
-        return (
-            self.local_retention_ms
-            if self.local_retention_ms != LIKE_RETENTION
-            else self.retention_ms
-            if self.deletes
-            else -1
-        )
+        """The age at which a tiered segment is deleted from the disk, or -1 for never."""
+        if self.local_retention_ms != LIKE_RETENTION:
+            return self.local_retention_ms
+        return self.retention_ms if self.deletes else -1
 
     @property
     def local_bytes_max(self) -> int:
-        """The size of a partition on the disk above which tiered segments leave it, or -1."""
-        return (
-            self.local_retention_bytes
-            if self.local_retention_bytes != LIKE_RETENTION
-            else self.retention_bytes
-            if self.deletes
-            else -1
-        )
+        """The local size of a partition above which tiered segments are deleted, or -1."""
+        if self.local_retention_bytes != LIKE_RETENTION:
+            return self.local_retention_bytes
+        return self.retention_bytes if self.deletes else -1
 
     @classmethod
     def resolve(cls, settings: Settings, overrides: Mapping[str, str]) -> TopicConfig:
@@ -252,11 +237,10 @@ def _keys() -> dict[str, TopicKey]:
     for field in dataclasses.fields(TopicConfig):
         properties = dict(field.metadata)
         if properties["synonyms"]:
-            source = SETTING_KEYS[properties["synonyms"][0].setting]
-            properties = {
-                name: getattr(source, name)
-                for name in ("doc", "type", "default", "minimum", "maximum", "one_of", "check")
-            } | properties
+            first_synonym, *_ = properties["synonyms"]
+            source = SETTING_KEYS[first_synonym.setting]
+            inherited = ("doc", "type", "default", "minimum", "maximum", "one_of", "check")
+            properties = {name: getattr(source, name) for name in inherited} | properties
         name = field.name.replace("_", ".")
         keys[name] = TopicKey(name=name, field=field.name, **properties)
     return keys
@@ -274,12 +258,15 @@ def check(name: str) -> Callable[[str], Any]:
 
 def check_together(overrides: Mapping[str, str]) -> None:
     """Check that valid values do not contradict each other. Raises InvalidConfig."""
-    names = "min.compaction.lag.ms", "max.compaction.lag.ms"
-    least, most = (
-        KEYS[name].parse(overrides[name]) if name in overrides else KEYS[name].default
-        for name in names
-    )
-    if least > most:
+
+    def value_of(name: str) -> Any:
+        return KEYS[name].parse(overrides[name]) if name in overrides else KEYS[name].default
+
+    min_name = "min.compaction.lag.ms"
+    max_name = "max.compaction.lag.ms"
+    min_ms = value_of(min_name)
+    max_ms = value_of(max_name)
+    if min_ms > max_ms:
         raise InvalidConfig(
-            f"conflict topic config setting {names[0]} ({least}) > {names[1]} ({most})"
+            f"conflict topic config setting {min_name} ({min_ms}) > {max_name} ({max_ms})"
         )

@@ -18,7 +18,7 @@ from raftlog.text.lists import OF_PATHS, join_list, split_paths
 
 REQUIRED: Final = object()  # The default of a config that has none.
 
-_WHOLE: Final = re.compile(r"[+-]?[0-9]+")
+_INTEGER: Final = re.compile(r"[+-]?[0-9]+")
 _DECIMAL: Final = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
 
 
@@ -36,7 +36,7 @@ class ConfigType(enum.IntEnum):
     PASSWORD = 9
 
 
-# In annotations of settings: integers of other types than INT.
+# The annotations for settings of the types LONG and SHORT. A plain `int` means INT.
 Long: TypeAlias = int
 Short: TypeAlias = int
 
@@ -44,10 +44,9 @@ BITS: Final = {ConfigType.SHORT: 16, ConfigType.INT: 32, ConfigType.LONG: 64}
 
 
 class UpdateMode(enum.Enum):
-    """Whether a setting can be changed at run time: not at all, for single brokers, or also for all
-    brokers.
+    """Whether a setting can be changed at run time (KIP-226).
 
-    Source: KIP-226.
+    PER_BROKER allows a value for each broker. CLUSTER_WIDE also allows one value for all brokers.
     """
 
     READ_ONLY = "read-only"
@@ -79,11 +78,10 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
         return self.type is ConfigType.PASSWORD
 
     def parse(self, text: str) -> Any:
-        """Return the value as bool, str, int, float or tuple of str.
+        """Return the value as a bool, str, int, float or tuple of str.
 
-        None for an empty text if the default is None.
-
-        Raises InvalidConfig.
+        An empty string gives None if the config is a string whose default is None. Raises
+        InvalidConfig.
         """
         value = self._typed(text)
         problem = None if value is None else self._problem(value)
@@ -107,16 +105,16 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
                 raise self._invalid(text, "Not a number of type DOUBLE")
             return float(trimmed)
         if self.type in BITS:
-            return self._whole(text, trimmed)
+            return self._integer(text, trimmed)
         if self.any_case:
             trimmed = trimmed.lower()
         return trimmed if trimmed or self.default is not None else None
 
-    def _whole(self, text: str, trimmed: str) -> int:
+    def _integer(self, text: str, trimmed: str) -> int:
         bound = 2 ** (BITS[self.type] - 1)
-        # Bounded before it is converted: the digits of a hostile text cost quadratic time.
+        # Check the length before `int`, which takes quadratic time for a very long string.
         if (
-            not _WHOLE.fullmatch(trimmed)
+            not _INTEGER.fullmatch(trimmed)
             or len(trimmed) > len(str(2**64))
             or not -bound <= int(trimmed) < bound
         ):
@@ -171,9 +169,9 @@ def setting(
     any_case: bool = False,
     check: Callable[[Any], str | None] | None = None,
 ) -> Any:
-    """A field of Settings. Its annotation gives the type, unless `type` does.
+    """Declare a field of `Settings`. Its annotation gives the type, unless `type` is given.
 
-    If `mode` is not READ_ONLY, all code that uses the setting must follow its changes.
+    If `mode` is not READ_ONLY, all code that uses the setting must apply changes at run time.
     """
     validation = {
         "minimum": minimum,

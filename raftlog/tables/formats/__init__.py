@@ -1,17 +1,21 @@
-"""The column types of each format, and the conversion of its values.
+"""Chooses Arrow column types for Avro, Protobuf and JSON, and converts their values.
 
-The codec of `records` decodes; only the fast paths do that themselves.
+The codec of `raftlog.records` decodes records to JSON values, which this package converts. Only the
+two fast paths decode records themselves. Start with types.py and shapes.py.
 
-types.py          the type that holds the values of several types
-places.py         fields within types, by the names that lead to them
-shapes.py         converts the codec's JSON to the values of a column
-simple_values.py  parses numbers and times; casts.py converts them between two versions
-evolution.py      the names, defaults and types that later versions give to earlier records
-misfits.py        why a value does not fit, and which type would hold it
-avro.py           Avro; avro_columns.py is its fast path
-protobuf.py       Protobuf; times.py chooses the type of each Timestamp
+types.py             the special column types, and the type that holds the values of two others
+shapes.py            a `Shape` is a schema's type with the function that converts its values
+places.py            finds a field by its place, which is the path of names that leads to it
+simple_values.py     parses numbers and times
+casts.py             converts numbers and times between two versions of a schema
+evolution.py         the names, defaults and types that later versions give to earlier records
+misfits.py           explains why a value does not fit, and which type would hold it
+avro.py              the shapes of Avro
+avro_columns.py      the fast path for Avro
+protobuf.py          the shapes of Protobuf
+times.py             chooses the type of each Protobuf Timestamp
 connect_decimals.py  the decimals that Kafka Connect stores as a struct or as bytes
-json_schema.py    the types of a JSON Schema
-json_values.py    JSON in a column of a given type, with a fast path
-inference.py      the types of JSON without a schema
+json_schema.py       the types of a JSON Schema
+json_values.py       converts JSON for a column of a given type, with a fast path
+inference.py         infers the types of JSON that has no schema
 """

@@ -1,7 +1,7 @@
 """The column types of Avro.
 
-A union with records, lists or maps, and a record within itself, are JSON as `raftlog consume`
-prints it.
+A recursive record, and a union of several types with a record, list or map, become JSON in the form
+that `raftlog consume` prints.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ TIMES: Final = {
     "local-timestamp-millis": pa.timestamp("ms"),
     "local-timestamp-micros": pa.timestamp("us"),
 }
-# The codec shows numbers.
+# The codec returns these logical types as plain numbers.
 NANOSECONDS: Final = {
     "timestamp-nanos": pa.timestamp("ns", "UTC"),
     "local-timestamp-nanos": pa.timestamp("ns"),
@@ -70,16 +70,16 @@ NANOSECONDS: Final = {
 
 
 class Later(NamedTuple):
-    """The types that later versions have in the place of one type, the oldest first.
+    """The types that later versions of the schema have at one place, the oldest first.
 
-    They end before the first version that lacks the place. Then `is_newest` is False.
+    The list ends before the first version that lacks the place. `is_newest` is then False.
     """
 
     versions: tuple[AvroType, ...] = ()
     is_newest: bool = False
 
     def like(self, avro: AvroType) -> Later:
-        """Return the types that read a record, a list or a map. Each may be a branch of a union."""
+        """Return the later types that can read a record, list or map, also from within a union."""
         found: list[AvroType] = []
         for version in self.versions:
             readers = _readers(avro, version)
@@ -94,9 +94,9 @@ class Later(NamedTuple):
 
 
 def _readers(avro: AvroType, later: AvroType) -> list[AvroType]:
-    """Return the branches of a later type that read this one.
+    """Return the branches of a later type that can read this type.
 
-    A record needs its name or an alias.
+    A record matches only if it has the same name, or has that name as an alias.
     """
     alike = (each for each in later.branches or [later] if each.kind == avro.kind)
     return [
@@ -105,7 +105,10 @@ def _readers(avro: AvroType, later: AvroType) -> list[AvroType]:
 
 
 def _versions_of(root: AvroType, later: Sequence[AvroType]) -> tuple[AvroType, ...]:
-    """Leave out other kinds of events, which a subject without compatibility may have in between."""
+    """Return the later versions of this record.
+
+    A subject without compatibility checks may also have versions for other kinds of events.
+    """
     if root.kind != "record":
         return tuple(later)
     found = []
@@ -117,11 +120,12 @@ def _versions_of(root: AvroType, later: Sequence[AvroType]) -> tuple[AvroType, .
 
 
 class AvroShapes:
-    """The shape of one schema. `later` has the roots of the later versions, the oldest first."""
+    """Builds the shapes of one schema. `later` has its later versions, the oldest first."""
 
     def __init__(self, root: AvroType, known: Types, later: Sequence[AvroType] = ()) -> None:
         self.known = known
-        self.changes: dict[AvroType, Changes | None] = {}  # By record. None if its places differ.
+        # The changes of each record, or None if they differ between the places where it is used.
+        self.changes: dict[AvroType, Changes | None] = {}
         self._fields_left = self._other_fields_left = FIELDS_MAX
         self._is_in_union = False
         self._by_name: dict[AvroType, dict[str, AvroField]] = {}
@@ -133,11 +137,8 @@ class AvroShapes:
             return with_avro_bytes_decimal(avro, simple_shape(avro, self.known))
         if avro.kind == "union":
             return self._union(avro, outer, later)
-        if (
-            avro in outer
-            or len(outer) > DEPTH_MAX
-            or (outer and len(avro.fields) > self._fields_left)
-        ):
+        has_too_many_fields = outer and len(avro.fields) > self._fields_left
+        if avro in outer or len(outer) > DEPTH_MAX or has_too_many_fields:
             return Shape(JSON)
         self._fields_left -= len(avro.fields)
         if avro.kind == "record":
@@ -152,14 +153,18 @@ class AvroShapes:
             return Shape(UNKNOWN)
         union = self.known.unions[avro]
         if len(branches) == 1:
-            shape = self._shape(branches[0], outer, later)
-            if branches[0].kind not in ("record", "map"):
+            (branch,) = branches
+            shape = self._shape(branch, outer, later)
+            if branch.kind not in ("record", "map"):
                 return shape
-            # The codec wraps an object in the name of its branch if it could be mistaken for such a
-            # wrapper.
-            return shape._replace(
-                parse=lambda value: shape.parse((union.meant(value, Budget(0)) or (0, value))[1])
-            )
+
+            def parse(value: Any) -> Any:
+                # The codec wraps an object in the name of its branch if the object could be
+                # mistaken for such a wrapper.
+                _, unwrapped = union.meant(value, Budget(0)) or (0, value)
+                return shape.parse(unwrapped)
+
+            return shape._replace(parse=parse)
 
         def choose(value: Any) -> tuple[int, Any]:
             meant = union.meant(value, Budget(VALUES_MAX))
@@ -167,8 +172,8 @@ class AvroShapes:
                 raise Mismatch("it has no branch of its union")
             return meant
 
-        # Only a column from an earlier version needs the fields of the branches. They have their
-        # own limit.
+        # The fields of the branches are needed only for a column from an earlier version. So they
+        # count against a separate limit.
         is_outermost = not self._is_in_union
         if is_outermost:
             self._swap_limits()
@@ -179,6 +184,7 @@ class AvroShapes:
 
     def _swap_limits(self) -> None:
         self._is_in_union = not self._is_in_union
+        # Unions have a separate limit. The limit that is not in use waits in `_other_fields_left`.
         self._fields_left, self._other_fields_left = self._other_fields_left, self._fields_left
 
     def _record(self, avro: AvroType, outer: tuple[AvroType, ...], later: Later) -> Shape:
@@ -188,18 +194,22 @@ class AvroShapes:
         for field in avro.fields:
             successors = self._successors(field, later)
             is_kept = len(successors) == len(later.versions)
-            (kept if is_kept else removed)[field.name] = [field, *successors][-1].name
+            newest = successors[-1] if successors else field
+            if is_kept:
+                kept[field.name] = newest.name
+            else:
+                removed[field.name] = newest.name
             inner = Later(tuple(each.type for each in successors), is_kept and later.is_newest)
             shapes[field.name] = self._shape(field.type, outer, inner)
-        names = set(kept.values())
-        added = (
-            [field for field in later.versions[-1].fields if field.name not in names]
-            if later.is_newest
-            else []
-        )
-        defaults = {
-            field.name: default for field in added if (default := self._default(field, outer))
-        }
+
+        defaults = {}
+        if later.is_newest:
+            kept_names = set(kept.values())
+            added = [field for field in later.versions[-1].fields if field.name not in kept_names]
+            for field in added:
+                if default := self._default(field, outer):
+                    defaults[field.name] = default
+
         changes = Changes.of(kept, removed, defaults)
         known = self.changes.setdefault(avro, changes)
         if known is None or not changes.is_like(known):
@@ -220,7 +230,11 @@ class AvroShapes:
         return found
 
     def _default(self, field: AvroField, outer: tuple[AvroType, ...]) -> Default | None:
-        """A default has another JSON than the codec, so it is written and read again."""
+        """Return the default of a field, or None if it has no valid one.
+
+        A schema writes defaults in another JSON form than the codec, so the default is encoded and
+        decoded again.
+        """
         if field.default is None:
             return None
         holder = AvroType("record", {}, fields=[field])
@@ -233,7 +247,10 @@ class AvroShapes:
 
 
 def _union_type(branches: Sequence[Shape]) -> Type:
-    """Numbers stay numbers, and strings and enums stay text. Other types must be told apart."""
+    """Return the column type for a union of several types.
+
+    Numbers stay numbers, and strings and enums stay text. Other unions are JSON or MIXED.
+    """
     kinds = [shape.type for shape in branches if shape.type != UNKNOWN]
     if any(pa.types.is_nested(kind) or kind == JSON for kind in kinds):
         return JSON
@@ -246,7 +263,7 @@ def _double_of_decimal(text: str) -> float:
 
 
 def wide_decimal_of(avro: AvroType, known: Types) -> Type | None:
-    """Return the type of 256 bits for a decimal that needs it and fits it."""
+    """Return a 256-bit type for a decimal that needs it and fits it, or None."""
     if not isinstance(known.logical[avro], ExactNumber):
         return None
     precision = avro.properties["precision"]
@@ -260,11 +277,9 @@ def simple_shape(avro: AvroType, known: Types) -> Shape:
     logical = known.logical[avro]
     name = str(avro.properties.get("logicalType"))
     if logical is None:
-        return (
-            Shape(NANOSECONDS[name])
-            if avro.kind == "long" and name in NANOSECONDS
-            else SIMPLE[avro.kind]
-        )
+        if avro.kind == "long" and name in NANOSECONDS:
+            return Shape(NANOSECONDS[name])
+        return SIMPLE[avro.kind]
     if isinstance(logical, ExactNumber):
         scale = avro.properties.get("scale", 0)
         kind = decimal_for(whole_digits=avro.properties["precision"] - scale, scale=scale)

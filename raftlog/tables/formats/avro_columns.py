@@ -1,6 +1,6 @@
-"""The fast path for Avro: reads each field of all records at once.
+"""The fast path for Avro, which reads one field of all records at a time.
 
-Whatever is unusual or wrong in a record leaves it to the codec.
+A record with anything unusual or invalid is marked in `Cursor.is_bad`, and left to the codec.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from .evolution import Default
 from .shapes import converter
 from .types import JSON, MIXED, PER_SECOND, Type, common_type, fields_of, stored, struct_of
 
-# It raises ArrowInvalid if some value does not fit its column.
+# Reads one value of each record. Raises ArrowInvalid if a value does not fit its column.
 Read: TypeAlias = Callable[[Cursor], pa.Array]
 
 ITEMS_MAX: Final = 100  # Each item of the longest list takes a pass over the records.
@@ -54,9 +54,8 @@ def reader_of(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
     if avro.kind in ("record", "array", "map"):
         raise Unsupported
     kind = simple_shape(avro, shapes.known).type
-    if not _casts_exactly(kind, target) or (
-        kind == pa.string() and avro.kind not in ("string", "enum")
-    ):
+    is_logical_text = kind == pa.string() and avro.kind not in ("string", "enum")
+    if not _casts_exactly(kind, target) or is_logical_text:
         raise Unsupported
     if types.is_decimal(kind) and kind.scale != avro.properties.get("scale", 0):
         raise Unsupported
@@ -110,37 +109,48 @@ def _record(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
 
 
 def _optional(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
+    """Return the reader for a union of null and one other type."""
     others = [index for index, branch in enumerate(avro.branches) if branch.kind != "null"]
     if len(others) != 1:
         raise Unsupported
-    reader = reader_of(avro.branches[others[0]], target, shapes)
+    (value_branch,) = others
+    reader = reader_of(avro.branches[value_branch], target, shapes)
 
     def read(cursor: Cursor) -> pa.Array:
-        is_present = cursor.numbers(range(len(avro.branches))) == others[0]
+        is_present = cursor.numbers(range(len(avro.branches))) == value_branch
         if is_present.all():
             return reader(cursor)
-        return cursor.among(np.flatnonzero(is_present), reader).take(
-            pa.array(np.cumsum(is_present) - 1, mask=~is_present)
-        )
+        values = cursor.among(np.flatnonzero(is_present), reader)
+        # Spread the values over all records. A masked index gives a null.
+        return values.take(pa.array(np.cumsum(is_present) - 1, mask=~is_present))
 
     return read
 
 
 def _items(read_key: Read | None, read_item: Read) -> Read:
-    """Lists and maps that have one block, as nearly all programs write them."""
+    """Return the reader for a list, or for a map if `read_key` is given.
+
+    It reads only collections that have one block, as nearly all programs write them.
+    """
 
     def read(cursor: Cursor) -> pa.Array:
         counts = cursor.numbers(range(min(ITEMS_MAX, PASSES_MAX // cursor.passes) + 1))
         cursor.is_bad |= counts > cursor.ends - cursor.at
+
+        # Pass N reads item N of each record that has that many items.
         passes = []
         keys = []
         items = []
         longest = int(counts[~cursor.is_bad].max(initial=1))
         for index in range(longest):
             passes.append(np.flatnonzero((counts > index) & ~cursor.is_bad))
-            keys += [] if read_key is None else [cursor.among(passes[-1], read_key)]
+            if read_key is not None:
+                keys.append(cursor.among(passes[-1], read_key))
             items.append(cursor.among(passes[-1], read_item, passes=longest))
+        # The count of the next block must be 0, which ends the collection.
         cursor.among(np.flatnonzero(counts), lambda ending: ending.numbers(range(1)))
+
+        # Sort the items from the order of the passes into the order of their records.
         owners = np.concatenate(passes)
         order = np.argsort(owners, kind="stable")
         offsets = pa.array(
@@ -149,10 +159,11 @@ def _items(read_key: Read | None, read_item: Read) -> Read:
         if read_key is None:
             return pa.ListArray.from_arrays(offsets, pa.concat_arrays(items).take(order))
         names = pa.concat_arrays(keys)
+        # Pack each record's index and key into one number, to find maps with a duplicate key.
         pairs, repeats = np.unique(
             owners << 32 | names.dictionary_encode().indices.to_numpy(), return_counts=True
         )
-        cursor.is_bad[pairs[repeats > 1] >> 32] = True  # A map has a key twice.
+        cursor.is_bad[pairs[repeats > 1] >> 32] = True
         return pa.MapArray.from_arrays(
             offsets, names.take(order), pa.concat_arrays(items).take(order)
         )
@@ -165,9 +176,8 @@ def _simple(cursor: Cursor, avro: AvroType, kind: Type) -> pa.Array:
         case "string":
             return cursor.strings()
         case "int" | "long" if types.is_time(kind):
-            return pa.array(
-                cursor.numbers(range(DAY_S * PER_SECOND[kind.unit])).astype(f"i{kind.byte_width}")
-            ).view(kind)
+            counts = cursor.numbers(range(DAY_S * PER_SECOND[kind.unit]))
+            return pa.array(counts.astype(f"i{kind.byte_width}")).view(kind)
         case "int":
             return pa.array(cursor.numbers(range(-(2**31), 2**31)).astype(np.int32)).view(kind)
         case "long":
@@ -187,7 +197,7 @@ def _simple(cursor: Cursor, avro: AvroType, kind: Type) -> pa.Array:
 
 
 def _decimals(cursor: Cursor, sizes: np.ndarray, kind: Type) -> pa.Array:
-    """Avro has the most significant byte first, and Arrow last."""
+    """Read decimals: reverse their big-endian bytes, and extend the sign to 16 bytes."""
     cursor.is_bad |= (sizes < 1) | (sizes > DECIMAL_BYTES)
     starts, sizes = cursor.skip(sizes)
     places = np.arange(DECIMAL_BYTES)

@@ -22,9 +22,10 @@ USUAL_DAYS: Final = range(-719_162, 2_932_897)  # From the year 1 to 9999.
 
 
 def cast_for(source: Type, target: Type) -> Convert | None:
-    """Return the function for values as Arrow takes them, or None if no value can be converted.
+    """Return the function that converts Arrow values to `target`, or None if none can be.
 
-    A time is its stored number, because Avro resolves schemas without their logical types.
+    A time is treated as its stored number, because Avro resolves schemas without their logical
+    types.
     """
     if source == pa.string() and target == pa.binary():
         return utf_8_of
@@ -34,9 +35,8 @@ def cast_for(source: Type, target: Type) -> Convert | None:
         return partial(_rescaled, source, target)
     if types.is_integer(source) and types.is_temporal(target):
         return partial(_count, target)
-    if is_number(target) and (
-        is_number(source) or types.is_temporal(source) or source == pa.bool_()
-    ):
+    has_number = is_number(source) or types.is_temporal(source) or source == pa.bool_()
+    if is_number(target) and has_number:
         return partial(_number, target)
     return None
 
@@ -48,7 +48,7 @@ def is_same_time(first: Type, second: Type) -> bool:
 
 
 def days_of(count: int) -> int:
-    """Return a number that is declared as a date. Raises Mismatch, as for 20260131."""
+    """Return a number of days since 1970. Raises Mismatch for a number such as 20260131."""
     if count not in USUAL_DAYS:
         raise Mismatch(f"{count} is not of type date: it does not seem to count days since 1970")
     return count
@@ -62,6 +62,7 @@ def _rescaled(source: Type, target: Type, count: int) -> int:
 
 
 def _count(target: Type, count: int) -> int:
+    """Return an integer as the stored number of a date or time. Raises Mismatch if out of range."""
     allowed = INT64 if target.bit_width == 64 else integers_of(pa.int32())
     if types.is_time(target):
         allowed = range(DAY_S * PER_SECOND[target.unit])
@@ -82,6 +83,7 @@ def _number(target: Type, number: Any) -> Any:
 
 
 def _narrowed(number: float, target: Type) -> float:
+    """Return the number if a float of the target's width holds it exactly. Raises Mismatch."""
     if (
         target != pa.float64()
         and not math.isnan(number)

@@ -1,7 +1,7 @@
 """Decimals that Kafka Connect stores as a struct or as plain bytes.
 
-Their column keeps that form, because the schema does not limit their digits. A column that is
-declared as a number takes their values.
+By default their column keeps that form, because the schema does not limit their digits. If the user
+declares the column as a number, it gets their numeric values.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ SCALE: Final = re.compile(r"-?[0-9]{1,9}")
 
 
 def with_avro_bytes_decimal(avro: AvroType, shape: Shape) -> Shape:
-    """Connect leaves out the logical type if Avro does not allow the scale, as for Oracle's NUMBER."""
+    """Add `Shape.decimal` if these bytes are a Connect decimal without a logical type.
+
+    Connect leaves out the logical type if Avro does not allow the scale, as for Oracle's NUMBER.
+    """
     parameters = avro.properties.get("connect.parameters")
     if avro.properties.get("connect.name") != CONNECT_NAME or not isinstance(parameters, dict):
         return shape
@@ -38,7 +41,7 @@ def with_avro_bytes_decimal(avro: AvroType, shape: Shape) -> Shape:
 
 
 def with_struct_decimal(name: str, shape: Shape) -> Shape:
-    """`name` is the full name of an Avro record or a Protobuf message."""
+    """Add `Shape.decimal` if the Avro record or Protobuf message with this name is a decimal."""
     if name not in STRUCT_NAMES:
         return shape
     fields = dict(zip(shape.type.names, shape.inner, strict=True))
@@ -58,6 +61,7 @@ def with_struct_decimal(name: str, shape: Shape) -> Shape:
 
 
 def places_of_decimals(shape: Shape, place: Place = ()) -> Iterator[Place]:
+    """Yield the place of each Connect decimal within a shape."""
     if shape.decimal is not None:
         yield place
     elif shape.choose is not None or not shape.inner:

@@ -1,7 +1,7 @@
-"""What later versions of a schema change in the records of an earlier one.
+"""Applies later versions of a schema to the records of an earlier version.
 
 A column has the newest name of its field. Avro renames a field with an alias, and Protobuf by
-keeping its number. A field that the newest version has added has its default in earlier records.
+keeping its number. If the newest version has added a field, earlier records get its default.
 """
 
 from __future__ import annotations
@@ -38,7 +38,11 @@ class Changes(NamedTuple):
     def of(
         cls, kept: Mapping[str, str], removed: Mapping[str, str], defaults: Mapping[str, Default]
     ) -> Changes:
-        """A removed field keeps its last name, unless another field has taken it."""
+        """Build the changes. `kept` and `removed` map each field's name to its last name.
+
+        A removed field keeps its last name. If another field has taken that name, underscores are
+        appended.
+        """
         names = dict(kept)
         taken = set(kept.values())
         for name, last in removed.items():
@@ -88,9 +92,9 @@ class Renaming(NamedTuple):
 
 
 def renamings_between(own: Type, resolved: Type, outer: Place = ()) -> Iterator[Renaming]:
-    """Compare the type of a schema with its type after the Changes, which keep the order.
+    """Yield the renamed fields between a schema's own type and its type after the `Changes`.
 
-    Outer fields come first.
+    Fields are paired by position, which `Changes` keeps. Outer fields come first.
     """
     for (old, before), (new, after) in zip(
         parts_of(own).items(), parts_of(resolved).items(), strict=False
@@ -101,9 +105,9 @@ def renamings_between(own: Type, resolved: Type, outer: Place = ()) -> Iterator[
 
 
 def evolved_type(newer: Type, older: Type, *, may_repeat: bool) -> Type:
-    """Return the type for the values of two versions. Where no type holds both, the newer decides.
+    """Return the type for the values of two versions. If no type holds both, the newer wins.
 
-    `may_repeat` is for Protobuf, which can make a list of a single value.
+    `may_repeat` is for Protobuf, where a single field can become a repeated one.
     """
     evolved = partial(evolved_type, may_repeat=may_repeat)
     both = (newer, older)
@@ -134,9 +138,9 @@ def evolved_type(newer: Type, older: Type, *, may_repeat: bool) -> Type:
 
 
 def with_plain_json(declared: Type, inferred: Type) -> Type:
-    """Return the type for values with a schema and plain JSON.
+    """Return the type for a field that some records have with a schema, and others as plain JSON.
 
-    JSON has times and decimals as strings.
+    Plain JSON has times and decimals as strings, so a string does not change such a type.
     """
     both = (declared, inferred)
     if all(map(types.is_struct, both)):

@@ -1,6 +1,7 @@
-"""Infers column types from samples of JSON. A type keeps every value of the sample, if one does.
+"""Infers column types from samples of JSON.
 
-Otherwise most values decide. A few odd ones must not make text of numbers, or put text in quotes.
+If one type holds every value of the sample, that type is chosen. Otherwise the majority decides, so
+that a few odd values do not turn numbers into text, or text into quoted JSON.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from .types import (
     fields_of,
 )
 
-# So many strings of each batch decide whether a field has numbers in strings.
+# Only this many strings of each batch are checked for being numbers.
 VOTERS_MAX: Final = 100
 
 
@@ -46,24 +47,27 @@ class Guess:
         self._root: Guess = self if outer is None else outer._root
         self._depth: int = 0 if outer is None else outer._depth + 1
         self._field_count = 0  # Only the root counts, for all objects in it.
-        self._forms: Counter[type] = Counter()  # The number of values with each type of Python.
+        self._forms: Counter[type] = Counter()  # The number of values of each Python type.
         self._fields: dict[str, Guess] = {}
         self._item: Guess | None = None
+        # True if the values are nested too deeply or have too many names to get columns.
         self._is_irregular = self._depth > DEPTH_MAX
         self._is_int64 = self._is_double = self._is_time = self._is_date = True
         self._has_nanoseconds = False
-        self._is_not_finite = True  # Each string is the name of a number.
+        self._is_not_finite = True  # True while each string is a name such as "NaN".
         self._whole_digits = self._scale = 0
-        self._number_votes = 0  # The strings that are numbers, less the other ones.
+        self._number_votes = 0  # The strings that are numbers, minus the other strings.
 
     def add(self, values: Sequence[Any]) -> None:
-        """Take values of `exact_json.loads`."""
+        """Add values that `exact_json.loads` has returned."""
         forms = set(map(type, values))
         self._forms.update(
             dict.fromkeys(forms, len(values)) if len(forms) == 1 else map(type, values)
         )
         del self._forms[type(None)]
-        for form in () if self._is_irregular else forms:
+        if self._is_irregular:
+            return
+        for form in forms:
             alike: Any = (
                 values if len(forms) == 1 else [value for value in values if type(value) is form]
             )
@@ -73,34 +77,38 @@ class Guess:
                 self._item = self._item or Guess(self)
                 self._item.add(list(chain.from_iterable(alike)))
             elif form is str:
-                self._is_not_finite = self._is_not_finite and NOT_FINITE_NAMES.issuperset(alike)
-                self._number_votes += sum(
-                    1 if PLAIN_NUMBER.fullmatch(text) else -1 for text in alike[:VOTERS_MAX] if text
-                )
-                self._is_date = self._is_date and all(map(DATE.fullmatch, alike))
-                times = (
-                    list(map(TIME.fullmatch, alike))
-                    if self._is_time and TIME.fullmatch(alike[0])
-                    else [None]
-                )
-                self._is_time = all(times)
-                self._has_nanoseconds |= any(
-                    time and (time[2] or "")[6:].strip("0") for time in times
-                )
+                self._add_strings(alike)
             elif form is int:
                 least = min(alike)
                 most = max(alike)
                 self._is_int64 &= least in INT64 and most in INT64
+                # A double holds all small integers, so only their extremes need a check.
                 self._add_numbers(alike if max(-least, most) > DOUBLE_WHOLE_MAX else (least, most))
             elif form is Raw:
                 self._add_numbers([Raw(text) for text in set(map(bytes, alike))])
 
-    def _add_objects(self, objects: Sequence[dict[str, Any]]) -> None:
-        names = [name for name in dict.fromkeys(chain.from_iterable(objects)) if _is_text(name)]
-        new, room = (
-            [name for name in names if name not in self._fields],
-            FIELDS_MAX - self._root._field_count,
+    def _add_strings(self, texts: Sequence[str]) -> None:
+        self._is_not_finite = self._is_not_finite and NOT_FINITE_NAMES.issuperset(texts)
+        self._number_votes += sum(
+            1 if PLAIN_NUMBER.fullmatch(text) else -1 for text in texts[:VOTERS_MAX] if text
         )
+        self._is_date = self._is_date and all(map(DATE.fullmatch, texts))
+        if not self._is_time or not TIME.fullmatch(texts[0]):
+            self._is_time = False
+            return
+        times = list(map(TIME.fullmatch, texts))
+        self._is_time = all(times)
+        # A fraction needs nanoseconds if it has a digit other than 0 after the sixth.
+        self._has_nanoseconds |= any(
+            time and (time["fraction"] or "")[6:].strip("0") for time in times
+        )
+
+    def _add_objects(self, objects: Sequence[dict[str, Any]]) -> None:
+        names = [
+            name for name in dict.fromkeys(chain.from_iterable(objects)) if _is_valid_name(name)
+        ]
+        new = [name for name in names if name not in self._fields]
+        room = FIELDS_MAX - self._root._field_count
         if self._depth and (len(new) > room or len(new) + len(self._fields) > NESTED_FIELDS_MAX):
             self._is_irregular = True
             return
@@ -121,10 +129,9 @@ class Guess:
                 self._is_double = False
             try:
                 exact = Decimal(number) if type(number) is int else decimal_of(number, "decimal")
-                self._whole_digits, self._scale = (
-                    max(self._whole_digits, exact.adjusted() + 1),
-                    max(self._scale, -int(exact.as_tuple().exponent)),
-                )
+                scale = -int(exact.as_tuple().exponent)
+                self._whole_digits = max(self._whole_digits, exact.adjusted() + 1)
+                self._scale = max(self._scale, scale)
             except Mismatch:  # No decimal holds NaN.
                 self._scale = DECIMAL_DIGITS_MAX + 1
 
@@ -139,25 +146,18 @@ class Guess:
             if self._is_irregular and not declared.num_fields:
                 return JSON
             known = {} if is_open else fields_of(declared)
-            return pa.struct(
-                known
-                | {
-                    name: guess.type(known.get(name, UNKNOWN))
-                    for name, guess in self._fields.items()
-                }
-            )
+            inferred = {
+                name: guess.type(known.get(name, UNKNOWN)) for name, guess in self._fields.items()
+            }
+            return pa.struct(known | inferred)
         if self._item is not None and (types.is_list(declared) or (is_open and forms == {list})):
             return pa.list_(self._item.type(UNKNOWN if is_open else declared.value_type))
         if declared in (pa.int64(), pa.float64()):
             return self._number_type(is_whole=declared == pa.int64())
         if types.is_timestamp(declared):
-            return (
-                pa.string()
-                if not self._is_time
-                else pa.timestamp("ns", "UTC")
-                if self._has_nanoseconds
-                else declared
-            )
+            if not self._is_time:
+                return pa.string()
+            return pa.timestamp("ns", "UTC") if self._has_nanoseconds else declared
         if types.is_date(declared) and not self._is_date:
             return pa.string()
         if declared != UNKNOWN or not forms:
@@ -191,6 +191,7 @@ class Guess:
         return Guess() if inner is None else inner._at(place[1:])
 
     def _type_of_most(self) -> Type:
+        """Return the type for the JSON type that most values have."""
         forms = self._forms
         numbers = forms[int] + forms[Raw]
         if numbers and forms[str] and self._is_not_finite and forms.keys() <= {str, int, Raw}:
@@ -206,17 +207,17 @@ class Guess:
         return self._number_type(is_whole=not forms[Raw]) if numbers == most else pa.bool_()
 
     def _number_type(self, *, is_whole: bool) -> Type:
-        if self._is_int64 if is_whole else self._is_double:
-            return pa.int64() if is_whole else pa.float64()
+        if is_whole and self._is_int64:
+            return pa.int64()
+        if not is_whole and self._is_double:
+            return pa.float64()
         if self._whole_digits + self._scale <= DECIMAL_DIGITS_MAX:
             return pa.decimal128(DECIMAL_DIGITS_MAX, self._scale)
         return pa.decimal128(DECIMAL_DIGITS_MAX, 0) if is_whole else pa.float64()
 
 
-def _is_text(name: str) -> bool:
-    """False for a name with half of a surrogate pair, or with a zero character, at which Arrow's
-    interface for C would cut it.
-    """
+def _is_valid_name(name: str) -> bool:
+    """False for a name with a lone surrogate, or with a NUL, where Arrow's C API would cut it."""
     return "\0" not in name and (
         name.isascii() or not any("\ud800" <= character <= "\udfff" for character in name)
     )

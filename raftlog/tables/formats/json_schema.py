@@ -1,6 +1,6 @@
 """The column types that a JSON Schema declares.
 
-What it leaves open is UNKNOWN, and is inferred from the records.
+A type that the schema leaves open is UNKNOWN, and is later inferred from the records.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ STEPS_MAX: Final = 5 * FIELDS_MAX  # References may multiply the parts of a sche
 
 
 def declared_type(root: Any) -> Type:
+    """Return the type of a whole schema. Recursive, very deep or very large parts become JSON."""
     steps_left = STEPS_MAX
 
     def type_of(schema: Any, outer: tuple[int, ...]) -> Type:
@@ -37,9 +38,8 @@ def declared_type(root: Any) -> Type:
             return JSON
         outer = (*outer, id(schema))
         given = schema.get("type", "object" if "properties" in schema else [])
-        own = [
-            named(name, schema, outer) for name in ([given] if isinstance(given, str) else given)
-        ]
+        type_names = [given] if isinstance(given, str) else given
+        own = [named(name, schema, outer) for name in type_names]
         others = [schema[keyword].target for keyword in REFERRING if keyword in schema]
         others += [
             each for keyword in ("allOf", "anyOf", "oneOf") for each in schema.get(keyword, ())
@@ -51,17 +51,12 @@ def declared_type(root: Any) -> Type:
             return pa.list_(
                 UNKNOWN if "prefixItems" in schema else type_of(schema.get("items"), outer)
             )
+        if name == "string":
+            return FORMATS.get(schema.get("format", ""), SIMPLE[name])
         if name != "object":
-            return (
-                FORMATS.get(schema.get("format", ""), SIMPLE[name])
-                if name == "string"
-                else SIMPLE[name]
-            )
-        if (
-            "properties" not in schema
-            and schema.get("additionalProperties") not in (None, True, False, {})
-            and "patternProperties" not in schema
-        ):
+            return SIMPLE[name]
+        has_item_schema = schema.get("additionalProperties") not in (None, True, False, {})
+        if has_item_schema and "properties" not in schema and "patternProperties" not in schema:
             return pa.map_(pa.string(), type_of(schema["additionalProperties"], outer))
         return pa.struct(
             {field: type_of(each, outer) for field, each in schema.get("properties", {}).items()}

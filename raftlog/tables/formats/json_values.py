@@ -1,6 +1,6 @@
-"""JSON in columns of given types.
+"""Converts JSON for columns of given types.
 
-JSON does not say what type a value has, so each one is checked.
+No schema guarantees the type of a value, so each value is checked.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from .shapes import Columns, Problems, Shape, list_shape, map_shape, struct_shap
 from .simple_values import INT64, instance_of, strict_parser
 from .types import UNKNOWN, Type, stored, struct_of
 
-# So many rows stay in the processor's cache, and do not start Python's garbage collector, which 700
-# would.
+# This many rows fit into the processor's cache, and stay below the 700 new objects that start
+# Python's garbage collector.
 STEP_ROWS: Final = 640
 CHECKED_BY_PARSER: Final = {
     pa.int64(): Annotated[int, msgspec.Meta(ge=INT64[0], le=INT64[-1])],
@@ -56,7 +56,8 @@ class FastObjects:
 
     def __init__(self, target: Type, declared: Places) -> None:
         """Raises ValueError for names that the parser does not support."""
-        self._columns, self._type = Columns(json_shape(target), target, declared), stored(target)
+        self._columns = Columns(json_shape(target), target, declared)
+        self._type = stored(target)
         self._checked = [CHECKED_BY_PARSER.get(field.type) for field in target]
         fields: Any = [
             (f"f{index}", Any if kind is None else kind | None, None)  # type: ignore[operator]
@@ -69,9 +70,9 @@ class FastObjects:
         ).decode
 
     def read(self, texts: pa.BinaryArray) -> tuple[np.ndarray, pa.StructArray, Problems]:
-        """Return for each text whether it was read, and the rows and problems of those.
+        """Return a mask of the texts that were read, and the rows and problems of those texts.
 
-        The others are left to the general path.
+        The caller must read the other texts with the general path.
         """
         problems: Problems = {}
         is_read = np.ones(len(texts), bool)
@@ -93,9 +94,10 @@ class FastObjects:
         return is_read, pa.concat_arrays(parts), problems
 
     def _struct_of(self, rows: list[tuple[Any, ...]], problems: Problems) -> pa.StructArray:
-        """Arrow takes whole rows if the parser has checked all fields.
+        """Return the rows as an array, and add to the problems.
 
-        That saves a quarter of the time of `read`.
+        If the parser has checked all fields, Arrow takes whole rows. That saves a quarter of the
+        time of `read`.
         """
         if not rows or None not in self._checked:
             return pa.array(rows, self._type)

@@ -20,7 +20,7 @@ from .simple_values import lenient_parser
 from .types import DECIMAL_DIGITS_MAX, JSON, MIXED, UNKNOWN, Type, common_type, is_number
 
 TIMESTAMPS: Final = [pa.timestamp(unit, "UTC") for unit in ("us", "ms", "s", "ns")]
-# It holds every long, and most doubles.
+# This decimal holds every long, and most doubles.
 ROOMY_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 18)
 NAMES: Final = {pa.bool_(): "boolean", pa.binary(): "binary", pa.date32(): "date"}
 
@@ -43,9 +43,10 @@ class Misfit(str):
 def explained(
     problem: Mismatch, *, columns: Type, schema: Type, option: Callable[[str], str] | None
 ) -> str:
-    """Return the reason for one record.
+    """Return the reason why one record does not fit. It is a Misfit if a value is the cause.
 
-    `schema` has its fields, and `option` spells a declaration.
+    `schema` is the type of the record's fields. `option` turns a declaration into the option that
+    the reason suggests.
     """
     reason = f"does not fit the columns: {problem}"
     if not isinstance(problem, UnfitValue):

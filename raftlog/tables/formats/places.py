@@ -1,4 +1,8 @@
-"""Fields within types, by the names that lead to them."""
+"""Finds and replaces fields within nested types.
+
+A place is the path to a field. Each step is the name of a struct's field, or ITEM for the items of
+a list or a map.
+"""
 
 from __future__ import annotations
 
@@ -25,14 +29,14 @@ def parts_of(kind: Type) -> dict[str, Type]:
 
 
 def type_at(kind: Type, place: Place) -> Type:
-    """Return UNKNOWN if there is no such field."""
+    """Return the type of the field at a place, or UNKNOWN if there is no such field."""
     for step in place:
         kind = parts_of(kind).get(step, UNKNOWN)
     return kind
 
 
 def values_at(array: pa.Array, place: Place) -> pa.Array:
-    """Return the values of a field. They are one for each row, unless it is in a list or a map."""
+    """Return the values of a field: one for each row, unless it is within a list or a map."""
     for step in place:
         kind = array.type
         if types.is_struct(kind):
@@ -59,7 +63,7 @@ def with_type_at(kind: Type, place: Place, inner: Type) -> Type:
 
 
 def simple_types(kind: Type, place: Place = ()) -> Iterator[tuple[Place, Type]]:
-    """Yield each type within a type that has no others in it, with its place."""
+    """Yield the place and the type of each leaf within a type."""
     if not types.is_nested(kind):
         yield place, kind
     for step, part in parts_of(kind).items():
@@ -67,7 +71,7 @@ def simple_types(kind: Type, place: Place = ()) -> Iterator[tuple[Place, Type]]:
 
 
 def with_simple_types(kind: Type, replace: Callable[[Type], Type]) -> Type:
-    """Replace each type within a type that has no others in it. The keys of maps stay."""
+    """Replace the type of each leaf within a type. The keys of maps stay."""
     if types.is_struct(kind):
         return pa.struct({field.name: with_simple_types(field.type, replace) for field in kind})
     if types.is_map(kind):
@@ -78,7 +82,7 @@ def with_simple_types(kind: Type, replace: Callable[[Type], Type]) -> Type:
 
 
 def within(places: Places, step: str) -> Places:
-    """Return the places as the field at this step sees them."""
+    """Return the places below one step, relative to that step."""
     return frozenset(place[1:] for place in places if place[:1] in ((), (step,)))
 
 

@@ -1,7 +1,7 @@
 """The column types of Protobuf.
 
-A message within itself, and the well-known types for any value, are JSON as `raftlog consume`
-prints it.
+A recursive message, and the well-known types that can hold any value, become JSON in the form that
+`raftlog consume` prints.
 """
 
 from __future__ import annotations
@@ -31,11 +31,10 @@ NANOSECONDS: Final = integers_of(pa.int64())
 
 
 def _duration_of(value: Any) -> int:
-    if (
-        isinstance(value, str)
-        and (found := int(Decimal(value.removesuffix("s")).scaleb(9))) in NANOSECONDS
-    ):
-        return found
+    if isinstance(value, str):
+        nanoseconds = int(Decimal(value.removesuffix("s")).scaleb(9))
+        if nanoseconds in NANOSECONDS:
+            return nanoseconds
     raise is_not(value, "duration[ns]")
 
 
@@ -62,9 +61,9 @@ WELL_KNOWN: Final = {
     "Duration": Shape(pa.duration("ns"), _duration_of),
     "FieldMask": json_shape(pa.string()),
 }
-# An enum can replace these, and they an enum.
+# A later version can change a field between an enum and one of these types.
 VARINTS: Final = ("int32", "int64", "uint32", "uint64", "bool")
-# The types of one group read each other's bytes.
+# The types in each group have the same wire encoding.
 ENCODED_ALIKE: Final = (
     {*VARINTS, "enum"},
     {"sint32", "sint64"},
@@ -75,9 +74,9 @@ ENCODED_ALIKE: Final = (
 
 
 class Later(NamedTuple):
-    """The messages that later versions have in the place of one message, the oldest first.
+    """The messages that later versions of the schema have at one place, the oldest first.
 
-    They end before the first version that lacks the place. Then `is_newest` is False.
+    The list ends before the first version that lacks the place. `is_newest` is then False.
     """
 
     versions: tuple[Message, ...] = ()
@@ -85,7 +84,7 @@ class Later(NamedTuple):
 
 
 def protobuf_shape(root: Message, known: Types, later: Sequence[Message] = ()) -> Shape:
-    """`later` has the same message in the later versions, the oldest first."""
+    """Return the shape of a message. `later` has its later versions, the oldest first."""
     return _Shapes(known).of_message(root, (), Later(tuple(later), is_newest=bool(later)))
 
 
@@ -96,13 +95,10 @@ class _Shapes:
 
     def of_message(self, message: Message, outer: tuple[Message, ...], later: Later) -> Shape:
         if message.special == WRAPPER:
+            # A wrapper, such as Int32Value, has its value in the field with the number 1.
             return _wrapped(SIMPLE[message.by_number[1].kind])
-        if (
-            message.special
-            or message in outer
-            or len(outer) > DEPTH_MAX
-            or (outer and len(message.by_number) > self._fields_left)
-        ):
+        has_too_many_fields = outer and len(message.by_number) > self._fields_left
+        if message.special or message in outer or len(outer) > DEPTH_MAX or has_too_many_fields:
             return WELL_KNOWN.get(message.special, Shape(JSON))
         self._fields_left -= len(message.by_number)
         outer = (*outer, message)
@@ -112,7 +108,11 @@ class _Shapes:
         for field in message.by_number.values():
             successors = _successors(field, later.versions)
             is_kept = len(successors) == len(later.versions)
-            (kept if is_kept else removed)[field.name] = [field, *successors][-1].name
+            newest = successors[-1] if successors else field
+            if is_kept:
+                kept[field.name] = newest.name
+            else:
+                removed[field.name] = newest.name
             shapes[field.name] = self._of_field(
                 field, outer, successors, is_newest=is_kept and later.is_newest
             )
@@ -125,7 +125,10 @@ class _Shapes:
     def _defaults(
         self, newest: Message, kept: set[str], outer: tuple[Message, ...]
     ) -> dict[str, Default]:
-        """A field without presence is 0, false or empty in the records of an earlier version."""
+        """Return the defaults of the fields that the newest version has added.
+
+        A field without presence is 0, false or empty in the records of an earlier version.
+        """
         added = [field for field in newest.always_shown if field.name not in kept]
         if not added or newest.special:
             return {}
@@ -155,7 +158,7 @@ class _Shapes:
             later = Later(messages, is_newest and len(messages) == len(successors))
             shape = self.of_message(self._known.of(field.message), outer, later)
         else:
-            shape = _simple_shape(field, [field, *successors][-1])
+            shape = _simple_shape(field, successors[-1] if successors else field)
         return list_shape(shape) if field.is_repeated else shape
 
 
@@ -167,7 +170,7 @@ def _successors(field: Field, versions: Sequence[Message]) -> list[Field]:
             break
         successor = message.by_number[field.number]
         if successor.name != field.name and not _reads(successor, field):
-            break  # Another field has got the number.
+            break  # The number was reused for another field.
         field = successor
         found.append(field)
     return found
@@ -179,7 +182,11 @@ def _reads(newer: Field, older: Field) -> bool:
 
 
 def _simple_shape(field: Field, newest: Field) -> Shape:
-    """An enum is stored as a number. The newest version decides whether its column has names."""
+    """Return the shape of a field that is not a message.
+
+    An enum is encoded as a number. The newest version decides whether its column has names or
+    numbers.
+    """
     if field.type_name == NULL_VALUE:
         return Shape(JSON)
     if field.kind != "enum" and (newest.kind != "enum" or field.kind not in VARINTS):
@@ -207,9 +214,10 @@ def _in_range(kind: Type, number_of: Convert, value: Any) -> int:
 
 
 def _wrapped(shape: Shape) -> Shape:
-    """The codec shows a wrapper as an object if it has fields that the schema does not know."""
+    """Return the shape of a wrapper message, whose value has this shape."""
 
     def parse(value: Any) -> Any:
+        # The codec returns an object if the wrapper has fields that the schema does not know.
         if isinstance(value, dict):
             raise is_not(value, str(shape.type))
         return shape.parse(value)

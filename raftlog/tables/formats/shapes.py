@@ -1,6 +1,6 @@
-"""Converts values from the codec's JSON to what Arrow takes for a column.
+"""Converts values from the codec's JSON to the Python values that Arrow takes for a column.
 
-The column may be wider than the type of the value.
+The column may have a wider type than the value.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ SINGLE: Final = struct.Struct("<f")
 
 
 class UnfitValue(Mismatch):
-    """A mismatch with the innermost value that has caused it."""
+    """A mismatch that also carries the innermost value that caused it."""
 
     def __init__(self, problem: Mismatch, step: str | int, value: Any) -> None:
         super().__init__(problem.reason, step, *problem.path)
@@ -57,20 +57,22 @@ def same(value: Any) -> Any:
 
 
 class Shape(NamedTuple):
-    """A type of one schema.
+    """A type of one schema, with the functions that convert its values.
 
-    `parse` makes a value for Arrow of the codec's JSON. For a struct, list or map, it returns the
-    dict or list.
+    `parse` turns the codec's JSON into a value for Arrow. For a struct, list or map, it returns the
+    dict or list, whose items are not converted yet.
     """
 
     type: Type
     parse: Convert = same
     # The fields of a struct, the item of a list, or the key and the item of a map.
     inner: tuple[Shape, ...] = ()
-    others: Mapping[Type, Convert] = {}  # They replace `parse` for columns of other simple types.
-    # Of a union: returns the index of a branch in `inner`, and its value.
+    # The functions that replace `parse` for columns of other simple types.
+    others: Mapping[Type, Convert] = {}
+    # Only for a union: returns the index of the branch in `inner`, and the branch's value.
     choose: Callable[[Any], tuple[int, Any]] | None = None
-    decimal: Convert | None = None  # It returns the Decimal that a struct or bytes stand for.
+    # Only for a Connect decimal: returns the Decimal that the struct or the bytes stand for.
+    decimal: Convert | None = None
 
 
 def struct_shape(fields: Mapping[str, Shape], parse: Convert = same) -> Shape:
@@ -90,7 +92,7 @@ def map_shape(key: Shape, item: Shape, parse: Convert = same) -> Shape:
 
 
 def double_of(value: Any) -> float:
-    """Return a number that the codec has written, or the name of one."""
+    """Parse a number from the codec's JSON, or a name such as "NaN"."""
     return float(value if isinstance(value, str) else bytes(value))
 
 
@@ -100,11 +102,10 @@ def single_of(value: Any) -> float:
 
 
 def converter(source: Shape, target: Type, declared: Places) -> Convert:
-    """Return the function that converts values of one type for a column of another.
+    """Return the function that converts values of one type for a column of another type.
 
-    It refuses those that would change.
-
-    The `declared` places also take values in another form, such as a number in a string.
+    The function raises Mismatch for a value that the conversion would change. At the `declared`
+    places, it also accepts other forms, such as a number in a string.
     """
     if target == JSON:
         return as_json
@@ -125,31 +126,39 @@ def converter(source: Shape, target: Type, declared: Places) -> Convert:
             for name, each in parse(value).items()
         }
     if types.is_list(source.type) and types.is_list(target):
-        item = converter(source.inner[0], target.value_type, within(declared, ITEM))
+        (item_shape,) = source.inner
+        item = converter(item_shape, target.value_type, within(declared, ITEM))
         return lambda value: [_inside(index, item, each) for index, each in enumerate(parse(value))]
     if types.is_map(source.type) and types.is_map(target):
-        key = converter(source.inner[0], target.key_type, declared)
-        item = converter(source.inner[1], target.item_type, within(declared, ITEM))
+        key_shape, item_shape = source.inner
+        key = converter(key_shape, target.key_type, declared)
+        item = converter(item_shape, target.item_type, within(declared, ITEM))
         return lambda value: [
             (key(name), _inside(name, item, each)) for name, each in parse(value).items()
         ]
     if types.is_list(target):  # A later version has made the field repeated.
         item = converter(source, target.value_type, within(declared, ITEM))
         return lambda value: [item(value)]
+    # The empty place means that this field itself is declared.
     if () in declared:
         return _declared_converter(source, target)
     return _simple_converter(source, target)
 
 
 def _declared_converter(source: Shape, target: Type) -> Convert:
-    """A declared type takes more forms, but the user may be wrong about a unit or an encoding."""
+    """Return the converter for a declared type.
+
+    It accepts more forms, but checks them, because the user may be wrong about a unit or an
+    encoding.
+    """
     parse = source.parse
     lenient = lenient_parser(target)
     if types.is_integer(source.type) and types.is_timestamp(target):
         return lambda value: lenient(parse(value))
     if types.is_integer(source.type) and types.is_date(target):
         return lambda value: days_of(parse(value))
-    if source.type == pa.binary() != target:  # The codec's text of bytes is not their content.
+    if source.type == pa.binary() and target != pa.binary():
+        # The codec encodes bytes as text, so decode them before their content is parsed.
         return lambda value: lenient(string_of(parse(value)))
     return partial(_either, _simple_converter(source, target), lenient)
 
@@ -202,6 +211,7 @@ def _field_converters(source: Shape, target: Type, declared: Places) -> dict[str
 
 
 def _inside(place: str | int, convert: Convert, value: Any) -> Any:
+    """Convert a nested value, and add its name or index to the path of a mismatch."""
     try:
         return None if value is None else convert(value)
     except Mismatch as problem:
@@ -220,8 +230,9 @@ def _no_room(value: Any) -> None:
 
 
 def _cell_counter(kind: Type) -> Callable[[Any], int] | None:
-    """Return the function that counts the cells of the objects in the lists and maps of a converted
-    value, or None if it can have none.
+    """Return a function that counts the cells in the lists and maps of a converted value.
+
+    Return None if no item of this type takes more than one cell.
     """
     if item_width_max(kind) <= 1:
         return None
@@ -254,13 +265,16 @@ class Columns:
         self._type = stored(target)
 
     def of(self, rows: Sequence[Mapping[str, Any]]) -> tuple[pa.StructArray, Problems]:
+        """Return the converted rows, and the first problem of each row that does not fit."""
         problems: Problems = {}
         known = self._converters.keys()
         for index, row in enumerate(rows):
-            if not row.keys() <= known and (
-                names := [name for name in row if name not in known and row[name] is not None]
-            ):
-                problems[index] = UnfitValue(Mismatch(NO_COLUMN), names[0], row[names[0]])
+            if row.keys() <= known:
+                continue
+            for name, value in row.items():
+                if name not in known and value is not None:
+                    problems[index] = UnfitValue(Mismatch(NO_COLUMN), name, value)
+                    break
         columns = [
             self.column(field, [row.get(field.name) for row in rows], problems)
             for field in self._type

@@ -1,7 +1,7 @@
-"""Simple values of JSON as values of a column. Nothing is rounded. Each parser raises Mismatch.
+"""Parses simple JSON values for a column. A parser never rounds; it raises Mismatch instead.
 
-A strict parser takes only JSON's own form for its type. A lenient one is for a type that the user
-has declared: it also takes a number in a string, and a number where text is wanted.
+A strict parser accepts only JSON's own form for its type. A lenient parser is for a type that the
+user has declared. It also accepts a number in a string, and a number for a column of text.
 """
 
 from __future__ import annotations
@@ -37,19 +37,19 @@ Convert: TypeAlias = Callable[[Any], Any]  # It never gets None, and raises Mism
 
 DATE: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 CLOCK: Final = r"[0-9]{2}:[0-9]{2}:[0-9]{2}"
-FRACTION: Final = r"(?:\.([0-9]{1,9}))?"
+FRACTION: Final = r"(?:\.(?P<fraction>[0-9]{1,9}))?"
 TIME: Final = re.compile(rf"({DATE.pattern}[Tt ]{CLOCK}){FRACTION}([Zz]|[+-][0-9]{{2}}:[0-9]{{2}})")
 DURATION: Final = re.compile(r"-?[0-9]{1,12}(?:\.[0-9]{1,9})?s")
-# Leading zeros mean a code.
+# A string with leading zeros is a code, not a number.
 PLAIN_NUMBER: Final = re.compile(r"[+-]?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 INT64: Final = integers_of(pa.int64())
 DOUBLE_WHOLE_MAX: Final = 2**53
-SAFE_DIGITS: Final = 15  # A double keeps every number with so many digits.
+SAFE_DIGITS: Final = 15  # A double keeps every number with this many digits.
 
 
 def strict_parser(kind: Type) -> Convert | None:
-    """Return None if JSON has no form of its own for this type."""
+    """Return the strict parser for a type, or None if JSON has no form of its own for it."""
     if types.is_integer(kind):
         allowed = integers_of(kind)
         name = str(kind)
@@ -70,6 +70,7 @@ def strict_parser(kind: Type) -> Convert | None:
 
 
 def lenient_parser(kind: Type) -> Convert:
+    """Return the parser for a declared type."""
     if kind in (pa.string(), pa.binary()):
         return as_text
     if types.is_timestamp(kind):
@@ -134,37 +135,40 @@ def _number(value: Any, name: str) -> Any:
 
 
 def exact_double(value: Any) -> float:
-    """Return a number if the double has the same digits when it is printed. Raises Mismatch."""
+    """Return a number as a double if that prints with the same digits. Raises Mismatch."""
     if type(value) is Raw:
         text = bytes(value).decode()
         found = float(text)
-        if (len(text) <= SAFE_DIGITS and "e" not in text and "E" not in text) or repr(
-            found
-        ) == text:
+        is_short = len(text) <= SAFE_DIGITS and "e" not in text and "E" not in text
+        if is_short or repr(found) == text:
             return found
         exact = decimal_of(value, "double")
+        # The text may be this double, printed with more digits than `repr` needs.
         is_longer_form = abs(found) <= DOUBLE_WHOLE_MAX and exact == Decimal(
             f"{found:.{len(exact.as_tuple().digits) - 1}e}"
         )
         if is_longer_form or exact == Decimal(repr(found)):
             return found
-    elif (
-        (type(value) is str and value in NOT_FINITE_NAMES)
-        or abs(instance_of(int, "double", value)) <= DOUBLE_WHOLE_MAX
-        or (value.bit_length() < 1024 and float(value) == value == Decimal(repr(float(value))))
-    ):  # `write` sends strings for the numbers that JSON lacks.
+    elif type(value) is str and value in NOT_FINITE_NAMES:
+        # `write` sends strings for the numbers that JSON lacks.
         return float(value)
+    else:
+        if abs(instance_of(int, "double", value)) <= DOUBLE_WHOLE_MAX:
+            return float(value)
+        # `float` would overflow for a longer integer.
+        if value.bit_length() < 1024 and float(value) == value == Decimal(repr(float(value))):
+            return float(value)
     raise Mismatch(f"a double can't keep the digits of {quoted(value)}")
 
 
 def in_unit(nanoseconds: int, kind: Type) -> int | None:
-    """Return None if the unit of the type can't keep the number."""
+    """Return nanoseconds in the unit of a type, or None if that would round or overflow."""
     count, rest = divmod(nanoseconds, 10**9 // PER_SECOND[kind.unit])
     return count if not rest and count in INT64 else None
 
 
 def _nanoseconds_of(text: str) -> int | None:
-    """Return a time of RFC 3339 since 1970."""
+    """Return the nanoseconds since 1970 of an RFC 3339 time, or None if it is invalid."""
     parts = TIME.fullmatch(text)
     if parts is None:
         return None
@@ -184,7 +188,7 @@ def _count_of(kind: Type, value: Any, nanoseconds: int | None) -> int:
 
 
 def _timestamp_of(kind: Type, value: Any) -> int:
-    """A time must have a zone exactly if the type has one."""
+    """Parse a time, which must have a zone if and only if the type has one."""
     text = value if type(value) is str else ""
     return _count_of(kind, value, _nanoseconds_of(text if kind.tz else f"{text}Z"))
 

@@ -1,6 +1,6 @@
-"""The column types for Protobuf's Timestamp.
+"""Chooses the column type of each Protobuf Timestamp.
 
-It has nanoseconds and the years 1 to 9999, and no timestamp of Arrow has both.
+A Timestamp has nanoseconds and covers the years 1 to 9999. No Arrow timestamp does both.
 """
 
 from __future__ import annotations
@@ -34,13 +34,11 @@ class Times:
         self._refused: set[tuple[tuple[str, ...], Type]] = set()
 
     def add(self, shape: Shape, values: list[Any], place: tuple[str, ...] = ()) -> None:
-        """Take the codec's JSON for a shape of `protobuf_shape`."""
+        """Add sample values, as the codec's JSON for a shape from `protobuf_shape`."""
         kind = shape.type
         if kind == TIME:
-            self._refused.update(
-                (place, each)
-                for each in _refusing({value for value in values if type(value) is str})
-            )
+            texts = {value for value in values if type(value) is str}
+            self._refused.update((place, each) for each in _refusing(texts))
         elif types.is_struct(kind):
             messages = list(map(shape.parse, values))
             for name, field in zip(kind.names, shape.inner, strict=True):
@@ -55,7 +53,7 @@ class Times:
             self.add(shape.inner[-1], [item for value in values for item in value], place)
 
     def type(self, kind: Type, place: tuple[str, ...] = (), *, is_text: bool) -> Type:
-        """Return a type of `protobuf_shape` with the chosen types, or with strings for all times."""
+        """Return `kind` with the chosen type for each Timestamp, or with strings if `is_text`."""
         if kind == TIME:
             return next(
                 (each for each in TIMES if not is_text and (place, each) not in self._refused),
@@ -70,14 +68,13 @@ class Times:
             )
         if types.is_map(kind):
             return pa.map_(kind.key_type, self.type(kind.item_type, place, is_text=is_text))
-        return (
-            pa.list_(self.type(kind.value_type, place, is_text=is_text))
-            if types.is_list(kind)
-            else kind
-        )
+        if types.is_list(kind):
+            return pa.list_(self.type(kind.value_type, place, is_text=is_text))
+        return kind
 
 
 def _refusing(times: set[str]) -> Iterator[Type]:
+    """Yield the types of TIMES that can't hold all of these times."""
     for kind, parse in TIMES.items():
         try:
             for time in times:

@@ -12,12 +12,15 @@ from raftlog.records.schemas.declared_types import DECIMAL_DIGITS_MAX as DECIMAL
 Type: TypeAlias = pa.DataType
 
 JSON: Final = pa.json_()  # The type of all values that no other type holds.
-# Text beside numbers or other values. Its column is a string, without quotes.
+# The type of a field that has both text and other simple values. Its column has strings without
+# quotes.
 MIXED: Final = pa.large_string()
 UNKNOWN: Final = pa.null()  # No value of the column is known yet.
 NO_FIELDS: Final = pa.struct([])
-WIDE_DECIMAL_DIGITS_MAX: Final = 76  # Arrow has so many in 256 bits, which only files get.
-SHARED_SCALE_MAX: Final = 20  # A decimal with too many digits keeps so many after its point.
+# The digits of Arrow's 256-bit decimals, which are used only for files.
+WIDE_DECIMAL_DIGITS_MAX: Final = 76
+# A decimal with too many digits gives up whole digits to keep up to this many after its point.
+SHARED_SCALE_MAX: Final = 20
 DEPTH_MAX: Final = 12  # Values that are nested more deeply become JSON.
 FIELDS_MAX: Final = 2000  # The limit for one schema, with nested fields. Further objects are JSON.
 NESTED_FIELDS_MAX: Final = 200  # An object with more names probably uses them as keys.
@@ -49,9 +52,8 @@ def common_type(first: Type, second: Type) -> Type:
         return pa.list_(common_type(first.value_type, second.value_type))
     if all(map(types.is_map, both)) and first.key_type == second.key_type:
         return pa.map_(first.key_type, common_type(first.item_type, second.item_type))
-    if (all(map(types.is_timestamp, both)) and first.tz == second.tz) or all(
-        map(types.is_time, both)
-    ):
+    has_same_zone = all(map(types.is_timestamp, both)) and first.tz == second.tz
+    if has_same_zone or all(map(types.is_time, both)):
         return max(both, key=lambda each: PER_SECOND[each.unit])
     if all(each in (pa.string(), pa.binary()) for each in both):
         return pa.binary()
@@ -92,24 +94,21 @@ def decimal_for(*, whole_digits: int, scale: int) -> Type:
 
 def integers_of(kind: Type) -> range:
     """Return all values of an integer type."""
-    return (
-        range(2**kind.bit_width)
-        if types.is_unsigned_integer(kind)
-        else range(-(2 ** (kind.bit_width - 1)), 2 ** (kind.bit_width - 1))
-    )
+    if types.is_unsigned_integer(kind):
+        return range(2**kind.bit_width)
+    return range(-(2 ** (kind.bit_width - 1)), 2 ** (kind.bit_width - 1))
 
 
 def finished(kind: Type, *, unknown: Type) -> Type:
-    """Replace what other programs can't use with JSON: Parquet has no empty struct, and DuckDB
-    ignores the case of names.
+    """Replace UNKNOWN with `unknown`, and structs that other programs can't use with JSON.
+
+    Parquet has no empty struct, and DuckDB ignores the case of names.
     """
     if types.is_struct(kind):
-        is_usable = 0 < len({field.name.lower() for field in kind if field.name}) == kind.num_fields
-        return (
-            pa.struct({field.name: finished(field.type, unknown=unknown) for field in kind})
-            if is_usable
-            else JSON
-        )
+        distinct_names = {field.name.lower() for field in kind if field.name}
+        if not distinct_names or len(distinct_names) != kind.num_fields:
+            return JSON
+        return pa.struct({field.name: finished(field.type, unknown=unknown) for field in kind})
     if types.is_map(kind):
         return pa.map_(kind.key_type, finished(kind.item_type, unknown=unknown))
     if types.is_list(kind):
@@ -134,27 +133,23 @@ def stored(kind: Type) -> Type:
 def width_of(kind: Type) -> int:
     """Return the number of cells that a value takes even if it is null.
 
-    The items of lists and maps come on top.
+    This does not count the items of lists and maps.
     """
     return max(1, sum(width_of(field.type) for field in kind)) if types.is_struct(kind) else 1
 
 
 def item_width_max(kind: Type) -> int:
-    """Return the width of the widest item of all lists and maps within a type, or 0 if it has none."""
+    """Return the width of the widest list or map item within a type, or 0 if it has none."""
     if types.is_list(kind) or types.is_map(kind):
         item = kind.item_type if types.is_map(kind) else kind.value_type
         return max(width_of(item), item_width_max(item))
-    return (
-        max((item_width_max(field.type) for field in kind), default=0)
-        if types.is_struct(kind)
-        else 0
-    )
+    if types.is_struct(kind):
+        return max((item_width_max(field.type) for field in kind), default=0)
+    return 0
 
 
 def struct_of(columns: list[pa.Array], kind: Type, count: int) -> pa.StructArray:
     """Return `count` rows with these columns, of which there may be none."""
-    return (
-        pa.StructArray.from_arrays(columns, [field.name for field in kind])
-        if columns
-        else pa.array([{}] * count, kind)
-    )
+    if not columns:
+        return pa.array([{}] * count, kind)
+    return pa.StructArray.from_arrays(columns, [field.name for field in kind])

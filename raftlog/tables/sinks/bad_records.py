@@ -23,14 +23,15 @@ ERRORS: Final = pa.schema(
         (TOPIC_ID, pa.string()),
     ]
 )
-REASONS_MAX: Final = 5  # The limit for one commit.
-# Reasons that differ only in these are the same.
+# The maximum number of reasons that are reported for one commit.
+REASONS_MAX: Final = 5
+# Matches quoted strings and numbers. Reasons that differ only in these count as one.
 VALUES: Final = r"""'[^']*['…]|"[^"]*["…]|-?\b[0-9][0-9.eE+-]*"""
 ODD_TIME: Final = r"(^|; )the timestamp -?[0-9]+ is not within"  # See `TopicTable.decoded`.
 
 
 class Reason(NamedTuple):
-    """Why some records are bad, with the first of them."""
+    """Why some records are bad, with the partition and offset of the first one."""
 
     record_count: int
     partition: int
@@ -50,10 +51,10 @@ def bad_rows(rows: pa.RecordBatch, raw: pa.RecordBatch, topic_id: str) -> pa.Rec
 
 
 def records_of(bad: pa.Table) -> pa.RecordBatch:
-    """Return the records that these rows were made of.
+    """Return the original records of these rows of bad records.
 
-    A record with a time outside the years 1 to 9999 is left out. Its row has null for that time,
-    so it would seem to fit, and a repair would add it without its time.
+    A record with a timestamp outside the years 1 to 9999 is left out. Its row has a null timestamp,
+    so it would seem to fit, and a repair would add it without its timestamp.
     """
     bad = bad.filter(pc.invert(pc.match_substring_regex(bad[ERROR], ODD_TIME)))
     times_ms = pc.divide(bad[TIMESTAMP].cast(pa.int64()), 1000).fill_null(NO_TIME)
@@ -68,7 +69,7 @@ def records_of(bad: pa.Table) -> pa.RecordBatch:
 
 
 def with_errors(rows: pa.RecordBatch, reasons: Mapping[int, str]) -> pa.RecordBatch:
-    """Give these reasons to the rows that have none yet."""
+    """Set the error of each row in `reasons`, unless the row already has one."""
     if not reasons:
         return rows
     errors = [error or reasons.get(row) for row, error in enumerate(rows[ERROR].to_pylist())]

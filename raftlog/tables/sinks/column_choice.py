@@ -1,7 +1,8 @@
 """Decides when the columns of a table change.
 
-New fields always add columns. A type or a name changes by itself only while the table is young,
-because all rows are written again for that. Later it changes only if the user declares it.
+New fields always add columns. A change of a type or a name rewrites all rows, so the sink makes it
+automatically only while the table is young. After that, a type changes only if the user declares
+it.
 """
 
 from __future__ import annotations
@@ -28,15 +29,17 @@ from .retyping import changed_partition_column, changes_between, retyped_rows
 from .store import Store
 from .widening import widened
 
-# So many records choose the types, whether they come at once or one by one.
+# The same number of records decides the types, whether they arrive at once or one by one.
 YOUNG_ROWS_MAX: Final = SAMPLE_DEFAULT
-WIDENINGS_MAX: Final = 100  # The limit for one chunk. Each decodes it again.
+# The maximum rounds of widening for one chunk. Each round decodes the chunk again.
+WIDENINGS_MAX: Final = 100
 
 
 class Fitted(NamedTuple):
     """Decoded records.
 
-    `conflict_row` is the first one whose schema has a type that its column can't hold.
+    `conflict_row` is the index of the first record whose schema has a type that its column can't
+    hold, or None.
     """
 
     rows: pa.RecordBatch
@@ -44,10 +47,12 @@ class Fitted(NamedTuple):
 
 
 class ColumnChoice:
-    """Changes the layout of one table for its records. Its methods raise ClientError and Overtaken.
+    """Adapts the layout of one table to its records.
 
-    A rewrite converts only committed rows. So the rows in memory are committed first, by
-    `_is_young`, and only then does `_obstacle` check that every row can take the new layout.
+    A rewrite converts only committed rows. So `_is_young` first commits the rows in memory, and
+    only then does `_obstacle` check that every row can take the new layout.
+
+    The methods raise ClientError and Overtaken.
     """
 
     def __init__(
@@ -59,10 +64,7 @@ class ColumnChoice:
         commit: Callable[[], None],
         warn: Callable[[str], None],
     ) -> None:
-        """`change` commits a layout, and makes it that of the reader.
-
-        `commit` commits the rows that wait.
-        """
+        """`change` commits a layout and passes it to the reader. `commit` commits buffered rows."""
         self._reader = reader
         self._store = store
         self._change = change
@@ -72,6 +74,7 @@ class ColumnChoice:
         self._has_warned_of_fields = False
 
     def create(self, layout: Layout) -> None:
+        """Create the table with its first layout."""
         self._adopt(layout)
 
     def declare(self, wanted: Wanted) -> None:
@@ -88,13 +91,15 @@ class ColumnChoice:
         self._adopt(layout)
 
     def fit(self, raw: pa.RecordBatch) -> Fitted | None:
-        """Decode records, after the table has got the columns that they need.
+        """Give the table the columns that these records need, and decode the records.
 
-        Return None if these change the limits of a chunk.
+        Return None if the new columns change the size limits of a chunk. The caller must then read
+        the records again.
         """
         if (layout := self._layout_with_fields(raw)) is not None:
             self._adopt(layout)
             return None
+
         before = self._reader.table
         rows = before.decoded(raw)
         if (growth := self._reader.growth(raw, rows)) is not None:
@@ -105,20 +110,20 @@ class ColumnChoice:
         if table is not before:
             rows = table.decoded(raw)
         self._warn_of_hidden_fields(raw)
+
         misfits = list(self._reader.misfits(raw, rows))
         for _ in range(WIDENINGS_MAX):
             if not self._widen(misfits):
                 break
             rows = self._reader.table.decoded(raw)
             misfits = list(self._reader.misfits(raw, rows))
-        return Fitted(
-            rows, min((each.row for each in misfits if each.misfit.is_evolved), default=None)
-        )
+        conflict_rows = (each.row for each in misfits if each.misfit.is_evolved)
+        return Fitted(rows, min(conflict_rows, default=None))
 
     def _layout_with_fields(self, raw: pa.RecordBatch) -> Layout | None:
-        """Return a layout with fields for a young table of text or bytes, or None if it stays so.
+        """Return a layout with fields for a young table of text or bytes, or None for no change.
 
-        The cheap checks come first, because a table of text gets here with every chunk.
+        The cheap checks come first, because a table of text runs them for every chunk.
         """
         layout = self._reader.layout
         if not layout.values.is_whole or not layout.may_widen or self._is_large:
@@ -154,9 +159,9 @@ class ColumnChoice:
         )
 
     def _grow(self, growth: Growth) -> None:
-        """Adopt the best layout if that needs no rewrite or the table allows one.
+        """Adopt the best layout if it needs no rewrite or the table allows one.
 
-        Else add columns.
+        Otherwise, only add columns.
         """
         if growth.best == growth.additive or (
             self._is_young() and self._obstacle(growth.best) is None
@@ -178,12 +183,12 @@ class ColumnChoice:
         layout = before = self._reader.layout
         if not layout.may_widen:
             return False
-        tried = set()  # Each attempt reads the column from the table, so like misfits share one.
+        # Each attempt reads the column from the table, so similar misfits share one attempt.
+        tried = set()
         for _, part, misfit in misfits:
             fields = layout.fields_of(part)
-            is_unchanged = type_at(fields.type, misfit.place) == type_at(
-                before.fields_of(part).type, misfit.place
-            )
+            type_before = type_at(before.fields_of(part).type, misfit.place)
+            is_unchanged = type_at(fields.type, misfit.place) == type_before
             attempt = (part, misfit.place, misfit.needed, type(misfit.value))
             if attempt in tried or not is_unchanged:
                 continue
@@ -195,9 +200,9 @@ class ColumnChoice:
         return layout != before
 
     def _is_young(self) -> bool:
-        """True if the sink may rewrite the table by itself.
+        """True if the sink may rewrite the table without the user's request.
 
-        This commits the rows, to count them.
+        This commits the buffered rows, so that they are counted.
         """
         if self._reader.layout.may_widen and not self._is_large:
             self._commit()
@@ -221,9 +226,9 @@ class ColumnChoice:
         return None
 
     def _adopt(self, layout: Layout) -> None:
-        """Commit a layout unless the table has it.
+        """Commit a layout unless the table already has it.
 
-        Warn of columns that now store numbers as text.
+        Warn about each column that begins to store numbers as text.
         """
         before = self._reader.layout
         if layout == before and self._store.state is not None:

@@ -1,10 +1,10 @@
-"""A table of Delta Lake.
+"""A Delta Lake table.
 
-The offsets are `txn` actions, which outlive compaction, checkpoints and the removal of old log
-files.
+The offsets are stored in `txn` actions, in the same commit as the rows. Such actions survive
+compaction, checkpoints and the removal of old log files.
 
-An action can't be removed or listed, and RESTORE does not set it back. So each commit writes all
-that are ever read:
+An action can't be removed or listed, and RESTORE does not roll it back. So each commit writes every
+action that the sink ever reads:
 
 raftlog:version         the version of the table after this commit
 raftlog:bad             the number of bad records
@@ -16,7 +16,7 @@ raftlog:N:partitions    the number of its partitions
 raftlog:N:PARTITION     the next offset
 raftlog:epoch:PARTITION the leader epoch before that offset of the first topic, see `_epoch_number`
 
-A commit that replaces the rows can't set properties. It has its layout in the metadata of the
+A commit that replaces the rows can't set properties. It stores its layout in the metadata of the
 column `_offset`.
 """
 
@@ -50,13 +50,13 @@ from .store import (
 
 APPLICATION: Final = "raftlog"
 EPOCH_FACTOR: Final = 2**31
-# Engines may parse metadata that is JSON, and store it in another form.
+# This prefix keeps the layout from being JSON, which engines may parse and store in another form.
 LAYOUT_MARK: Final = "layout "
 FILE_BYTES: Final = 16 * 2**20  # Small files are merged up to this size.
 SMALL_FILE_BYTES: Final = FILE_BYTES // 4
 WRITER: Final = WriterProperties(compression="ZSTD", compression_level=1, max_row_group_size=2**17)
-# The library rounds the limits of decimals in its statistics, so that readers would skip files that
-# they need.
+# Keep statistics only for these columns. The library rounds the minimum and maximum of decimals, so
+# readers would skip files that they need.
 PROPERTIES: Final = {"delta.dataSkippingStatsColumns": f"{PARTITION},{OFFSET},{TIMESTAMP}"}
 
 
@@ -71,7 +71,7 @@ class DeltaStore(Store):
         place = place.rstrip("/") if "://" in place else os.path.abspath(place)
         super().__init__(place, os.path.basename(place), None if "://" in place else Path(place))
         self._table: Any = None
-        # The table's id, its version and the topic's id that `state` is for.
+        # The table id, table version and topic id for which `state` is valid.
         self._known: tuple[str, int, str | None] | None = None
         # The offsets of the other topics that the table has, by the hashes of their ids.
         self._other_topics: dict[int, Mapping[int, int]] = {}
@@ -86,27 +86,27 @@ class DeltaStore(Store):
             self._table = table = DeltaTable(self.place)
         except TableNotFoundError:
             return None
-        if self.state is not None and self._known == (
-            table.metadata().id,
-            table.version(),
-            topic_id,
-        ):
-            return self.state  # Each offset costs one pass over the log.
-        table, properties = self._before_restore(table), table.metadata().configuration
+        loaded = (table.metadata().id, table.version(), topic_id)
+        if self.state is not None and self._known == loaded:
+            # Reuse the state, because reading each offset costs one pass over the Delta log.
+            return self.state
+
+        properties = table.metadata().configuration
+        table = self._before_restore(table)
         self.needs_commit = table is not self._table
         if LAYOUT_PROPERTY not in properties:
             raise self._foreign()
+
         topics: dict[int, Mapping[int, int]] = {}
         for n in range(self._number(table, "topics")):
             partitions = range(self._number(table, f"{n}:partitions"))
             topics[self._number(table, f"{n}:id")] = {
                 partition: self._number(table, f"{n}:{partition}") for partition in partitions
             }
+        # The first topic is the one that the last commit was for.
         last_id = topic_id if next(iter(topics)) == _hash_of(topic_id) else None
-        offsets, layout = (
-            topics.pop(_hash_of(topic_id), {}),
-            self._layout(properties[LAYOUT_PROPERTY]),
-        )
+        offsets = topics.pop(_hash_of(topic_id), {})
+        layout = self._layout(properties[LAYOUT_PROPERTY])
         repaired_count = table.transaction_version(f"{APPLICATION}:repaired") or 0
         epochs = {} if last_id is None else _epochs_of(table, offsets)
         state = State(
@@ -118,26 +118,20 @@ class DeltaStore(Store):
             repaired_count,
             epochs,
         )
-        self._other_topics, self._known = (
-            topics,
-            (self._table.metadata().id, self._table.version(), topic_id),
-        )
+        self._other_topics = topics
+        self._known = loaded
         return state
 
     def _layout(self, text: str) -> Layout:
-        """Return the layout of the property, unless a crash has left it behind that of the last
-        rewrite.
+        """Return the newest layout, from the table's property (`text`) or a column's metadata.
+
+        The property is out of date if the sink crashed between the two commits of a rewrite.
         """
-        marked = [
-            field for field in self._table.schema().fields if LAYOUT_PROPERTY in field.metadata
-        ]
-        layouts = [
-            Layout.parse(text),
-            *(
-                Layout.parse(field.metadata[LAYOUT_PROPERTY].removeprefix(LAYOUT_MARK))
-                for field in marked
-            ),
-        ]
+        layouts = [Layout.parse(text)]
+        for field in self._table.schema().fields:
+            if LAYOUT_PROPERTY in field.metadata:
+                marked = field.metadata[LAYOUT_PROPERTY]
+                layouts.append(Layout.parse(marked.removeprefix(LAYOUT_MARK)))
         return max(layouts, key=lambda layout: layout.rewrite_count)
 
     def _number(self, table: Any, name: str) -> int:
@@ -147,14 +141,16 @@ class DeltaStore(Store):
         return number
 
     def _before_restore(self, table: Any) -> Any:
-        """Return the version of the table whose offsets match the rows of this one.
+        """Return the version of the table whose offsets match the rows of this version.
 
-        RESTORE sets the rows back, but not the `txn` actions.
+        RESTORE rolls back the rows, but not the `txn` actions.
         """
         later = range(self._number(table, "version") + 1, table.version() + 1)
+        if not later:
+            return table
         # The library numbers the history correctly only for the newest version. A commit through an
         # older one fails anyway.
-        for commit in self._table.history(self._table.version() - later.start + 1) if later else ():
+        for commit in self._table.history(self._table.version() - later.start + 1):
             if commit["version"] in later and commit.get("operation") == "RESTORE":
                 version = str(commit.get("operationParameters", {}).get("version"))
                 with suppress(DeltaError):
@@ -188,12 +184,13 @@ class DeltaStore(Store):
                 raise_if_key_not_exists=False,
             )
         except DeltaError:
+            # If the table exists, another program has just created it. That is a conflict.
             if self._load(state.topic_id) is None:
                 raise
             raise CommitFailedError from None
 
     def _commit(self, state: State, rows: pa.Table) -> None:
-        """Only a commit through the loaded table is checked for conflicts, and not one by its path."""
+        """Commit through the loaded table. A commit by path would not be checked for conflicts."""
         assert self.state is not None
         version = self._table.version() + 1
         rows = self._with_days(rows)
@@ -208,19 +205,20 @@ class DeltaStore(Store):
         if state.layout != self.state.layout:  # The next rows add the columns.
             self._set_layout(state)
         else:
-            rows, mode = (rows, "merge") if missing else (_padded(rows, self._schema()), None)
+            if not missing:
+                rows = _padded(rows, self._schema())
             write_deltalake(
                 self._table,
                 rows,
                 mode="append",
-                schema_mode=mode,
+                schema_mode="merge" if missing else None,
                 writer_properties=WRITER,
                 commit_properties=properties,
             )
         self._known = self._table.metadata().id, version, state.topic_id
 
     def _with_days(self, rows: pa.Table) -> pa.Table:
-        """Delta partitions only by columns, so the days are one."""
+        """Add a column for each partitioning by day, because Delta partitions only by columns."""
         for field in self._partition_by:
             if field.is_by_day:
                 rows = rows.append_column(
@@ -229,9 +227,9 @@ class DeltaStore(Store):
         return rows
 
     def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
-        """The first commit has the rows and the layout.
+        """Replace the rows and the layout in one commit.
 
-        A second copies the layout to its property.
+        If the layout is new, a second commit copies it to the table's property.
         """
         assert self.state is not None
         if self._maps_columns:
@@ -254,7 +252,8 @@ class DeltaStore(Store):
             commit_properties=self._with_offsets(state, self._table.version() + 1),
         )
         self._known = None
-        if has_new_layout:  # Earlier releases read only the property, and must refuse the table.
+        # Earlier releases read only the property, and must refuse the table.
+        if has_new_layout:
             with suppress(CommitFailedError):
                 self._set_layout(state)
 
@@ -284,6 +283,7 @@ class DeltaStore(Store):
         )
 
     def _with_offsets(self, state: State, version: int) -> CommitProperties:
+        """Return the `txn` actions that store a state in the commit with this version."""
         assert state.topic_id is not None
         topics = {_hash_of(state.topic_id): state.offsets} | self._other_topics
         numbers = {
@@ -300,6 +300,7 @@ class DeltaStore(Store):
                 state.epochs.get(partition, NO_LEADER_EPOCH), offset
             )
         actions = [Transaction(f"{APPLICATION}:{name}", number) for name, number in numbers.items()]
+        # A retry by the library could add rows that another sink has just committed.
         return CommitProperties(max_commit_retries=0, app_transactions=actions)
 
     def _tidy(self) -> None:
@@ -313,15 +314,15 @@ class DeltaStore(Store):
 
     def _offsets_from(self, topic_id: str, partition: int, start: int) -> pa.ChunkedArray:
         filters = [(TOPIC_ID, "=", topic_id), (PARTITION, "=", partition), (OFFSET, ">=", start)]
-        return self._table.to_pyarrow_table(columns=[OFFSET], filters=filters, engine="datafusion")[
-            OFFSET
-        ]
+        rows = self._table.to_pyarrow_table(columns=[OFFSET], filters=filters, engine="datafusion")
+        return rows[OFFSET]
 
 
 def _epoch_number(epoch: int, offset: int) -> int:
     """Pack a leader epoch and the low bits of its offset into one number.
 
-    An earlier release moves the offset, but leaves this number. The bits show that it is stale.
+    An earlier release of raftlog advances the offset without updating this number. The low bits
+    then show that the epoch is stale.
     """
     return (epoch + 1) * EPOCH_FACTOR + offset % EPOCH_FACTOR
 
@@ -341,9 +342,9 @@ def _hash_of(topic_id: str) -> int:
 
 
 def _padded(rows: pa.Table, schema: pa.Schema) -> pa.Table:
-    """Return the rows with nulls for the fields that other programs have added.
+    """Return the rows with nulls for the columns that other programs have added.
 
-    Without merging, the library needs all of them.
+    The library requires every column unless it merges schemas.
     """
     names = set(rows.schema.names)
     return pa.table(

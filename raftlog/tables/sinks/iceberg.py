@@ -1,7 +1,8 @@
-"""A table of Iceberg.
+"""An Iceberg table.
 
-The offsets are in the summary of each snapshot, and in a property of the table for when these have
-expired.
+The offsets are stored in the summary of each snapshot, so they are committed and rolled back
+together with the rows. A property of the table has a copy, which is used when the sink's snapshots
+have expired.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ from .store import (
 )
 
 OFFSETS_PROPERTY: Final = "raftlog.offsets"
-# The user has accepted that this snapshot lacks this last row.
+# A snapshot id and a row. The user has accepted that this snapshot lacks the sink's last row.
 ACCEPTED_PROPERTY: Final = "raftlog.accepted-row"
 # The sequence number of the snapshot that has set OFFSETS_PROPERTY.
 SEQUENCE_PROPERTY: Final = "raftlog.sequence-number"
@@ -75,9 +76,10 @@ RESERVED: Final = (
 CATALOG_FILE: Final = "catalog.db"
 CATALOG_NAME: Final = "raftlog"
 NAMESPACE: Final = "default"
-# Replaced files stay on the disk, so larger ones are not written again.
+# Only files below this size are merged, because replaced files stay on the disk.
 SMALL_FILE_BYTES: Final = 2**20
-MERGED_FILES_MAX: Final = 100  # The limit for one time.
+# The maximum number of files of one partition that are merged at a time.
+MERGED_FILES_MAX: Final = 100
 SNAPSHOTS_KEPT: Final = 100  # Each snapshot makes all later commits slower.
 KEPT_PROPERTY: Final = "history.expire.min-snapshots-to-keep"
 PROPERTIES: Final = {
@@ -92,8 +94,10 @@ Row: TypeAlias = list[int | None]
 
 
 class _KeepsNulls(ArrowProjectionVisitor):  # type: ignore[misc]
-    """pyiceberg's own class makes a null list or map of structs empty, whenever it writes or reads
-    a file.
+    """A visitor that keeps nulls.
+
+    pyiceberg's own class turns a null list or map of structs into an empty one, whenever it writes
+    or reads a file.
     """
 
     def list(self, kind: Any, array: Any, *inner: Any) -> Any:
@@ -110,14 +114,16 @@ def _with_nulls_of(original: pa.Array, copy: pa.Array | None) -> pa.Array | None
 
 
 def _upper_bound(text: str, length: int | None) -> str | None:
-    """pyiceberg's own function takes the surrogate U+D800 as the character after U+D7FF, and then
+    """Return a truncated upper bound of a string that is valid Unicode.
+
+    pyiceberg's own function takes the surrogate U+D800 as the character after U+D7FF, and then
     can't encode it.
     """
     bound: str | None = truncate_upper_bound_text_string(text, length)
     return bound and bound.replace("\ud800", "\ue000")
 
 
-# The library has no arguments for these.
+# Patch pyiceberg, because it has no arguments for replacing these.
 pyiceberg.io.pyarrow.ArrowProjectionVisitor = _KeepsNulls
 pyiceberg.io.pyarrow.truncate_upper_bound_text_string = _upper_bound
 
@@ -129,19 +135,14 @@ class IcebergStore(Store):
     JOINS_NAMES = True
 
     def __init__(self, place: str, catalog: str | None = None) -> None:
-        """`place` is NAMESPACE.TABLE in a catalog of pyiceberg's settings.
+        """With a `catalog` from pyiceberg's settings, `place` is NAMESPACE.TABLE.
 
-        Without one it is a directory, with a SQLite catalog beside it.
+        Without one, `place` is a directory, and a SQLite catalog is kept next to it.
         """
-        self._catalog_name, self._directory = catalog, Path(place).resolve()
-        if catalog is None and any(
-            part in text
-            for part, text in (
-                ("://", place),
-                ("#", str(self._directory)),
-                ("?", str(self._directory)),
-            )
-        ):
+        self._catalog_name = catalog
+        self._directory = Path(place).resolve()
+        has_url_syntax = "://" in place or any(mark in str(self._directory) for mark in "#?")
+        if catalog is None and has_url_syntax:
             raise InvalidArgument(
                 f"{place}: without a catalog, an Iceberg table is a local directory whose "
                 "path has no # or ?"
@@ -158,14 +159,15 @@ class IcebergStore(Store):
         )
         self._location = f"file://{self._directory.as_posix()}" if catalog is None else None
         self._table: Any = None
-        self._last_row: Row | None = None  # It is one of the rows that the sink has added last.
+        # One of the rows of the sink's last commit with rows. See `_check_row`.
+        self._last_row: Row | None = None
         # The offsets of the other topics that the table has, by their ids.
         self._other_topics: dict[str, Any] = {}
         self._accepted: str | None = None  # A value for ACCEPTED_PROPERTY that is not stored yet.
-        # The snapshot and the offsets for which that row was looked up.
+        # The snapshot id and the offsets for which `_check_row` has already run.
         self._checked: tuple[int | None, str] | None = None
         if catalog is not None:
-            # An error in the settings names this table, and not that of the bad records.
+            # Load the catalog at once, so that an error in its settings names the main table.
             with self._errors():
                 self._catalog = load_catalog(catalog)
 
@@ -181,7 +183,8 @@ class IcebergStore(Store):
     def _catalog(self) -> Any:
         """The catalog beside the directory. It is created with the first table."""
         self._directory.parent.mkdir(parents=True, exist_ok=True)
-        uri = f"sqlite:///{(self._directory.parent / CATALOG_FILE).as_posix().replace('%', '%25')}?timeout=60"
+        escaped_path = (self._directory.parent / CATALOG_FILE).as_posix().replace("%", "%25")
+        uri = f"sqlite:///{escaped_path}?timeout=60"
         with suppress(OperationalError):  # Another sink may create the catalog at the same moment.
             return SqlCatalog(CATALOG_NAME, uri=uri)
         return SqlCatalog(CATALOG_NAME, uri=uri)
@@ -205,6 +208,11 @@ class IcebergStore(Store):
                 f"the catalog beside it has this table at {table.location()}; "
                 "an Iceberg table can't be copied or moved"
             )
+        return self._read_state(topic_id)
+
+    def _read_state(self, topic_id: str) -> State:
+        """Return the state of the loaded table for this topic."""
+        table = self._table
         found = json.loads(self._offsets_text())
         self._last_row = found["last_row"]
         self._other_topics = found["other_topics"] | {found["topic_id"]: found["offsets"]}
@@ -213,7 +221,7 @@ class IcebergStore(Store):
             for partition, offset in self._other_topics.pop(topic_id, {}).items()
         }
         layout = Layout.parse(table.properties[LAYOUT_PROPERTY])
-        # A rollback leaves the schema, whose new columns those rows lack.
+        # A rollback keeps the newest schema, but rows from before a rewrite lack its new columns.
         if found.get("rewrite_count", 0) < layout.rewrite_count:
             raise ValueError(
                 "the table was set back to before a column changed its type or name; "
@@ -253,17 +261,20 @@ class IcebergStore(Store):
         )
 
     def _offsets_text(self) -> str:
-        """The snapshots come first, because a rollback of the table does not change its properties."""
-        table, history = (
-            self._table,
-            list(ancestors_of(self._table.current_snapshot(), self._table.metadata)),
-        )
+        """Return the stored offsets as JSON.
+
+        Snapshots are searched first, because a rollback does not change the table's properties.
+        """
+        table = self._table
+        history = list(ancestors_of(table.current_snapshot(), table.metadata))
         for snapshot in history:
             if snapshot.summary and snapshot.summary[OFFSETS_PROPERTY]:
                 return str(snapshot.summary[OFFSETS_PROPERTY])
-        if (history[-1].sequence_number if history else 0) < int(
-            table.properties[SEQUENCE_PROPERTY]
-        ):
+
+        # If the history reaches back to before the property was set, the snapshot with those
+        # offsets has not expired: a rollback has removed it.
+        oldest_sequence_number = history[-1].sequence_number if history else 0
+        if oldest_sequence_number < int(table.properties[SEQUENCE_PROPERTY]):
             raise ValueError(
                 f"the table was set back to a snapshot without {OFFSETS_PROPERTY}; "
                 "set it to one with them, or choose a new table"
@@ -275,15 +286,16 @@ class IcebergStore(Store):
         return text
 
     def _check_row(self, row: Row | None) -> None:
-        """Look for a row of the last commit.
+        """Call `on_loss` unless the table has this row of the sink's last commit.
 
-        When the snapshots have expired, nothing else shows that a rollback has removed that commit.
+        When the sink's snapshots have expired, only a missing row shows that a rollback has removed
+        that commit.
         """
-        lack = json.dumps([self._table.metadata.current_snapshot_id, row])
+        missing_row = json.dumps([self._table.metadata.current_snapshot_id, row])
         if (
             row is None
             or self.on_loss is None
-            or self._table.properties.get(ACCEPTED_PROPERTY) == lack
+            or self._table.properties.get(ACCEPTED_PROPERTY) == missing_row
         ):
             return
         partition, offset, time_us = row
@@ -306,12 +318,12 @@ class IcebergStore(Store):
                 f"{self.place} lacks {name}; it was deleted, "
                 "or the table was set back and lacks more records"
             )
-        self._accepted = lack
+        self._accepted = missing_row
 
     def keep_acceptance(self) -> None:
-        """Commit through a second copy of the table.
+        """Store the accepted loss through a second object for the same table.
 
-        If the loaded one were refreshed, the next commit would miss a conflict.
+        A commit would refresh the loaded object, and the next commit would then miss a conflict.
         """
         if self._accepted is not None:
             with (
@@ -323,10 +335,8 @@ class IcebergStore(Store):
             self._accepted = None
 
     def _schema(self) -> pa.Schema:
-        """Return it as the reader has its types: without the ids of fields, and without Arrow's
-        large variants.
-        """
-        return pa.schema(_plain(pa.struct(self._table.schema().as_arrow())))
+        """Return the schema in the reader's types, without field ids or Arrow's large variants."""
+        return pa.schema(_plain_type(pa.struct(self._table.schema().as_arrow())))
 
     def _create(self, state: State, schema: pa.Schema) -> None:
         with suppress(IntegrityError):  # Another sink may create it at the same moment.
@@ -351,34 +361,28 @@ class IcebergStore(Store):
         fields = []
         for field_id, field in enumerate(self._partition_by, PARTITION_FIELD_ID_START):
             column = self.column_name(field.column)
-            transform, name = (
-                (DayTransform(), field.day_name)
-                if field.is_by_day
-                else (IdentityTransform(), column)
-            )
+            transform = DayTransform() if field.is_by_day else IdentityTransform()
+            name = field.day_name if field.is_by_day else column
             fields.append(PartitionField(ids[column], field_id, transform, name))
         return PartitionSpec(*fields)
 
     def _transaction(self) -> Any:
-        """pyiceberg would repeat a commit after a conflict, and so duplicate rows.
+        """Return a transaction that is not retried.
 
-        The setting is not stored: other programs may repeat theirs.
+        pyiceberg would retry a commit after a conflict, and so duplicate rows. The setting is
+        changed only in memory, so that other programs can still retry their commits.
         """
         self._table.metadata.properties["commit.retry.num-retries"] = "0"
         return self._table.transaction()
 
     def _commit(self, state: State, rows: pa.Table) -> None:
-        """Each commit adds a snapshot, even without rows, because only snapshots conflict with each
-        other.
-        """
-        last_row = (
-            [
+        """Add a snapshot, even without rows, because only snapshots conflict with each other."""
+        last_row = self._last_row
+        if len(rows):
+            last_row = [
                 rows[name][-1].cast(pa.int64()).as_py()
                 for name in (TOPIC_PARTITION, OFFSET, TIMESTAMP)
             ]
-            if len(rows)
-            else self._last_row
-        )
         with self._transaction() as transaction:
             if self._missing(rows.schema):
                 with transaction.update_schema() as update:
@@ -388,11 +392,12 @@ class IcebergStore(Store):
             )
 
     def _set_state(self, transaction: Any, state: State, last_row: Row | None) -> dict[str, str]:
-        """Set the properties of the table. Return those of the snapshot that must follow."""
-        offsets, sequence_number = (
-            self._offsets_of(state, last_row),
-            transaction.table_metadata.next_sequence_number(),
-        )
+        """Store a state in the table's properties, and return the properties for its snapshot.
+
+        The caller must add that snapshot in the same transaction.
+        """
+        offsets = self._offsets_of(state, last_row)
+        sequence_number = transaction.table_metadata.next_sequence_number()
         # An earlier release would drop the number of repaired records from the offsets.
         layout = state.layout.text(needs_newest_version=state.repaired_count > 0)
         transaction.set_properties(
@@ -404,7 +409,7 @@ class IcebergStore(Store):
         old = self._schema()
         tasks = list(self._table.scan().plan_files())
         parts = self._read(tasks, old)
-        # A repair may remove the last bad record.
+        # A table of bad records forgets its last row, because a repair may remove that row.
         last_row = None if state.layout == Layout() else self._last_row
         with self._transaction() as transaction:
             _replace_columns(transaction, old, convert(old.empty_table()).schema)
@@ -412,7 +417,7 @@ class IcebergStore(Store):
             with transaction.update_snapshot(offsets).overwrite() as overwrite:
                 for task in tasks:
                     overwrite.delete_data_file(task.file)
-                for rows in _joined(map(convert, parts)):
+                for rows in _batched(map(convert, parts)):
                     for file in _dataframe_to_data_files(
                         transaction.table_metadata, rows, self._table.io
                     ):
@@ -462,21 +467,24 @@ class IcebergStore(Store):
                     transaction.table_metadata, rows, self._table.io, overwrite.commit_uuid
                 ):
                     overwrite.append_data_file(file)
+        self._expire_snapshots()
+
+    def _expire_snapshots(self) -> None:
+        """Expire the oldest snapshots, except those that a branch or a tag names."""
         kept = max(1, int(self._table.properties.get(KEPT_PROPERTY, SNAPSHOTS_KEPT)))
         named = {reference.snapshot_id for reference in self._table.refs().values()}
         history = list(ancestors_of(self._table.current_snapshot(), self._table.metadata))
-        if old := [
-            snapshot.snapshot_id for snapshot in history[kept:] if snapshot.snapshot_id not in named
-        ]:
+        old = [each.snapshot_id for each in history[kept:] if each.snapshot_id not in named]
+        if old:
             self._table.maintenance.expire_snapshots().by_ids(old).commit()
 
     def _small_files(self) -> Iterator[tuple[list[Any], pa.Table]]:
-        """Yield groups of files with their rows.
+        """Yield groups of small files to merge, each with its rows.
 
-        A table that another program has partitioned, or files with deleted rows, are left to it.
+        This skips files with deleted rows, and tables that another program has repartitioned.
         """
         table = self._table
-        # pyiceberg can't list the files of such a table.
+        # pyiceberg can't list the files of a table with equality deletes.
         if int(table.current_snapshot().summary["total-equality-deletes"] or 0):
             return
         small = [
@@ -490,9 +498,11 @@ class IcebergStore(Store):
         for task in small:
             by_partition[repr(task.file.partition)].append(task)
         for tasks in by_partition.values():
-            yield from self._groups_of(tasks) if len(tasks) >= SMALL_FILES_MIN else ()
+            if len(tasks) >= SMALL_FILES_MIN:
+                yield from self._groups_of(tasks)
 
     def _groups_of(self, small: list[Any]) -> Iterator[tuple[list[Any], pa.Table]]:
+        """Group the files with the fewest rows first. Each group fits into BUFFER_BYTES."""
         table = self._table
         scan = ArrowScan(table.metadata, table.io, table.schema(), AlwaysTrue())
         group = []
@@ -514,23 +524,20 @@ class IcebergStore(Store):
             f'"{OFFSET}" >= {start}',
             selected_fields=(OFFSET,),
         )
-        manifests, planner = (
-            table.current_snapshot().manifests(table.io),
-            ManifestGroupPlanner(table.metadata, table.io, scan.row_filter),
-        )
+        manifests = table.current_snapshot().manifests(table.io)
+        planner = ManifestGroupPlanner(table.metadata, table.io, scan.row_filter)
         # pyiceberg can't apply equality deletes, so their rows count as copied.
         tasks = planner.plan_files(
             manifests, lambda entry: entry.data_file.content != DataFileContent.EQUALITY_DELETES
         )
-        return ArrowScan(table.metadata, table.io, scan.projection(), scan.row_filter).to_table(
-            tasks
-        )[OFFSET]
+        reader = ArrowScan(table.metadata, table.io, scan.projection(), scan.row_filter)
+        return reader.to_table(tasks)[OFFSET]
 
 
 def _replace_columns(transaction: Any, old: pa.Schema, new: pa.Schema) -> None:
-    """Iceberg can't change most types.
+    """Drop each changed column, and add a new one in its position.
 
-    So a changed column is dropped, and a new one takes its position.
+    Iceberg can't change most types in place.
     """
     pairs = zip(old, new, strict=False)  # Added columns come last.
     changed = [
@@ -550,7 +557,7 @@ def _replace_columns(transaction: Any, old: pa.Schema, new: pa.Schema) -> None:
             update.move_first(name)
 
 
-def _joined(parts: Iterable[pa.Table]) -> Iterator[pa.Table]:
+def _batched(parts: Iterable[pa.Table]) -> Iterator[pa.Table]:
     """Join small parts, so that they do not become small files. Each result has rows."""
     group: list[pa.Table] = []
     for rows in filter(len, parts):
@@ -562,13 +569,14 @@ def _joined(parts: Iterable[pa.Table]) -> Iterator[pa.Table]:
         yield pa.concat_tables(group)
 
 
-def _plain(kind: pa.DataType) -> pa.DataType:
+def _plain_type(kind: pa.DataType) -> pa.DataType:
+    """Return a type without field metadata, and without Arrow's large variants."""
     if types.is_struct(kind):
         return pa.struct(
-            [pa.field(field.name, _plain(field.type), field.nullable) for field in kind]
+            [pa.field(field.name, _plain_type(field.type), field.nullable) for field in kind]
         )
     if types.is_map(kind):
-        return pa.map_(_plain(kind.key_type), _plain(kind.item_type))
+        return pa.map_(_plain_type(kind.key_type), _plain_type(kind.item_type))
     if types.is_nested(kind):
-        return pa.list_(_plain(kind.value_type))
+        return pa.list_(_plain_type(kind.value_type))
     return {pa.large_string(): pa.string(), pa.large_binary(): pa.binary()}.get(kind, kind)

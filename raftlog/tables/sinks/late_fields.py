@@ -1,13 +1,13 @@
-"""Gives fields to a young table whose first values were text or bytes.
+"""Adds fields to a young table whose first values were text or bytes.
 
-One line that was sent to try a topic must not make its table text for good. The column `value` has
-the exact bytes of each record, so the rows can be decoded again, without the topic:
+A single test line in a topic must not make its table a table of text for ever. The column `value`
+has the exact bytes of each record, so the rows can be decoded again without the topic:
 
 1. `ColumnChoice` surveys the committed rows and the new records, and chooses the fields.
 2. One rewrite replaces `value` with these fields and `_whole_value`.
 
-No value is lost: a row gets either all its fields, or keeps its value in `_whole_value`. Such a row
-can't become a bad record, because no commit covers both tables.
+No value is lost: a row either gets all its fields, or keeps its value in `_whole_value`. It can't
+become a bad record instead, because no commit covers both tables.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ from ..unpacking import RAW
 from .layout import Fields, column_of, refusals_of
 from .store import Store
 
-# It keeps the values without fields. A field may need the name `value`.
+# The column for values that do not fit the fields. It is not named `value`, because a field may
+# have that name.
 WHOLE_VALUE_COLUMN: Final = "_whole_value"
 # A JSON object begins with "{" or white space. The id of a schema begins with the byte 0 or 1.
 FIRST_BYTES: Final = pa.array([b"{", b" ", b"\t", b"\r", b"\n", b"\0", b"\1"])
@@ -45,17 +46,18 @@ def seem_to_be_objects(raw: pa.RecordBatch) -> bool:
 
 
 def seem_to_have_schemas(raw: pa.RecordBatch) -> bool:
-    """True if most values begin like the id of a schema, which text never does, or name one in a
-    header.
+    """True if most values begin with a zero byte, or name a schema in a header.
+
+    A schema id begins with that byte, and text never does.
     """
     has_prefix = pc.starts_with(raw["value"], "\0").fill_null(False)
     return bool(2 * (np.asarray(has_prefix) | has_header(raw, "value")).sum() > len(raw))
 
 
 def records_in(rows: pa.Table) -> pa.RecordBatch:
-    """Return rows with the column `value` as records.
+    """Turn rows with the column `value` back into records.
 
-    Only what decoding a value needs is filled.
+    Only the parts that are needed to decode a value are filled.
     """
     # A header may name the schema.
     known = {"value": rows[VALUE], "headers": rows[HEADERS]}
@@ -70,7 +72,7 @@ def records_in(rows: pa.Table) -> pa.RecordBatch:
 
 def whole_value_as_field(fields: Fields) -> Fields:
     """Return the one field `_whole_value`, with the type of `value`. The new fields follow it."""
-    return Fields(pa.struct({WHOLE_VALUE_COLUMN: fields.type[0].type}))
+    return Fields(pa.struct({WHOLE_VALUE_COLUMN: fields.type.field(0).type}))
 
 
 def with_fields(fields: Fields, decoder: Decoder, store: Store, rows: pa.Table) -> pa.Table:

@@ -1,9 +1,10 @@
-"""The columns of a table.
+"""The layout of a table: its columns, and the types with which records are decoded for them.
 
-They are kept in the table, so that each sink decodes records in the same way.
+The layout is stored in the table, so that every sink decodes records in the same way.
 
-Version 2 has added declared types, partitions, `may_widen` and `rewrite_count`, and the types MIXED
-and list of UNKNOWN.
+Version 1 of the stored form lacks declared types, partitions, `may_widen`, `rewrite_count`, and the
+types MIXED and list of UNKNOWN. A layout is written as version 1 whenever that can hold it, so that
+earlier releases can still read it.
 """
 
 from __future__ import annotations
@@ -43,8 +44,9 @@ from ..rows import texts_of
 from ..sampling import Survey
 from .partitions import PartitionField
 
-VERSION: Final = 2  # The version of all that a sink keeps in a table.
-FIRST_FIELDS: Final = ("type", "is_whole", "has_schemas")  # Those of version 1.
+# The format version of everything that a sink stores in a table.
+VERSION: Final = 2
+FIRST_FIELDS: Final = ("type", "is_whole", "has_schemas")  # Version 1 stores only these.
 # These errors mean that a column can't hold a value.
 REFUSALS: Final = (ValueError, OverflowError, InvalidArgument)
 
@@ -76,20 +78,16 @@ class Fields(NamedTuple):
         return not has_new_types and not self.declared and self.schema is None
 
     def grown_in_order(self, survey: Survey, raw: pa.RecordBatch, *, joins_names: bool) -> Fields:
-        """Return the fields as `grown` does.
+        """Like `grown`, but prefer the fields of earlier records if a limit is reached.
 
-        If the new fields of these records reach a limit, those of the earlier ones come first.
+        To find the earlier fields, this splits the records in halves, recursively.
         """
         grown = self.grown(survey, joins_names=joins_names)
         half = len(raw) // 2
-        if (
-            not half
-            or grown.is_whole
-            or not (
-                _reaches_limit(self.type, grown.type)
-                or _hides_fields(survey.inferred(), grown.type)
-            )
-        ):
+        if not half or grown.is_whole:
+            return grown
+        is_at_limit = _reaches_limit(self.type, grown.type)
+        if not is_at_limit and not _hides_fields(survey.inferred(), grown.type):
             return grown
         grown = self
         for part in (raw[:half], raw[half:]):
@@ -109,7 +107,10 @@ class Fields(NamedTuple):
         kind = pa.struct(
             {name: _grown(old.get(name, UNKNOWN), new.get(name, UNKNOWN)) for name in old | new}
         )
-        kind = _only(kind, _admitted(self.type, kind, survey.declared(), joins_names=joins_names))
+        kind = _with_only_places(
+            kind, _admitted(self.type, kind, survey.declared(), joins_names=joins_names)
+        )
+        # A declared type never changes with the records.
         for place in self.declared:
             kind = with_type_at(kind, place, type_at(self.type, place))
         return self._replace(type=kind, has_schemas=self.has_schemas or survey.has_schemas)
@@ -138,7 +139,7 @@ class Fields(NamedTuple):
         )
 
     def in_text_column(self) -> Fields:
-        """Return the first keys for a table whose column for them has strings already."""
+        """Return these first fields of keys, adapted to an existing key column of strings."""
         if self == Fields() or column_type(self.type[0].type) == pa.string():
             return self
         return TEXT_KEYS if self.is_whole else self._replace(type=pa.struct({VALUE: MIXED}))
@@ -148,14 +149,15 @@ TEXT_KEYS: Final = Fields(pa.struct({VALUE: pa.string()}), is_whole=True)
 
 
 class Layout(NamedTuple):
-    """A table of bad records has the empty layout, and no other table has.
+    """The fields of a table's keys and values, and its partitioning.
 
-    The keys are empty until a record has one.
+    A table of bad records has the empty layout, and no other table does. `keys` is empty until a
+    record has a key.
     """
 
     keys: Fields = Fields()
     values: Fields = Fields()
-    # False for a table that began with version 1: no type changes by itself.
+    # True if the sink may change types automatically. False for a table that began with version 1.
     may_widen: bool = False
     partition_by: tuple[PartitionField, ...] = ()
     rewrite_count: int = 0  # The number of rewrites that have changed types or names.
@@ -179,9 +181,9 @@ class Layout(NamedTuple):
 
     @property
     def fits_first_version(self) -> bool:
-        """True if earlier releases can add to the table.
+        """True if version 1 can store this layout, so that earlier releases can add to the table.
 
-        They need a type for the keys of a main table.
+        Those releases need a type for the keys of a main table.
         """
         has_only_fields = self == Layout(self.keys, self.values)
         has_keys = self.keys != Fields() or self == Layout()
@@ -207,7 +209,7 @@ class Layout(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Layout:
-        """Raises ValueError."""
+        """Parse the result of `text`. Raises ValueError."""
         found = json.loads(text)
         if found["version"] not in range(1, VERSION + 1):
             raise ValueError("a newer version of raftlog has written it")
@@ -237,8 +239,9 @@ def _type_of(text: str) -> Type:
 
 
 def _grown(old: Type, new: Type) -> Type:
-    """Add fields to each struct, and widen a type only as far as its column in the table stays the
-    same.
+    """Return `old` with the new fields of each struct in `new`.
+
+    A simple type is widened only if its column in the table stays the same.
     """
     if new == UNKNOWN:
         return old
@@ -250,7 +253,8 @@ def _grown(old: Type, new: Type) -> Type:
         # Names within an object can't be empty, or differ only in case.
         fields: dict[str, tuple[str, Type]] = {}
         for name in filter(None, own | other):
-            if (kind := _grown(own.get(name, UNKNOWN), other.get(name, UNKNOWN))) != UNKNOWN:
+            kind = _grown(own.get(name, UNKNOWN), other.get(name, UNKNOWN))
+            if kind != UNKNOWN:
                 fields.setdefault(name.lower(), (name, kind))
         return pa.struct(list(fields.values()))
     if types.is_list(old) and types.is_list(new):
@@ -276,6 +280,7 @@ def _without_unknown(kind: Type) -> Type:
 
 
 def _reaches_limit(old: Type, new: Type) -> bool:
+    """True if `new` reaches FIELDS_MAX or NESTED_FIELDS_MAX where `old` was below it."""
     before = _widths_of(old)
     is_full = len(leaves_of(old)) < FIELDS_MAX <= len(leaves_of(new))
     return is_full or any(
@@ -284,8 +289,9 @@ def _reaches_limit(old: Type, new: Type) -> bool:
 
 
 def _hides_fields(inferred: Type, kind: Type) -> bool:
-    """True if a survey has JSON, and so none of the fields, in place of a struct that has room for
-    more.
+    """True if a survey has inferred JSON where `kind` has a struct with room for more fields.
+
+    Such a survey does not show which fields the records have there.
     """
     if types.is_map(kind):
         return False
@@ -310,7 +316,7 @@ def _widths_of(kind: Type) -> Counter[Place]:
 def _admitted(old: Type, new: Type, declared: Type, *, joins_names: bool) -> set[Place]:
     """Return the places of the old fields, and of the new ones in their order up to the limits.
 
-    Leave out those whose name in Iceberg is taken.
+    With `joins_names`, leave out new fields whose names would collide with others in Iceberg.
     """
     known = leaves_of(old)
     leaves = leaves_of(new)
@@ -329,9 +335,9 @@ def _admitted(old: Type, new: Type, declared: Type, *, joins_names: bool) -> set
 
     def is_taken(place: Place) -> bool:
         rival = joined.get(_joined(place), place)
-        is_confused = rival != place and "." in "".join(rival + place)
+        is_ambiguous = rival != place and "." in "".join(rival + place)
         return (
-            is_confused
+            is_ambiguous
             or escaped.get(_escaped(place), place) != place
             or place[0].startswith((f"{HEADERS}.", f"{KEY}."))
         )
@@ -339,11 +345,9 @@ def _admitted(old: Type, new: Type, declared: Type, *, joins_names: bool) -> set
     for leaf in known | leaves:
         places = [leaf[: end + 1] for end in range(len(leaf))]
         if leaf not in known:
-            if (
-                room <= 0
-                or any(map(lacks_room, places[1:]))
-                or (joins_names and any(map(is_taken, places)))
-            ):
+            if room <= 0 or any(map(lacks_room, places[1:])):
+                continue
+            if joins_names and any(map(is_taken, places)):
                 continue
             room -= 1
         widths.update(place[:-1] for place in places if place not in admitted)
@@ -373,28 +377,27 @@ def _joined(place: Place) -> str:
     return ".".join([*(name for name in outer if name not in ("element", "value")), last])
 
 
-def _only(kind: Type, places: set[Place], path: Place = ()) -> Type:
+def _with_only_places(kind: Type, places: set[Place], path: Place = ()) -> Type:
     """Return a type with only the fields at these places."""
     if types.is_struct(kind):
         fields = {
-            name: _only(each, places, (*path, name))
+            name: _with_only_places(each, places, (*path, name))
             for name, each in fields_of(kind).items()
             if (*path, name) in places
         }
         return pa.struct(fields) if fields or not path else JSON
     if types.is_map(kind):
-        return pa.map_(kind.key_type, _only(kind.item_type, places, (*path, "value")))
-    return (
-        pa.list_(_only(kind.value_type, places, (*path, "element")))
-        if types.is_list(kind)
-        else kind
-    )
+        return pa.map_(kind.key_type, _with_only_places(kind.item_type, places, (*path, "value")))
+    if types.is_list(kind):
+        return pa.list_(_with_only_places(kind.value_type, places, (*path, "element")))
+    return kind
 
 
 def column_type(kind: Type) -> Type:
-    """Return the type in the table.
+    """Return the type in which the table stores values of a reader's type.
 
-    Numbers get room to grow. What Delta, Iceberg or Spark would round or refuse is text.
+    Numbers get the widest type of their kind. A type that Delta, Iceberg or Spark would round or
+    refuse is stored as text.
     """
     if types.is_struct(kind):
         return pa.struct({field.name: column_type(field.type) for field in kind})
@@ -410,11 +413,9 @@ def column_type(kind: Type) -> Type:
         return pa.float64()
     if types.is_timestamp(kind):
         return pa.string() if kind.unit == "ns" else pa.timestamp("us", kind.tz)
-    return (
-        pa.string()
-        if kind in (JSON, MIXED, UNKNOWN) or types.is_time(kind) or types.is_duration(kind)
-        else kind
-    )
+    if kind in (JSON, MIXED, UNKNOWN) or types.is_time(kind) or types.is_duration(kind):
+        return pa.string()
+    return kind
 
 
 def column_of(array: pa.Array) -> pa.Array:
@@ -423,7 +424,8 @@ def column_of(array: pa.Array) -> pa.Array:
     wanted = column_type(array.type)
     if types.is_date(wanted) or types.is_timestamp(wanted):
         try:
-            # pyiceberg does this for its statistics, and so do readers in Python.
+            # Convert the extremes to Python, as pyiceberg does for its statistics and as readers in
+            # Python do.
             pc.min_max(array).as_py()
         except OverflowError:
             raise ValueError("a time is not within the years 1 to 9999") from None
@@ -442,9 +444,9 @@ def column_of(array: pa.Array) -> pa.Array:
         return pa.ListArray.from_arrays(
             array.offsets, column_of(array.values), mask=array.is_null()
         )
-    return (
-        pa.array(texts_of(array), wanted) if kind != wanted == pa.string() else array.cast(wanted)
-    )
+    if wanted == pa.string() and kind != wanted:
+        return pa.array(texts_of(array), wanted)
+    return array.cast(wanted)
 
 
 def refusals_of(array: pa.Array, start: int = 0) -> dict[int, str]:
@@ -453,11 +455,10 @@ def refusals_of(array: pa.Array, start: int = 0) -> dict[int, str]:
         column_of(array)
     except REFUSALS as error:
         half = len(array) // 2
-        return (
-            refusals_of(array[:half], start) | refusals_of(array[half:], start + half)
-            if half
-            else {start: str(error)}
-        )
+        if not half:
+            return {start: str(error)}
+        # The error does not say which value is refused, so search both halves.
+        return refusals_of(array[:half], start) | refusals_of(array[half:], start + half)
     return {}
 
 

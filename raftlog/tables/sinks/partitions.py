@@ -18,15 +18,16 @@ from ..columns import TIMESTAMP
 from ..formats.types import JSON
 
 DAY: Final = "day"
-DAY_OF: Final = re.compile(r"day\((.+)\)")
+DAY_OF: Final = re.compile(r"day\((?P<column>.+)\)")
 NAME_BYTES_MAX: Final = 255  # The limit of file systems for the name of a partition's directory.
-ESCAPE_BYTES: Final = 3  # A byte of a value may take so many in that name.
+# One byte of a value takes up to three bytes in that name, as %XX.
+ESCAPE_BYTES: Final = 3
 BY_VALUE: Final = (types.is_string, types.is_integer, types.is_boolean, types.is_date)
 BY_DAY: Final = (types.is_timestamp, types.is_date)
 
 
 class PartitionField(NamedTuple):
-    """A column of the reader. Days are those of UTC."""
+    """A column that partitions the table, by the reader's name for it. Days are in UTC."""
 
     column: str
     is_by_day: bool
@@ -38,7 +39,7 @@ class PartitionField(NamedTuple):
 
     @property
     def day_name(self) -> str:
-        """The name of the days in the table."""
+        """The name of the partition field or column that has the days."""
         return "_day" if self.column == TIMESTAMP else f"_day_of_{self.column}"
 
 
@@ -49,7 +50,7 @@ def parse_partitions(texts: Iterable[str]) -> tuple[PartitionField, ...]:
         if text == DAY:
             fields.append(PartitionField(TIMESTAMP, is_by_day=True))
         elif day_of := DAY_OF.fullmatch(text):
-            fields.append(PartitionField(day_of[1].strip('"'), is_by_day=True))
+            fields.append(PartitionField(day_of["column"].strip('"'), is_by_day=True))
         else:
             fields.append(PartitionField(text.strip('"'), is_by_day=False))
     return tuple(dict.fromkeys(fields))
@@ -79,8 +80,9 @@ def check_partitions(fields: Sequence[PartitionField], schema: pa.Schema) -> Non
 
 
 def days_of(times: pa.ChunkedArray) -> pa.ChunkedArray:
-    """Arrow would need a database of time zones even for UTC, which Windows lacks."""
+    """Return the UTC date of each time."""
     if types.is_timestamp(times.type):
+        # Drop the zone. Arrow needs a time zone database even for UTC, and Windows has none.
         times = times.cast(pa.timestamp(times.type.unit))
     return times.cast(pa.date32())
 
@@ -90,13 +92,15 @@ def unfit_for_partitions(
 ) -> dict[int, str]:
     """Return why rows can't be in any partition, by their index.
 
-    The format would read `null_texts` as null.
+    `null_texts` are the strings that the table's format would read back as null.
     """
     reasons = {}
-    for name in (
-        field.column for field in fields if rows[field.column].type in (pa.string(), JSON)
-    ):
+    for field in fields:
+        name = field.column
+        if rows[name].type not in (pa.string(), JSON):
+            continue
         texts = rows[name].cast(pa.string())
+        # The directory of a partition is named COLUMN=VALUE.
         room = NAME_BYTES_MAX - len(quote(name)) - 1
         is_long = pc.greater(pc.binary_length(texts), room // ESCAPE_BYTES)
         is_odd = pc.or_(is_long, pc.is_in(texts, pa.array(null_texts, pa.string())))

@@ -40,31 +40,31 @@ from .widening import renamed, with_same_columns
 
 
 class Growth(NamedTuple):
-    """The layouts with the new fields of some records."""
+    """Two layouts that have the new fields of some records."""
 
-    best: Layout  # The table may have to be rewritten for it.
-    additive: Layout  # It only adds columns.
+    best: Layout  # This one may need a rewrite of the table.
+    additive: Layout  # This one only adds columns.
     renamings: list[Renaming]
 
 
 class RowMisfit(NamedTuple):
+    """A misfit in the key or the value of the record at the index `row`."""
+
     row: int
     part: Part
     misfit: Misfit
 
 
 class LayoutReader:
-    """The reader of one sink. Call `use` first. Its methods raise ClientError."""
+    """Decodes the records of one sink. Call `use` first. The methods raise ClientError."""
 
     def __init__(
         self, client: TableClient, topic: Topic, store: Store, registry_url: str | None
     ) -> None:
-        self._client, self._topic, self._store, self._registry_url = (
-            client,
-            topic,
-            store,
-            registry_url,
-        )
+        self._client = client
+        self._topic = topic
+        self._store = store
+        self._registry_url = registry_url
         self._registry: SchemaRegistry | None = None
         self._versions: dict[Part, tuple[SchemaId, ...]] = dict.fromkeys(PARTS, ())
         self._schema_count = 0
@@ -75,6 +75,7 @@ class LayoutReader:
         return self._registry
 
     def use(self, layout: Layout) -> None:
+        """Decode all further records with this layout."""
         self.layout = layout
         self._decoders = {part: self._decoder(part) for part in PARTS}
         self.table = TopicTable(
@@ -104,7 +105,8 @@ class LayoutReader:
             self._versions[part],
             binary_format(fields.schema),
         )
-        advice = lru_cache(partial(advice_for, self.layout))  # Each bad record asks for it.
+        # The advice is cached, because it is needed for each bad record.
+        advice = lru_cache(partial(advice_for, self.layout))
         option = advice if part == "value" else option_for_keys(advice)
         return Decoder(
             origin,
@@ -129,8 +131,9 @@ class LayoutReader:
         return Layout(keys, values, may_widen=True).declaring(declared)
 
     def layout_with_fields(self, sample: Iterable[pa.RecordBatch]) -> Layout | None:
-        """Return the layout for a table of text or bytes if most of these records are objects or
-        one has a schema, and otherwise None.
+        """Return a layout with fields for a table of text or bytes.
+
+        Return None unless most of these records are objects, or one of them has a schema.
         """
         surveys = self._surveys(self.layout, sample, Declared())
         assert surveys is not None
@@ -143,8 +146,9 @@ class LayoutReader:
         return self.layout._replace(values=values)
 
     def rows_with_fields(self, rows: pa.Table) -> pa.Table:
-        """Convert the rows of a table of text or bytes, after `use` has got the result of
-        `layout_with_fields`.
+        """Convert the rows of a table of text or bytes to the new fields.
+
+        Call `use` with the result of `layout_with_fields` first.
         """
         return with_fields(self.layout.values, self._decoders["value"], self._store, rows)
 
@@ -154,27 +158,32 @@ class LayoutReader:
         Only an error, a new schema or the first key can need a column; otherwise return None.
         If there is a result, the decoders may have changed, so decode the records again.
         """
-        is_telling = rows[ERROR].is_valid()
+        may_need_column = rows[ERROR].is_valid()
         if self.layout.keys == Fields():
-            is_telling = pa.array(np.asarray(is_telling) | np.asarray(raw["key"].is_valid()))
+            may_need_column = pa.array(
+                np.asarray(may_need_column) | np.asarray(raw["key"].is_valid())
+            )
         schema_count = sum(decoder.schema_count for decoder in self._decoders.values())
-        if not is_telling.true_count and schema_count == self._schema_count:
+        if not may_need_column.true_count and schema_count == self._schema_count:
             return None
         self._schema_count = schema_count
-        telling = pa.concat_batches(
-            [raw[:1], self._first_with_schemas(raw), raw.filter(is_telling)]
+        candidates = pa.concat_batches(
+            [raw[:1], self._first_with_schemas(raw), raw.filter(may_need_column)]
         )
         versions = dict(self._versions)
-        surveys = self._surveys(self.layout, [telling], Declared(schema=self.layout.values.schema))
+        surveys = self._surveys(
+            self.layout, [candidates], Declared(schema=self.layout.values.schema)
+        )
         assert surveys is not None
         if versions != self._versions:
             self.use(self.layout)
-        return self._growth(telling, *surveys)
+        return self._growth(candidates, *surveys)
 
     def check_names(self, declared: Declared, values: Fields, warn: Callable[[str], None]) -> None:
-        """A misspelt declaration would add a column for good, and leave the intended one as it is.
+        """Warn about declared names that seem misspelt.
 
-        Raises InvalidArgument.
+        Such a name would add a permanent column, and leave the intended one unchanged. Raises
+        InvalidArgument if it differs from a field's name only in case.
         """
         for each in misspellings(declared.of_values().columns, values.type):
             problem = f"{self._store.place}: a type is declared for {each.declared}"
@@ -183,12 +192,12 @@ class LayoutReader:
             warn(f"{problem}, which becomes a new column beside {each.found}; check the spelling")
 
     def _first_with_schemas(self, raw: pa.RecordBatch) -> pa.RecordBatch:
-        """A survey asks for the versions of a subject only if a record names a schema."""
-        rows = {
-            row
-            for decoder in self._decoders.values()
-            if (row := decoder.first_with_schema(raw)) is not None
-        }
+        """Return the first records whose key or value names a schema, except the very first record.
+
+        A survey asks for the versions of a subject only if it sees such a record.
+        """
+        firsts = (decoder.first_with_schema(raw) for decoder in self._decoders.values())
+        rows = {row for row in firsts if row is not None}
         return raw.take(pa.array(sorted(rows - {0}), pa.int64()))
 
     def _growth(self, raw: pa.RecordBatch, key_survey: Survey, value_survey: Survey) -> Growth:
@@ -212,15 +221,11 @@ class LayoutReader:
     def _surveys(
         self, layout: Layout, sample: Iterable[pa.RecordBatch], declared: Declared
     ) -> tuple[Survey, Survey] | None:
-        """Return the surveys of the keys and the values of these records, or None if there are no
-        records.
-        """
+        """Return the surveys of the keys and of the values, or None if there are no records."""
         is_named = self._registry_url is not None or layout.keys.has_schemas
         keys, values = self._client.surveys(self._topic, self.find_registry, is_named=is_named)
-        keys.is_structured, values.is_structured = (
-            layout.keys.is_structured,
-            layout.values.is_structured,
-        )
+        keys.is_structured = layout.keys.is_structured
+        values.is_structured = layout.values.is_structured
         keys.has_text_times = values.has_text_times = True
         values.declare(declared.of_values())
         count = 0
@@ -239,11 +244,11 @@ class LayoutReader:
         return (keys, values) if count else None
 
     def misfits(self, raw: pa.RecordBatch, rows: pa.RecordBatch) -> Iterator[RowMisfit]:
-        """Yield the values of these records that another type would hold, unless their type is
-        declared.
-        """
+        """Yield the fields of these records that another type would hold, except declared ones."""
         indexes = np.flatnonzero(rows[ERROR].is_valid())
-        for part, decoder in self._decoders.items() if len(indexes) else ():
+        if not len(indexes):
+            return
+        for part, decoder in self._decoders.items():
             declared = frozenset(self.layout.fields_of(part).declared)
             _, reasons = decoder.decode(raw.take(indexes))
             for index, reason in sorted(reasons.items()):
@@ -251,33 +256,27 @@ class LayoutReader:
                     yield RowMisfit(int(indexes[index]), part, reason)
 
     def sorted_out(self, rows: pa.RecordBatch) -> tuple[pa.RecordBatch, pa.RecordBatch]:
-        """Give an error to the rows that the table can't hold.
+        """Set an error in each row that the table can't hold.
 
-        Return all rows, and the good ones in the table's types.
+        Return all rows, and separately the good rows in the table's types.
         """
-        rows = with_errors(
-            rows,
-            unfit_for_partitions(
-                rows, self.layout.partition_by, null_texts=self._store.NULL_PARTITIONS
-            ),
-        )
+        null_texts = self._store.NULL_PARTITIONS
+        reasons = unfit_for_partitions(rows, self.layout.partition_by, null_texts=null_texts)
+        rows = with_errors(rows, reasons)
         try:
             return rows, _for_table(rows)
         except REFUSALS:
             for name in rows.schema.names:
-                refusals = refusals_of(rows[name]).items()
-                rows = with_errors(
-                    rows,
-                    {
-                        row: f"the column {name} can't hold the value: {problem}"
-                        for row, problem in refusals
-                    },
-                )
+                reasons = {
+                    row: f"the column {name} can't hold the value: {problem}"
+                    for row, problem in refusals_of(rows[name]).items()
+                }
+                rows = with_errors(rows, reasons)
             return rows, _for_table(rows)
 
 
 def advice_for(layout: Layout, declaration: str) -> str:
-    """Return the option for a declaration, and say so if this table would refuse it."""
+    """Return the option for a declaration, with a note if only a new table could take it."""
     option = as_option(declaration)
     if not layout.partition_by:
         return option

@@ -1,15 +1,15 @@
 """Moves bad records into the main table, exactly once.
 
-No commit covers both tables. So each keeps the number of repaired records:
-- the main table raises its number in the commit that adds them, which fails if another repair was
-  faster;
-- the table of bad records takes that number in the commit that removes them.
-If the first number is higher, a repair has not ended, and its records are in both tables.
+No commit covers both tables. So each table stores the number of repaired records:
+- The main table increases its number in the commit that adds the records. That commit fails if
+  another repair committed first.
+- The table of bad records takes the same number in the commit that removes the records.
+If the main table's number is higher, a repair is unfinished, and its records are in both tables.
 
-`Sink._repair` therefore takes these steps, and may be killed after each:
+`Sink._repair` therefore takes these steps, and may be killed after any of them:
 1. `finish_earlier` removes the records that are in both tables, so that they are not added twice.
 2. The sink decodes `records`, and commits those that fit to the main table.
-3. `remove` takes them out of the table of bad records.
+3. `remove` deletes them from the table of bad records.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ from ..columns import OFFSET, PARTITION, TIMESTAMP
 from .bad_records import records_of
 from .store import TOPIC_ID, Store
 
-# The time tells the rows of a topic from those of an earlier one with its name.
+# These columns identify a record. The timestamp distinguishes records of a deleted topic that had
+# the same name.
 IDENTITY: Final = (PARTITION, OFFSET, TIMESTAMP)
 
 
@@ -56,7 +57,8 @@ class Repair:
     def records(self) -> Iterator[pa.RecordBatch]:
         """Yield the bad records of this topic.
 
-        Those beyond the main table's offsets wait, because a sink would read them again.
+        Records at or after the main table's offsets are skipped, because a sink will read them
+        again.
         """
         assert self._main.state is not None
         ends = dict(self._main.state.offsets)
@@ -66,8 +68,9 @@ class Repair:
             yield records_of(rows.filter(rows[OFFSET].to_numpy() < row_ends))
 
     def remove(self, added: Sequence[pa.Table]) -> None:
-        """Remove the records with these partitions and offsets, after the main table has committed
-        them.
+        """Remove the bad records with these partitions and offsets.
+
+        Call it only after the main table has committed them.
         """
         main = self._main.state
         errors = self._errors.state
@@ -79,11 +82,11 @@ class Repair:
 
         def without_added(rows: pa.Table) -> pa.Table:
             is_added = np.zeros(len(rows), bool)
-            for partition, each in offsets.items():
-                is_added |= (rows[partition_column].to_numpy() == partition) & np.isin(
-                    rows[OFFSET].to_numpy(), each
-                )
-            return rows.filter(~(is_added & pc.equal(rows[TOPIC_ID], self._topic_id).to_numpy()))
+            for partition, added_offsets in offsets.items():
+                is_in_partition = rows[partition_column].to_numpy() == partition
+                is_added |= is_in_partition & np.isin(rows[OFFSET].to_numpy(), added_offsets)
+            is_of_topic = pc.equal(rows[TOPIC_ID], self._topic_id).to_numpy()
+            return rows.filter(~(is_added & is_of_topic))
 
         self._errors.rewrite(
             errors._replace(topic_id=self._topic_id, repaired_count=main.repaired_count),
@@ -94,14 +97,15 @@ class Repair:
         """Yield the bad records of this topic id, with the reader's name for `_partition`."""
         names = {self._errors.column_name(PARTITION): PARTITION}
         for rows in self._errors.tables(columns):
-            if len(own := rows.filter(pc.equal(rows[TOPIC_ID], self._topic_id))):
+            own = rows.filter(pc.equal(rows[TOPIC_ID], self._topic_id))
+            if len(own):
                 yield own.rename_columns(names)
 
 
 def _identities(rows: pa.Table) -> pa.Table:
     """Return the first columns, which are IDENTITY.
 
-    No time is -1, because a join matches no nulls.
+    A null timestamp becomes -1, because a join does not match nulls.
     """
     columns = rows.columns[: len(IDENTITY)]
     return pa.table([column.cast(pa.int64()).fill_null(-1) for column in columns], list(IDENTITY))

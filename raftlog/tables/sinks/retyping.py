@@ -1,4 +1,4 @@
-"""Gives the rows that a table has the types and names of another layout.
+"""Converts the existing rows of a table to the types and names of another layout.
 
 No value is rounded or lost.
 """
@@ -41,11 +41,12 @@ class Change(NamedTuple):
         return f"the column {self.name} becomes {name_of(self.new)}"
 
     def named(self, name_in_table: Callable[[str], str]) -> Change:
+        """Return this change with the names that the table has for its columns."""
         return self._replace(old_name=name_in_table(self.old_name), name=name_in_table(self.name))
 
 
 def changed_partition_column(old: Layout, new: Layout) -> str | None:
-    """Return a column that would change, though it partitions the table and so can't."""
+    """Return a partition column that `new` would change, or None. Such a change is not allowed."""
     partition_columns = {field.column for field in new.partition_by}
     changed = (change.old_name for change in changes_between(old, new))
     return next((name for name in changed if name in partition_columns), None)
@@ -61,7 +62,8 @@ def changes_between(old: Layout, new: Layout) -> list[Change]:
     changes = [
         Change(old_name, name, before.type, after.type) for old_name, name, before, after in pairs
     ]
-    changes = [change for change in changes if change.old != UNKNOWN]  # Those have no column yet.
+    # An UNKNOWN field has no column yet.
+    changes = [change for change in changes if change.old != UNKNOWN]
     changes.append(Change(KEY, KEY, old.key_type, new.key_type))
     return [
         change
@@ -151,11 +153,8 @@ def _converted(array: pa.Array, old: Type, new: Type) -> pa.Array:
         with_json = with_simple_types(old, lambda each: each if each == JSON else column_type(each))
         array = array.cast(with_json)
     convert = converter(json_shape(new), new, frozenset({()}))
-    values = exact_json.loads(
-        exact_json.dumps(
-            json_values(array, pa.string() if new in (pa.string(), MIXED) else UNKNOWN)
-        )
-    )
+    json_type = pa.string() if new in (pa.string(), MIXED) else UNKNOWN
+    values = exact_json.loads(exact_json.dumps(json_values(array, json_type)))
     try:
         converted = [None if value is None else convert(value) for value in values]
     except Mismatch as problem:

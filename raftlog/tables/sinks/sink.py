@@ -1,14 +1,18 @@
-"""Copies a topic into a table, and its bad records into a second one.
+"""Copies a topic into a table, and its bad records into a second table.
 
-Each record is in exactly one of them, because:
-- rows are committed with their offsets, and only if no other sink has committed since those were
-  read;
-- new columns are committed before a record is called bad, so that two sinks agree on which records
-  are;
-- bad records are committed first, and those that a crash has left ahead of the main table are
-  looked up and skipped;
-- the main table's commit counts the bad records, so that the sink stops if their table has fewer;
-- a column changes its type in one commit with all its rows.
+Invariant: each record before the main table's offsets is in exactly one of the two tables. These
+rules keep it true:
+- Rows are committed together with their offsets, and only if no other sink has committed since
+  those offsets were loaded.
+- New columns are committed before a record counts as bad, so that two sinks agree on which records
+  are bad.
+- Bad records are committed before the main table. After a crash between the two commits, the sink
+  looks up the bad records that are ahead of the main table, and skips them.
+- The main table stores the number of bad records, so that the sink stops if their table has fewer.
+- A column changes its type in one commit that rewrites all rows.
+
+Each `Sink._step` loads or creates the tables if needed, checks the logs for truncations, reads the
+new records, and commits if a commit is due.
 """
 
 from __future__ import annotations
@@ -53,22 +57,29 @@ from .retyping import changes_between, retyped_rows
 from .store import BUFFER_BYTES, Overtaken, State, Store
 from .truncations import Position, Truncations, UnknownEpoch, positions_of, retire_bad_records
 
-PAUSE_S: Final = 1.0  # The sink waits so long before it looks for new records, or tries again.
-# A broker that has missed a change may lack the topic or its newest records. The sink believes it
-# after this time.
-DOUBT_S: Final = 30.0
-BATCHES_MAX: Final = 1000  # The limit for one commit. Each batch needs memory besides its rows.
-# The metadata of the offsets that show the lag. It tells them from those of consumers.
+# The pause before the sink looks for new records, or retries after an error.
+PAUSE_S: Final = 1.0
+# A broker with stale metadata may lack the topic or its newest records. The sink retries for this
+# long before it gives up. With `until_end`, the same limit applies to outages.
+RETRY_S_MAX: Final = 30.0
+# The maximum number of batches in one commit. Each batch needs memory in addition to its rows.
+BATCHES_MAX: Final = 1000
+# The metadata of the offsets that the sink commits to its group. It distinguishes them from the
+# offsets of consumers.
 GROUP_MARK: Final = "raftlog sink"
-MANY_SHARE: Final = 0.1  # From this share of a commit, its bad records are many.
+# A commit has many bad records if they are at least this fraction of its records.
+MANY_SHARE: Final = 0.1
 
 
 @dataclass(frozen=True, kw_only=True)
 class Options:
-    """With `accepts_loss`, the sink continues after records were deleted before it read them, or
-    replaced after that.
+    """The options of one sink.
 
-    With `repairs`, it then adds the bad records that fit now. That needs `until_end`.
+    With `accepts_loss`, the sink continues if records were deleted before it read them, or were
+    replaced after it read them.
+
+    With `repairs`, it reads to the end and then adds the bad records that fit the current columns.
+    That needs `until_end`.
     """
 
     until_end: bool = False
@@ -84,7 +95,7 @@ class Options:
 
 @dataclass(frozen=True)
 class Committed:
-    """One commit: the numbers of its rows and bad records, and the next offset of each partition."""
+    """One commit: how many rows and bad records it has, and each partition's next offset."""
 
     rows: int
     errors: int
@@ -98,8 +109,10 @@ class Committed:
 
 @dataclass
 class Repaired:
-    """The result of a repair: the numbers of records that were added and that stay bad, and the
-    first reasons for these.
+    """The result of a repair.
+
+    `added` records were moved to the main table, and `left` records stay bad. `reasons` has the
+    first reasons for the latter.
     """
 
     added: int = 0
@@ -112,7 +125,7 @@ class _Stopped(Exception):
 
 
 class _PossiblyStale(ClientError):
-    """A broker with stale metadata may have caused this error, so the sink retries for DOUBT_S."""
+    """An error that a broker with stale metadata may have caused, so the sink retries."""
 
 
 class _Failures:
@@ -121,7 +134,8 @@ class _Failures:
     def __init__(self, *, waits_for_outages: bool) -> None:
         self._waits_for_outages = waits_for_outages
         self._since_s: float | None = None
-        self._stale_since_s: float | None = None  # Since then, stale metadata could explain each.
+        # The start of the current series of errors that stale metadata could explain.
+        self._stale_since_s: float | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -138,12 +152,12 @@ class _Failures:
         if isinstance(error, _PossiblyStale | NotFound | UnknownEpoch):
             if self._stale_since_s is None:
                 self._stale_since_s = now_s
-            return now_s - self._stale_since_s <= DOUBT_S
+            return now_s - self._stale_since_s <= RETRY_S_MAX
         self._stale_since_s = None
-        return self._waits_for_outages or now_s - self._since_s <= DOUBT_S
+        return self._waits_for_outages or now_s - self._since_s <= RETRY_S_MAX
 
 
-class _Watch(Events):
+class _ScanEvents(Events):
     """Turns the events of the scanner into warnings and exceptions of the sink."""
 
     def __init__(self, warn: Callable[[str], None]) -> None:
@@ -179,11 +193,11 @@ class Sink:
         self._options = options
         self._report = report
         self.errors = store.for_errors()
-        store.on_loss = self.errors.on_loss = self._lose
-        self._events = _Watch(warn)
+        store.on_loss = self.errors.on_loss = self._report_loss
+        self._events = _ScanEvents(warn)
         self._group = options.group or f"sink-{store.FORMAT}-{store.name}"
         self._topic = client.find(topic)
-        self._end = self._topic  # With `until_end`, this is where the sink ends.
+        self._end = self._topic  # With `until_end`, the sink stops at these end offsets.
         self._former_ids: set[TopicId] = set()
         self._reader = LayoutReader(client, self._topic, store, options.registry)
         self._columns = ColumnChoice(
@@ -191,20 +205,22 @@ class Sink:
         )
         self._truncations = Truncations(client, topic, warn)
         # True if the leaders have confirmed the positions since the tables were loaded.
-        self._is_compared = False
+        self._are_positions_checked = False
         # Types are declared once. Otherwise, two sinks could undo each other's changes for ever.
         self._is_declared = False
-        self._repaired_count = 0  # It includes the rows that wait for their commit.
+        # This count includes the repaired rows that are not committed yet.
+        self._repaired_count = 0
         self.repaired = Repaired()
         # True while the rows and offsets in memory continue the loaded tables. It is False during
         # each write, so that after an error nothing is committed until the tables are loaded again.
         self._is_loaded = False
-        self._is_lag_hidden = False
-        self._shown: State | None = None  # The group has its offsets since `_shown_s`.
-        self._shown_s = 0.0
+        self._has_publishing_failed = False
+        # The state whose offsets were sent to the group at `_published_s`.
+        self._published: State | None = None
+        self._published_s = 0.0
         self._due_s = 0.0  # The first commit is due as soon as the sink has caught up.
         self._refresh_due_s = time.monotonic() + options.interval_s
-        # The records before these are in the tables, or in the next two lists.
+        # The records before these offsets are in the tables, or buffered in the next two lists.
         self._offsets: dict[int, int] = {}
         self._rows: list[pa.RecordBatch] = []
         self._bad: list[pa.RecordBatch] = []
@@ -213,9 +229,9 @@ class Sink:
         self._bad_ahead: dict[int, np.ndarray] = {}
 
     def run(self, is_stopped: Callable[[], bool] = lambda: False) -> bool:
-        """Copy until the end, which returns True, or until the sink is stopped.
+        """Copy records. Return True at the end of the topic, or False if the sink was stopped.
 
-        What was read is committed, also before a ClientError.
+        The records that were read are committed, also before a ClientError is raised.
         """
         self._events.is_stopped = is_stopped
         try:
@@ -229,7 +245,7 @@ class Sink:
             return False
 
     def _run(self) -> bool:
-        """Repeat `_step`, and retry after the errors that may pass."""
+        """Repeat `_step`, and retry after temporary errors."""
         failures = _Failures(waits_for_outages=not self._options.until_end)
         while True:
             try:
@@ -262,9 +278,10 @@ class Sink:
         self._events.polling()
 
     def _step(self, scanner: Scanner) -> bool:
-        """Read to the present end of the topic.
+        """Read to the current end of the topic.
 
-        Return False if it was created again, so that the scanner is of no use.
+        Return False if the topic was deleted and created again. The caller then needs a new
+        scanner.
         """
         try:
             found = self._client.find(self._topic.name)
@@ -282,24 +299,26 @@ class Sink:
             self._is_loaded = False
             return False
         self._topic = found
+
         if not self._is_loaded:
             self._load()
         if self._store.state is None and not self._create(scanner):
             return True
         self._declare()
-        self._compare()
+        self._check_positions()
+
         while not self._scan(scanner):
             pass
         if self._options.until_end or time.monotonic() >= self._due_s:
             self._commit()
             self._refresh()
-            self._show_lag()
+            self._publish_offsets()
         if self._options.repairs and self.errors.state is not None:
             self._repair()
         return True
 
     def _refresh(self) -> None:
-        """Notice a table that was set back, also if no record is due for it.
+        """Detect a rollback of a table, even while there are no new records to commit.
 
         Call it after a commit. Raises Overtaken.
         """
@@ -308,64 +327,70 @@ class Sink:
             for store in (self.errors, self._store):
                 store.refresh(self._topic_id)
                 store.keep_acceptance()
-            self._is_loaded, self._refresh_due_s = True, time.monotonic() + self._options.interval_s
+            self._is_loaded = True
+            self._refresh_due_s = time.monotonic() + self._options.interval_s
 
     def _scan(self, scanner: Scanner) -> bool:
-        """Add the unread records.
+        """Buffer the unread records, and commit whenever the buffer is full.
 
-        Return False as soon as new columns need smaller chunks, or the offsets have moved back.
+        Return False if the scan must start again, because new columns have changed the size of
+        chunks or the offsets were rewound.
         """
         table = self._reader.table
         with closing(
             scanner.chunks(self._unread(), rows_max=table.rows_max, part_bytes=table.part_bytes)
         ) as chunks:
             for raw, covered in chunks:
-                if self._go_back(self._truncations.before_new_epochs(scanner, covered)):
+                if self._rewind_if_truncated(self._truncations.before_new_epochs(scanner, covered)):
                     return False
                 try:
                     if not self._add(raw):
                         return False
                     self._offsets |= {partition: each.stop for partition, each in covered.items()}
-                finally:  # Before a bad record, `_add` moves the offsets and raises.
+                finally:
+                    # `_add` also advances the offsets when it stops before a record and raises.
                     self._truncations.follow(
                         scanner, {partition: self._offsets[partition] for partition in covered}
                     )
                 self._commit_if_full()
         return True
 
-    def _compare(self) -> None:
-        """Look for truncations in all partitions after a load, and later in those that have become
-        too short.
+    def _check_positions(self) -> None:
+        """Look for truncated logs.
+
+        After a load, this checks all partitions. Later it checks only those that end before the
+        sink's offset.
         """
-        if not self._is_compared:
-            self._go_back(self._truncations.positions(self._topic.offsets))
-            self._go_back(
-                {
-                    partition: each
-                    for partition, each in positions_of(self.errors.state).items()
-                    if partition in self._bad_ahead
-                }
-            )
-            self._is_compared = True
+        if not self._are_positions_checked:
+            self._rewind_if_truncated(self._truncations.positions(self._topic.offsets))
+            # The table of bad records may be ahead of the main table, so check it too.
+            ahead = {
+                partition: position
+                for partition, position in positions_of(self.errors.state).items()
+                if partition in self._bad_ahead
+            }
+            self._rewind_if_truncated(ahead)
+            self._are_positions_checked = True
         short = [
             partition
             for partition, kept in self._topic.offsets.items()
             if self._offsets.get(partition, 0) > kept.stop
         ]
-        self._go_back(self._truncations.positions(short))
+        self._rewind_if_truncated(self._truncations.positions(short))
 
-    def _go_back(self, positions: Mapping[int, Position]) -> bool:
+    def _rewind_if_truncated(self, positions: Mapping[int, Position]) -> bool:
         """Return False if the logs still have these positions.
 
-        Otherwise stop, or continue where they were cut off.
+        Otherwise raise ClientError. If the loss is accepted, rewind the offsets to where the logs
+        were truncated, and return True.
         """
         found = self._truncations.find(positions, accepts_loss=self._options.accepts_loss)
         if not found:
             return False
         self._commit()
-        self._store.refresh(self._topic_id)  # Another sink may have gone back already.
+        self._store.refresh(self._topic_id)  # Another sink may have rewound already.
         for truncation in found:
-            self._lose(truncation.problem)
+            self._report_loss(truncation.problem)
         # The bad records go first. After a crash here, the main table still has its old position,
         # so the next start finds the truncation again.
         self._is_loaded = False
@@ -374,9 +399,8 @@ class Sink:
         for partition, end_offset, _ in found:
             self._offsets[partition] = min(self._offsets.get(partition, 0), end_offset)
             if partition in self._bad_ahead:
-                self._bad_ahead[partition] = self._bad_ahead[partition][
-                    self._bad_ahead[partition] < end_offset
-                ]
+                ahead = self._bad_ahead[partition]
+                self._bad_ahead[partition] = ahead[ahead < end_offset]
         self._truncations.forget_moved(self._offsets)
         self._commit()
         return True
@@ -444,19 +468,21 @@ class Sink:
             )
 
     def _check_for_loss(self, state: State) -> None:
-        """Stop if the topic was replaced or only one table was set back, unless that is accepted."""
+        """Report a loss if the topic was replaced, or if only one table was rolled back."""
         if not state.offsets:
             problem = (
                 f"{self._topic.name} was deleted and created again, "
                 f"or this is not the cluster that {self._store.place} was filled from"
             )
-            self._lose(f"{problem}, so all its records would be added to the rows that are there")
+            self._report_loss(
+                f"{problem}, so all its records would be added to the rows that are there"
+            )
         if state.bad_count > self._bad_count:
             problem = (
                 f"{self.errors.place} was set back or deleted, "
                 f"and has {self._bad_count} of {state.bad_count} bad records"
             )
-            self._lose(
+            self._report_loss(
                 f"{problem}; the sink copies them again only if {self._store.place} is "
                 "set back as far"
             )
@@ -467,7 +493,7 @@ class Sink:
                 f"{self._store.place} was set back, "
                 f"and lacks {self._removed_count - state.repaired_count} repaired records"
             )
-            self._lose(
+            self._report_loss(
                 f"{problem}; they are bad records again if {self.errors.place} is set back as far"
             )
 
@@ -485,7 +511,7 @@ class Sink:
         self._repaired_count = max(state.repaired_count, self._removed_count)
         self._offsets = dict(state.offsets) or self._starts()
         self._truncations.begin(state)
-        self._is_compared = False
+        self._are_positions_checked = False
         self._bad_ahead = self._find_bad_ahead()
         self._reader.use(state.layout)
         for store in (self.errors, self._store):
@@ -505,7 +531,7 @@ class Sink:
     def _starts(self) -> dict[int, int]:
         return {partition: each.start for partition, each in self._topic.offsets.items()}
 
-    def _lose(self, problem: str) -> None:
+    def _report_loss(self, problem: str) -> None:
         """Raise ClientError for a loss of records, or only warn if the user has accepted it."""
         if not self._options.accepts_loss:
             raise ClientError(
@@ -524,7 +550,7 @@ class Sink:
                 self._commit()
                 # Another sink may have copied the records that this one has missed.
                 self._store.refresh(self._topic_id)
-                self._lose(
+                self._report_loss(
                     f"{name}: offsets {offset} to {kept.start - 1} were deleted before they were "
                     "in the table, probably by retention"
                 )
@@ -535,18 +561,14 @@ class Sink:
                     f"{name} ends at offset {kept.stop}, "
                     f"but the table has its records up to {offset}; the partition has lost records"
                 )
-            unread[partition] = range(
-                offset,
-                (
-                    self._end.offsets.get(partition, range(0)) if self._options.until_end else kept
-                ).stop,
-            )
+            end = self._end.offsets.get(partition, range(0)) if self._options.until_end else kept
+            unread[partition] = range(offset, end.stop)
         return unread
 
     def _create(self, scanner: Scanner) -> bool:
-        """Create the table with the columns for a sample.
+        """Create the table with the columns that a sample of the topic needs.
 
-        Return False if there is no record to choose them by.
+        Return False if the topic has no record yet.
         """
         sample = sample_of(scanner, self._topic.offsets, SAMPLE_DEFAULT)
         layout = self._reader.first_layout(sample, self._options.types, self._events.warn)
@@ -605,12 +627,12 @@ class Sink:
         self._is_loaded = True
 
     def _add(self, raw: pa.RecordBatch) -> bool:
-        """Decode records for the next commit.
+        """Decode records, and buffer them for the next commit.
 
-        Raises ClientError at a record that the sink must not pass.
-
-        Return False, and add no record, if new columns change the limits of a chunk.
+        Return False, and add no record, if new columns change the size limits of a chunk. Raises
+        ClientError at a record that the sink must not pass.
         """
+        # Skip the records that the table of bad records already has.
         for partition, offsets in self._bad_ahead.items():
             is_in_partition = raw["partition"].to_numpy() == partition
             is_committed = is_in_partition & np.isin(raw["offset"].to_numpy(), offsets)
@@ -635,9 +657,9 @@ class Sink:
     ) -> NoReturn:
         """Keep the rows before the index `end`, and raise ClientError. `run` then commits them."""
         self._keep(raw[:end], *self._reader.sorted_out(rows[:end]))
-        for partition, offset in zip(
-            raw["partition"][:end].to_pylist(), raw["offset"][:end].to_pylist(), strict=True
-        ):
+        partitions = raw["partition"][:end].to_pylist()
+        offsets = raw["offset"][:end].to_pylist()
+        for partition, offset in zip(partitions, offsets, strict=True):
             self._offsets[partition] = offset + 1
         (row,) = rows.select([PARTITION, OFFSET, ERROR])[end : end + 1].to_pylist()
         raise ClientError(
@@ -654,7 +676,7 @@ class Sink:
         self._size_bytes += good.nbytes
 
     def _repair(self) -> None:
-        """Move the bad records that fit now into the main table. Raises Overtaken."""
+        """Move the bad records that fit the current columns to the main table. Raises Overtaken."""
         repair = Repair(self._store, self.errors, self._topic_id)
         repair.finish_earlier()
         # An earlier attempt may have been overtaken. The records that stay bad are counted again.
@@ -668,7 +690,8 @@ class Sink:
                     added.append(self._keep_repaired(fitted.rows))
                     raw = raw[len(fitted.rows) :]
         self._commit()
-        repair.remove(added)  # This comes last, so that a crash leaves no record in neither table.
+        # This comes last, so that each record is in at least one table after a crash.
+        repair.remove(added)
 
     def _keep_repaired(self, decoded: pa.RecordBatch) -> pa.Table:
         """Hold the rows that fit for the next commit, and return their partitions and offsets."""
@@ -683,9 +706,10 @@ class Sink:
         return pa.table(good.select([PARTITION, OFFSET]))
 
     def _commit(self) -> None:
-        """Commit what was read, if anything.
+        """Commit the buffered records and the offsets, if anything has changed.
 
-        Raises Overtaken. After any error, the tables are loaded again.
+        Raises Overtaken. After any error, `_is_loaded` stays False, so the next step loads the
+        tables again.
         """
         before = self._store.state
         if not self._is_loaded or before is None or not self._has_changes_since(before):
@@ -696,6 +720,7 @@ class Sink:
         self._rows = []
         self._bad = []
         self._size_bytes = 0
+
         # The bad records go first. The main table's offsets must never pass an uncommitted record.
         if len(bad) or self.errors.needs_commit:
             self._commit_bad(bad)
@@ -704,15 +729,20 @@ class Sink:
         self.repaired.added += min(len(rows), self._repaired_count - before.repaired_count)
         self._is_loaded = True
         self._due_s = time.monotonic() + self._options.interval_s
+
         committed = Committed(len(rows), len(bad), dict(self._offsets), reasons_of(bad))
         del rows, bad  # Merging small files needs the memory.
-        self._show_lag()
+        self._publish_offsets()
         self._report(committed)
         for store in (self._store, self.errors) if committed.errors else (self._store,):
             store.tidy(self._events.warn)
 
     def _has_changes_since(self, committed: State) -> bool:
-        """An accepted loss of bad records counts, too, so that the next start does not stop at it."""
+        """True if a commit is needed.
+
+        An accepted loss of bad records also needs one, so that the next start does not stop at the
+        same loss.
+        """
         return (
             committed.offsets != self._offsets
             or committed.bad_count > self._bad_count
@@ -723,8 +753,9 @@ class Sink:
 
     def _commit_bad(self, bad: pa.Table) -> None:
         """Add rows to the table of bad records, which is created if needed. Raises Overtaken."""
-        # Another sink may have found columns for these records.
+        # Check the main table first: another sink may have added columns that fit these records.
         self._store.refresh(self._topic_id)
+        # A commit that creates a table has no rows.
         if self.errors.state is None:
             self.errors.commit(State(self._topic_id, {}, Layout()), bad[:0])
         before = self.errors.state
@@ -748,21 +779,22 @@ class Sink:
         )
         self.errors.commit(state, bad)
 
-    def _show_lag(self) -> None:
-        """Copy the table's offsets to a group.
+    def _publish_offsets(self) -> None:
+        """Copy the table's offsets to a consumer group, so that tools can show the sink's lag.
 
-        They are never read from there. An idle sink repeats this, so that they do not expire.
+        The sink never reads them from there. An idle sink repeats this, so that they do not expire.
         """
-        shown = self._store.state
-        if shown is None or (
-            shown is self._shown and time.monotonic() < self._shown_s + INTERVAL_S_DEFAULT
-        ):
+        state = self._store.state
+        if state is None:
             return
-        self._shown, self._shown_s = shown, time.monotonic()
+        if state is self._published and time.monotonic() < self._published_s + INTERVAL_S_DEFAULT:
+            return
+        self._published = state
+        self._published_s = time.monotonic()
         try:
-            self._client.commit_offsets(self._group, self._topic, shown.offsets, mark=GROUP_MARK)
-            self._is_lag_hidden = False
+            self._client.commit_offsets(self._group, self._topic, state.offsets, mark=GROUP_MARK)
+            self._has_publishing_failed = False
         except ClientError as error:
-            if not self._is_lag_hidden:
+            if not self._has_publishing_failed:
                 self._events.warn(f"the group {self._group} does not show the lag: {error}")
-            self._is_lag_hidden = True
+            self._has_publishing_failed = True

@@ -1,6 +1,12 @@
 """A table that commits rows together with the offsets that they come from.
 
-Delta and Iceberg differ only in its private methods.
+Invariant: a commit succeeds only if the table still has the state that this sink last saw. Each
+attempt takes these steps:
+1. Load the table again, and raise Overtaken if its state has changed.
+2. Write the rows and the new state in one commit of the table's format.
+3. If that commit conflicts with another one, begin again at step 1.
+
+The subclasses for Delta and Iceberg implement the abstract methods.
 """
 
 from __future__ import annotations
@@ -22,18 +28,23 @@ LAYOUT_PROPERTY: Final = "raftlog.columns"
 TOPIC_PROPERTY: Final = "raftlog.topic"
 ERRORS_SUFFIX: Final = "_errors"
 TOPIC_ID: Final = "_topic_id"  # The table of bad records has this column.
-BUFFER_BYTES: Final = 64 * 2**20  # So many bytes of rows are held in memory for one commit.
-ATTEMPTS_MAX: Final = 10  # The limit for one commit while other programs change the table.
-# Small files are merged after the first commit of a process, and then after so many.
+# The sink commits when its buffered rows reach this size.
+BUFFER_BYTES: Final = 64 * 2**20
+# The maximum number of attempts for one commit while other programs change the table.
+ATTEMPTS_MAX: Final = 10
+# Small files are merged after the first commit of a process, and then once in this many commits.
 TIDY_COMMITS: Final = 20
 SMALL_FILES_MIN: Final = 10  # Fewer small files are not worth merging.
 
 
 class State(NamedTuple):
-    """The table has all records before `offsets`, whose partitions have no gaps.
+    """What a commit stores in addition to its rows.
 
-    `topic_id` is None if the last commit was for another topic. Then there are offsets only if an
-    earlier one was for this topic.
+    The table has all records before `offsets`. The partitions in `offsets` are numbered without
+    gaps.
+
+    `topic_id` is None if the last commit was for another topic. `offsets` is then empty, unless an
+    earlier commit was for this topic.
     """
 
     topic_id: str | None
@@ -47,9 +58,10 @@ class State(NamedTuple):
 
 
 class Overtaken(Exception):
-    """Another sink has committed to the table, or it was set back.
+    """Another sink has committed to the table, or the table was rolled back.
 
-    What this sink has read may not be what the table lacks.
+    The buffered records may not be the ones that the table needs next, so the sink must load it
+    again.
     """
 
 
@@ -59,7 +71,8 @@ class Store(ABC):
     FORMAT: ClassVar[str]
     # These errors mean that the table was changed after it was loaded.
     CONFLICTS: ClassVar[tuple[type[Exception], ...]]
-    FIRST_FILES: ClassVar[str]  # A sink writes such files before the table exists.
+    # A pattern for the files that a sink writes before the table exists.
+    FIRST_FILES: ClassVar[str]
     # True if the format can't tell a field `a.b` from the field `b` within `a`.
     JOINS_NAMES: ClassVar[bool] = False
     # The format reads these values of a partition column as null.
@@ -70,7 +83,7 @@ class Store(ABC):
         self.name = name
         self._local = directory
         self.state: State | None = None  # It is None if the table does not exist.
-        # It is told if rows before the offsets may be missing, and may raise ClientError.
+        # Called if rows before the offsets may be missing. It may raise ClientError.
         self.on_loss: Callable[[str], None] | None = None
         # True if the state was found in the table's history, which expires.
         self.needs_commit = False
@@ -96,7 +109,7 @@ class Store(ABC):
                 self._partition_by = self.state.layout.partition_by
 
     def refresh(self, topic_id: str) -> None:
-        """Learn of the commits of other programs, such as a compaction.
+        """Load the commits of other programs, such as a compaction.
 
         Raises Overtaken if the state has changed.
         """
@@ -161,14 +174,15 @@ class Store(ABC):
             if columns is not None:
                 names = [name for name in map(self.column_name, columns) if name in schema.names]
                 schema = pa.schema(map(schema.field, names))
-            yield from self._tables(schema) if schema.names else ()
+            if schema.names:
+                yield from self._tables(schema)
 
     def row_count(self) -> int:
         with self._errors():
             return self._row_count()
 
     def keep_acceptance(self) -> None:  # noqa: B027 - only Iceberg calls on_loss
-        """Store that `on_loss` has returned, so that the next start does not stop at the same loss."""
+        """Store that a loss was accepted, so that the next start does not stop at it."""
 
     def tidy(self, warn: Callable[[str], None]) -> None:
         """Merge small files from time to time.
@@ -196,13 +210,15 @@ class Store(ABC):
         return f"{name}_" if name.lower().rstrip("_") in days else name
 
     def _first_properties(self, state: State) -> dict[str, str]:
-        return {LAYOUT_PROPERTY: state.layout.text()} | (
-            {} if state.topic_name is None else {TOPIC_PROPERTY: state.topic_name}
-        )
+        properties = {LAYOUT_PROPERTY: state.layout.text()}
+        if state.topic_name is not None:
+            properties[TOPIC_PROPERTY] = state.topic_name
+        return properties
 
     def _check(self, schema: pa.Schema) -> None:
-        """Refuse a column that another program has given another type, because the libraries would
-        convert the values.
+        """Raise ClientError if another program has given a column another type.
+
+        Otherwise the libraries would convert the values to that type.
         """
         found = leaves_of(pa.struct(self._schema()))
         for path, kind in leaves_of(pa.struct(schema)).items():
@@ -223,11 +239,11 @@ class Store(ABC):
         }
 
     def _foreign_file(self) -> Path | None:
-        files = (
-            (path.relative_to(self._local) for path in self._local.rglob("[!.]*") if path.is_file())
-            if self._local
-            else ()
-        )
+        """Return a file in the table's local directory that no sink has written, or None."""
+        if self._local is None:
+            return None
+        paths = self._local.rglob("[!.]*")
+        files = (path.relative_to(self._local) for path in paths if path.is_file())
         return next((file for file in files if not file.match(self.FIRST_FILES)), None)
 
     def _occupied(self, file: Path) -> ClientError:
@@ -244,6 +260,7 @@ class Store(ABC):
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
+        """Turn each exception into a ClientError that names the table."""
         try:
             yield
         except ClientError:

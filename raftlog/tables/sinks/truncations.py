@@ -1,9 +1,9 @@
-"""Notices that a partition has lost records which a table has, and has given their offsets to
-others.
+"""Detects that a log was truncated below the offset that a table has reached.
 
-A restore and an unclean election do that. Two records with the same offset and leader epoch are the
-same, so a table keeps the epoch of the record before each of its offsets. The leader is asked where
-that epoch ends (KIP-320): at a start, and whenever the next records have another epoch.
+A restore or an unclean election can remove records, and new records then reuse their offsets. Two
+records with the same offset and leader epoch are the same record. So a table stores the epoch of
+the record before each of its offsets. The sink asks the leader where that epoch ends (KIP-320). It
+does so at each start, and whenever the next records have another epoch.
 """
 
 from __future__ import annotations
@@ -23,8 +23,10 @@ from ..columns import OFFSET, PARTITION
 from ..scan import Scanner
 from .store import TOPIC_ID, State, Store
 
-REPLACED: Final = "replaced:"  # Before the topic id of a bad record whose offset is used again.
-UNKNOWN_S_MAX: Final = 15.0  # A former leader may answer for so long.
+# The prefix for the topic id of a bad record whose offset is reused.
+REPLACED: Final = "replaced:"
+# A former leader may still answer for this long.
+UNKNOWN_S_MAX: Final = 15.0
 
 
 class Position(NamedTuple):
@@ -35,7 +37,7 @@ class Position(NamedTuple):
 
 
 class Truncation(NamedTuple):
-    """A log has other records than the table from `end_offset` on."""
+    """A log whose records differ from the table's from `end_offset` on."""
 
     partition: int
     end_offset: int
@@ -63,7 +65,7 @@ def positions_of(state: State | None) -> dict[int, Position]:
 
 
 class Truncations:
-    """The positions of one sink. Its methods raise ClientError."""
+    """Tracks the positions of one sink, and checks them. The methods raise ClientError."""
 
     def __init__(self, client: TableClient, topic: str, warn: Callable[[str], None]) -> None:
         self._client = client
@@ -150,9 +152,9 @@ class Truncations:
 
 
 def retire_bad_records(errors: Store, topic_id: str, truncations: Collection[Truncation]) -> None:
-    """Give another topic id to the bad records whose offsets are used again. Raises Overtaken.
+    """Give another topic id to the bad records whose offsets are reused. Raises Overtaken.
 
-    Otherwise the sink would take the new records with those offsets for copied, and skip them.
+    Otherwise the sink would skip the new records with those offsets as already copied.
     """
     if errors.state is None:
         return

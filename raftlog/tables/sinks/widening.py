@@ -16,22 +16,20 @@ from .layout import Fields, column_type
 
 
 def widened(fields: Fields, misfit: Misfit) -> Fields:
-    """Return the fields with a type that also holds this value, if there is one of the same kind."""
+    """Return the fields with a wider type of the same kind for a misfit, if there is one."""
     if covers(frozenset(fields.declared), misfit.place):
         return fields
     wider = _wider_type(type_at(fields.type, misfit.place), misfit)
-    return (
-        fields
-        if wider is None
-        else fields._replace(type=with_type_at(fields.type, misfit.place, wider))
-    )
+    if wider is None:
+        return fields
+    return fields._replace(type=with_type_at(fields.type, misfit.place, wider))
 
 
 def _wider_type(current: Type, misfit: Misfit) -> Type | None:
-    """Return the type that holds a column's values and the misfit, or None if it stays bad.
+    """Return the type that holds a column's values and the misfit, or None for no change.
 
-    A value of plain JSON widens only a number, or makes text MIXED. A later schema may change more.
-    A column of numbers never becomes text.
+    A value of plain JSON can only widen a number, or turn text into MIXED. A later schema may
+    change more. A column of numbers never becomes text.
     """
     needed = misfit.needed
     is_number_in_json = type(misfit.value) in (int, Raw)

@@ -1,4 +1,4 @@
-"""Gives the rows of a sink's table the columns of their topic again, for `write`."""
+"""Restores the topic's columns in the rows of a sink's table, so that `write` can send them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from .partitions import BY_DAY, PartitionField, days_of
 
 
 def as_topic_rows(stream: pa.RecordBatchReader) -> pa.RecordBatchReader:
-    """Other rows stay as they are. This may read the first batch. The rows raise ClientError."""
+    """Undo the sink's changes to the columns. Rows from other sources stay as they are.
+
+    This may read the first batch. Reading the result may raise ClientError.
+    """
     names = stream.schema.names
     if OFFSET not in names or len(set(names)) < len(names):
         return stream
@@ -22,7 +25,10 @@ def as_topic_rows(stream: pa.RecordBatchReader) -> pa.RecordBatchReader:
 
 
 def _with_partition_column(stream: pa.RecordBatchReader) -> pa.RecordBatchReader:
-    """Iceberg has `_partition` under another name. Keys need it to stay in their partitions."""
+    """Restore the name `_partition`, which an Iceberg table can't have.
+
+    Records with keys need this column to stay in their partitions.
+    """
     schema = stream.schema
     if PARTITION in schema.names or TOPIC_PARTITION not in schema.names:
         return stream
@@ -33,7 +39,11 @@ def _with_partition_column(stream: pa.RecordBatchReader) -> pa.RecordBatchReader
 
 
 def _without_days(stream: pa.RecordBatchReader) -> pa.RecordBatchReader:
-    """Leave out the days that partition a Delta table. Their values tell them from fields."""
+    """Drop the columns of days that partition a Delta table.
+
+    A field of the records may have the same name. So a column is dropped only if its values are the
+    days of its time column.
+    """
     times = [field.name for field in stream.schema if any(test(field.type) for test in BY_DAY)]
     days = [PartitionField(name, is_by_day=True) for name in times]
     days = [day for day in days if day.day_name in times]
@@ -64,6 +74,6 @@ def _has_days(batch: pa.RecordBatch, day: PartitionField) -> bool:
 
 
 def _own_name(column: str, day_names: Sequence[str]) -> str:
-    """The sink has added an underscore to a field with the name of such a column."""
+    """Remove the underscore that the sink adds to a field with the name of a column of days."""
     is_escaped = column.lower().rstrip("_") in (name.lower().rstrip("_") for name in day_names)
     return column.removesuffix("_") if is_escaped else column
