@@ -1,6 +1,6 @@
 """Tools that read and repair a node's log directories, written by raftlog or by Apache Kafka.
 
-Each group below stands alone. Start with stored.py, which several of them use.
+The tools are in three groups. Start with stored.py, which several tools use.
 
 Inspecting (`raftlog doctor`, `raftlog log dump`):
 

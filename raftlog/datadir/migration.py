@@ -429,7 +429,8 @@ def _small_segments(settings: Settings, image: MetadataImage) -> Iterator[str]:
 def _outdated_vote(settings: Settings, image: MetadataImage) -> Iterator[str]:
     """Yield an obstacle if `quorum-state` has a vote with which Kafka may exit.
 
-    Earlier releases kept a controller's vote for itself after the election.
+    Earlier releases kept a controller's vote for itself after the election. See
+    `Journal._encode_state`.
     """
     if not settings.is_controller:
         return

@@ -386,7 +386,7 @@ class CompactionRound:
             await self._let_others_run()
 
     async def _let_others_run(self) -> None:
-        """Let other tasks run."""
+        """Pause for one turn of the event loop. Raises Abandoned: see `_check`."""
         self._batches_in_slice = 0
         await asyncio.sleep(0)
         self._check()

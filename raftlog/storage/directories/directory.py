@@ -85,7 +85,7 @@ RENAMES_WAIT_S: Final = 3.0  # How long a shutdown waits for deferred renames.
 
 @dataclass(frozen=True, kw_only=True)
 class _StoredOffsets:
-    """What the checkpoint files say at startup."""
+    """What the checkpoint files say at startup. `_identify` removes the entries of other topics."""
 
     recovery_points: dict[TopicPartition, Offset]
     log_starts: dict[TopicPartition, Offset]

@@ -3,9 +3,10 @@
 They are the recovery points, segment counts, log start offsets, high watermarks, cleaned offsets,
 topic ids and the inventory.
 
-Invariant: a recovery point or a segment count on disk is never higher than what the log has on
-disk. After a crash, a value that is too high would look like lost records. A value that is too low
-only causes more checks.
+Invariant: a recovery point or a segment count is raised only after the log has that much on disk.
+After a crash, a value that is too high looks like lost records. A value that is too low only causes
+more checks. The entries of a vanished log, and the count of a log with missing segments, stay too
+high on purpose, so that the next startup finds the loss again.
 
 Nothing is written after the directory has failed.
 """

@@ -31,8 +31,7 @@ class TieredLog(LogRemovals):
     needs the producers also does so while the log `lacks_archived_producers`.
     """
 
-    # The last result of `open_transactions_at`, after the offset and the `segments.changes` for
-    # which it is valid.
+    # The cache of `open_transactions_at`: ((offset, `segments.changes`), its last result).
     _open_at: tuple[tuple[Offset, int], Mapping[ProducerId, Offset]] | None = None
 
     async def open_transactions_at(self, offset: Offset) -> Mapping[ProducerId, Offset] | None:
