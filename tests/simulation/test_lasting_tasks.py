@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import raftlog
-from raftlog.background import lasting
+from raftlog.background import lasting, repeat
 from raftlog.broker.repair.scrubber import Scrubber
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.testing.simulation import virtual_time
@@ -29,12 +29,12 @@ def tasks_of_nodes() -> list[asyncio.Task[Any]]:
     """All tasks of the simulated nodes, apart from those of the metadata quorum."""
     found = []
     for task in asyncio.all_tasks():
-        path = getattr(task.get_coro(), "cr_code", None) and task.get_coro().cr_code.co_filename  # type: ignore[union-attr]
-        if (
-            path
-            and path.startswith(f"{PACKAGE}/")
-            and not path.startswith((f"{PACKAGE}/testing/", f"{PACKAGE}/quorum/"))
-        ):
+        code = getattr(task.get_coro(), "cr_code", None)
+        if code is None or code is repeat.__code__:  # It handles errors of its work only.
+            continue
+        is_ours = code.co_filename.startswith(f"{PACKAGE}/")
+        is_left_out = code.co_filename.startswith((f"{PACKAGE}/testing/", f"{PACKAGE}/quorum/"))
+        if is_ours and not is_left_out:
             found.append(task)
     return found
 
