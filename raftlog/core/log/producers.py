@@ -130,6 +130,7 @@ class ProducerStates:
     __slots__ = (
         "_changes_start",
         "_frozen",
+        "_layers",
         "_states",
         "_verifications",
         "changes",
@@ -139,6 +140,9 @@ class ProducerStates:
     def __init__(self) -> None:
         self._states: dict[ProducerId, ProducerState] = {}
         self._frozen: dict[ProducerId, ProducerState] = {}
+        # Both dicts in one attribute, for other threads. If those read one attribute after the
+        # other, a snapshot could move the states in between, and they would find none.
+        self._layers = (self._states, self._frozen)
         self.transactions = OpenTransactions()
         self._verifications: dict[ProducerId, Verification] = {}
         # The undo log for `truncate`. For each transactional batch above the high watermark, it has
@@ -155,7 +159,8 @@ class ProducerStates:
         That is the producer's last batch or, if its epoch has no batch, a marker of that epoch.
         Any thread may call this.
         """
-        state = self.get(header.producer_id)
+        states, frozen = self._layers
+        state = states.get(header.producer_id) or frozen.get(header.producer_id)
         if state is None:
             return False
         # Take a slice, because the event loop may clear the list at any moment.
@@ -176,8 +181,14 @@ class ProducerStates:
 
     def _unfreeze(self) -> None:
         """Make all states mutable again. This abandons a snapshot that is being made."""
-        self._states = self._merged()
-        self._frozen = {}
+        self._set_layers(states=self._merged(), frozen={})
+
+    def _set_layers(
+        self, *, states: dict[ProducerId, ProducerState], frozen: dict[ProducerId, ProducerState]
+    ) -> None:
+        self._states = states
+        self._frozen = frozen
+        self._layers = (states, frozen)
 
     def next_batch(self, producer_id: ProducerId) -> NextBatch | None:
         """Return what is expected of the next batch of a known producer.
@@ -583,8 +594,7 @@ class ProducerStates:
                 yield
 
     def clear(self) -> None:
-        self._states = {}
-        self._frozen = {}
+        self._set_layers(states={}, frozen={})
         self.changes.clear()
         self._changes_start = 0
         self._verifications.clear()
@@ -596,8 +606,7 @@ class ProducerStates:
         The work is done as the result is iterated, in slices between which producers may append.
         The content is None if something else has changed the producers meanwhile.
         """
-        self._frozen = self._merged()
-        self._states = {}
+        self._set_layers(states={}, frozen=self._merged())
         return self._pack(self._frozen)
 
     def _pack(
@@ -621,8 +630,7 @@ class ProducerStates:
         _SNAPSHOT_HEADER.pack_into(content, 0, _SNAPSHOT_VERSION, crc, count)
 
         frozen.update(self._states)
-        self._states = frozen
-        self._frozen = {}
+        self._set_layers(states=frozen, frozen={})
         return content
 
     @classmethod

@@ -347,3 +347,18 @@ def test_snapshots_remember_the_last_batches_of_each(appends: list[tuple[int, in
         assert again.get(producer).batches == states.get(producer).batches
         assert again.check(batch) == states.check(batch) is not None
         assert again.check(header(next_sequence[producer], producer=producer)) is None
+
+
+def test_compaction_finds_a_last_batch_while_a_snapshot_ends() -> None:
+    states = ProducerStates()
+    appended(states, header(0), 0)
+    snapshot = states.to_snapshot()
+
+    class SwitchingId(int):
+        """Ends the snapshot during a lookup, as the event loop may at a thread switch."""
+
+        def __hash__(self) -> int:
+            next(snapshot, None)
+            return super().__hash__()
+
+    assert states.is_last(header(0)._replace(producer_id=SwitchingId(PRODUCER)))
