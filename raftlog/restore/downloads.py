@@ -4,7 +4,8 @@ The download comes before the takeover of the archive, so that damage is found w
 changed yet. The second plan and all replicas reuse the file, so the store is read only once.
 
 Each offset comes from the first source that has it intact. If no source has it, the log gets a hole
-and continues after it. Transactions that are open at a hole are aborted there.
+and continues after it. Transactions that are open at a hole are aborted: in the hole if it has room
+for their markers, and otherwise at their producer's next marker.
 """
 
 from __future__ import annotations
@@ -22,8 +23,9 @@ from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
-from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
+from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import EPOCH_END, BatchHeader, parse_header, patch
+from raftlog.protocol.control_records import encode_end_marker
 from raftlog.restore.segments import Lineage
 from raftlog.restore.sources import (
     Batch,
@@ -164,6 +166,8 @@ class _Downloader:
         self._failed: set[Source] = set()
         self._changed: dict[Source, Manifest] = {}  # Those that have failed with a wrong checksum.
         self._has_spares = False
+        # The producers whose transaction was open at a hole that had no room for its abort marker.
+        self._must_abort: set[ProducerId] = set()
 
     async def run(self) -> Download:
         self._add_sources(self._wanted.sources)
@@ -311,8 +315,11 @@ class _Downloader:
         for batch in batches:
             if result.holes and result.holes[-1].stop == self._offset:
                 contents += self._abort_in(result.holes[-1], before=batch.header)
-            self._note(batch)
-            contents.append(batch.content)
+            written = (
+                self._abort_at(batch) if batch.header.producer_id in self._must_abort else batch
+            )
+            self._note(written)
+            contents.append(written.content)
         if self._file is not None and contents:
             self._file.writelines((_LENGTH.pack(sum(map(len, contents))), *contents))
 
@@ -321,20 +328,44 @@ class _Downloader:
 
         Their own markers may have been lost in the hole. Without new ones, the producer's next
         commit marker would commit them, too. The hole has room for one marker for each offset.
+        The other transactions are left to `_abort_at`.
         """
-        markers = abort_markers(
-            self._result.producers, now_ms=before.max_timestamp_ms, fences=False
-        )
+        producers = self._result.producers
+        markers = abort_markers(producers, now_ms=before.max_timestamp_ms, fences=False)
+        # Those in `_must_abort` were counted at an earlier hole.
+        self._result.aborted_count += len(markers) - len(self._must_abort)
         epoch: LeaderEpoch = max(self._last_epoch, 0)
-        numbered = []
+        contents = []
         free_offsets = range(hole.start, min(hole.stop, before.base_offset))
         for offset, marker in zip(free_offsets, markers, strict=False):
-            prefix = patch(parse_header(marker).length, base_offset=offset, leader_epoch=epoch)
-            content = prefix + marker[EPOCH_END:]
-            self._note(Batch(parse_header(content), memoryview(content)))
-            numbered.append(content)
-        self._result.aborted_count += len(numbered)
-        return numbered
+            batch = _numbered(marker, offset=offset, epoch=epoch)
+            self._note(batch)
+            contents.append(bytes(batch.content))
+        self._must_abort = {
+            producer_id
+            for producer_id, state in producers.all()
+            if state.transaction_start is not None
+        }
+        return contents
+
+    def _abort_at(self, batch: Batch) -> Batch:
+        """Return an abort marker in place of a marker, and any other batch as it is.
+
+        The batch is from a producer in `_must_abort`.
+        """
+        header = batch.header
+        marker = end_marker(header, batch.content)
+        if marker is None:
+            return batch
+        self._must_abort.remove(header.producer_id)
+        abort = encode_end_marker(
+            header.producer_id,
+            header.producer_epoch,
+            committed=False,
+            coordinator_epoch=marker.coordinator_epoch,
+            timestamp_ms=header.max_timestamp_ms,
+        )
+        return _numbered(abort, offset=header.base_offset, epoch=header.leader_epoch)
 
     def _note(self, batch: Batch) -> None:
         """Update the offsets, the ages and the producer state for a batch that is written."""
@@ -359,3 +390,10 @@ class _Downloader:
                 now_ms=0,
                 marker=end_marker(header, batch.content),
             )
+
+
+def _numbered(marker: bytes, *, offset: Offset, epoch: LeaderEpoch) -> Batch:
+    """Give a new marker its place in the log."""
+    prefix = patch(parse_header(marker).length, base_offset=offset, leader_epoch=epoch)
+    content = prefix + marker[EPOCH_END:]
+    return Batch(parse_header(content), memoryview(content))

@@ -33,6 +33,7 @@ from raftlog.protocol.batches import (
     EPOCH_END,
     Record,
     encode_batch,
+    iterate_batches,
     iterate_headers,
     parse_header,
     patch,
@@ -45,6 +46,7 @@ from raftlog.restore.partitions import Goal, Kind, RestoredPartition, choose
 from raftlog.restore.segments import SegmentReader
 from raftlog.restore.sources import salvage, salvage_changed
 from raftlog.slices import at_once
+from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.stores.directory import DirectoryStore
 
 NAME = ArchiveName("orders", UUID(int=1000), 0)
@@ -287,6 +289,40 @@ def test_a_transaction_that_reaches_into_a_hole_is_aborted(tmp_path: Path) -> No
         1,
     )
     assert "the offsets 1 to 1" in found.losses[0]
+
+
+def test_a_transaction_is_aborted_although_the_hole_has_no_room_for_it(tmp_path: Path) -> None:
+    def record(producer_id: int) -> bytes:
+        records = [Record(0, 0, None, b"value")]
+        return bytes(
+            encode_batch(
+                records,
+                producer_id=producer_id,
+                producer_epoch=0,
+                base_sequence=0,
+                transactional=True,
+            )
+        )
+
+    abort, commit = (
+        encode_end_marker(8, 0, committed=committed, coordinator_epoch=0, timestamp_ms=0)
+        for committed in (False, True)
+    )
+    batches = [record(7), record(8), abort, record(8), commit, record(8), commit]
+    log = put(tmp_path, 0, 7, batches=batches).with_suffix(LOG)
+    content = bytearray(log.read_bytes())
+    content[sum(map(len, batches[:3])) - 1] ^= 1  # Damages the abort marker.
+    log.write_bytes(content)
+
+    found = read(tmp_path, verifies=True)
+    markers = [
+        (header.base_offset, header.producer_id, marker.committed)
+        for part in found.batches
+        for header, batch in iterate_batches(part)
+        if (marker := end_marker(header, batch)) is not None
+    ]
+    assert markers == [(2, 7, False), (4, 8, False), (6, 8, True)]
+    assert found.download.aborted_count == 2
 
 
 @pytest.mark.parametrize("offset", [10, 11, 12, 13], ids="offset={}".format)
