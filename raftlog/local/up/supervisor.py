@@ -128,7 +128,7 @@ class Supervisor:
             node.crashes_in_a_row = 0
         node.crashes_in_a_row += 1
         if code < 0:
-            cause = f"killed by {signal.Signals(-code).name}"
+            cause = f"killed by {_signal_name(-code)}"
         elif code == KILLED_STATUS:
             cause = "killed"
         else:
@@ -170,3 +170,10 @@ class Supervisor:
                 happened.append(Event("stopped", node.node_id, text))
             node.state = NodeState.STOPPED
         return happened
+
+
+def _signal_name(number: int) -> str:
+    try:
+        return signal.Signals(number).name
+    except ValueError:  # Most real-time signals have no name.
+        return f"signal {number}"

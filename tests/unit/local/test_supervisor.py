@@ -149,3 +149,11 @@ def test_only_a_signal_that_comes_again_later_kills_the_nodes():
     assert [
         Stop(signals_s).is_impatient() for signals_s in ([], [7.0], [7.0, 7.01], [7.0, 7.01, 9.0])
     ] == [False, False, False, True]
+
+
+@pytest.mark.skipif(not hasattr(signal, "SIGRTMIN"), reason="needs real-time signals")
+def test_a_node_is_killed_by_a_signal_without_a_name(tmp_path: Path) -> None:
+    supervisor, node, _ = make(tmp_path, "import signal; signal.raise_signal(signal.SIGRTMIN + 1)")
+    wait(node)
+    (event,) = supervisor.tick()
+    assert event.text.startswith("node 1 ended (killed by signal ")
