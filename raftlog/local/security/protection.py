@@ -8,7 +8,9 @@ with a copy of the folder. The key of the authority is needed only to issue cert
 from __future__ import annotations
 
 import json
+import os
 import secrets
+import shutil
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -25,6 +27,7 @@ from raftlog.local.files.node_files import (
 )
 from raftlog.local.monitoring.prometheus import USER as PROMETHEUS
 from raftlog.local.monitoring.prometheus import write_prometheus_files
+from raftlog.system.files import patiently
 from raftlog.system.shells import SHELL
 from raftlog.text.jaas import quoted
 from raftlog.text.properties import format_properties, in_ascii
@@ -65,13 +68,7 @@ class Protection:
         self._authority = folder / AUTHORITY_FILE
         passwords = folder / PASSWORDS_FILE
         if not folder.exists():
-            from raftlog.server.own_certificate import AUTHORITY_NAME
-
-            authority = Authority.create(AUTHORITY_NAME)
-            names = (*USERS, TOKENS, PROMETHEUS)
-            replace_file(passwords, _lines({name: secrets.token_urlsafe(24) for name in names}))
-            authority.save(folder / AUTHORITY_KEY_FILE)
-            replace_file(self._authority, authority.certificate)
+            _create_secrets(folder)
         for path in (self._authority, passwords):
             if not path.exists():
                 raise ClientError(
@@ -263,3 +260,24 @@ def write_java_properties(
 
 def _lines(pairs: Mapping[str, str]) -> str:
     return "".join(f"{name}={value}\n" for name, value in pairs.items())
+
+
+def _create_secrets(folder: Path) -> None:
+    """Create the folder with the passwords and the certificate authority. Raises ClientError.
+
+    It gets its name last, so an interruption leaves either a complete folder or none.
+    """
+    from raftlog.server.own_certificate import AUTHORITY_NAME
+
+    authority = Authority.create(AUTHORITY_NAME)
+    passwords = {name: secrets.token_urlsafe(24) for name in (*USERS, TOKENS, PROMETHEUS)}
+    temporary = folder.with_name(f"{folder.name}.{os.getpid()}.tmp")
+    try:
+        replace_file(temporary / PASSWORDS_FILE, _lines(passwords))
+        authority.save(temporary / AUTHORITY_KEY_FILE)
+        replace_file(temporary / AUTHORITY_FILE, authority.certificate)
+        patiently(temporary.rename, folder)
+    except OSError as error:
+        raise file_error(folder, error) from None
+    finally:
+        shutil.rmtree(temporary, ignore_errors=True)
