@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import hashlib
+import logging
 import secrets
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -35,6 +36,8 @@ SETTING_S: Final = 1.0  # How long the cluster's setting REGISTRY_ACLS is cached
 SETTING_MISSING_S: Final = 30.0
 # The properties with the registry's own credentials.
 OWN_CREDENTIALS: Final = ("sasl.jaas.config", "sasl.username", "sasl.password")
+
+_log = logging.getLogger(__name__)
 
 
 class Logins:
@@ -65,6 +68,7 @@ class Logins:
         self._login_slots = asyncio.Semaphore(AT_ONCE_MAX)
         self._uses_acls = True  # The safe choice until the cluster has answered.
         self._setting_ends_s = float("inf") if acls else 0.0
+        self._is_setting_missing = False
 
     def close(self) -> None:
         while self._connections:
@@ -104,6 +108,14 @@ class Logins:
         except (RaftlogError, TimeoutError):
             self._setting_ends_s = now_s() + SETTING_S
         else:
+            if value is None and not self._is_setting_missing:
+                _log.warning(
+                    "subjects do not follow ACLs, so each user may change all of them: the cluster "
+                    "does not have %s, or the registry's user may not read it. Allow that user "
+                    "DESCRIBE_CONFIGS on the cluster, or start the registry with --acls",
+                    REGISTRY_ACLS,
+                )
+            self._is_setting_missing = value is None
             self._uses_acls = (value or "").lower() == "true"
             self._setting_ends_s = now_s() + (SETTING_MISSING_S if value is None else SETTING_S)
 
