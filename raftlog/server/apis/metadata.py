@@ -282,12 +282,12 @@ class ClusterHandlers:
         cursor = request.cursor
         asked = sorted({topic.name for topic in request.topics})
         names = asked or sorted(image.topics)
-        start = 0
+        starts: dict[TopicName, int] = {}  # The cursor's partition counts only for its own topic.
         if cursor is not None:
             names = [name for name in names if name >= cursor.topic_name]
-            start = cursor.partition_index if names and names[0] == cursor.topic_name else 0
-            if start < 0:
-                raise InvalidRequest(f"cursor at partition {start}")
+            starts[cursor.topic_name] = cursor.partition_index
+            if cursor.partition_index < 0 and cursor.topic_name in names:
+                raise InvalidRequest(f"cursor at partition {cursor.partition_index}")
         limit = min(
             request.response_partition_limit, self._settings.max_request_partition_size_limit
         )
@@ -309,7 +309,7 @@ class ClusterHandlers:
                 }
                 topics.append(missing | {"topic_authorized_operations": TOPIC_OPERATIONS})
                 continue
-            numbers = sorted(topic.partitions)[start:]
+            numbers = sorted(topic.partitions)[starts.get(name, 0) :]
             partitions = [
                 _partition_with_elr(image, number, topic.partitions[number], context.listener)
                 for number in numbers[:room]
@@ -322,7 +322,6 @@ class ClusterHandlers:
                 next_cursor = {"topic_name": name, "partition_index": numbers[room]}
                 break
             room -= len(numbers)
-            start = 0
         return {"topics": topics, "next_cursor": next_cursor}
 
     def _random_broker(self, brokers: list[dict[str, Any]]) -> NodeId:

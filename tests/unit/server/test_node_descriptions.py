@@ -233,3 +233,18 @@ def test_configs_are_described_as_kafka_does(tmp_path: Path) -> None:
             assert "num.network.threads" not in of_broker  # Nobody has set it.
 
     asyncio.run(main())
+
+
+def test_a_cursor_in_a_deleted_topic_skips_nothing_of_the_next(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with running(settings(tmp_path)) as node:
+            await create(node, "events", 3)
+            fields = {
+                "topics": [{"name": "deleted"}, {"name": "events"}],
+                "response_partition_limit": 1000,
+                "cursor": {"topic_name": "deleted", "partition_index": 2},
+            }
+            _, events = (await ask(node, ApiKey.DESCRIBE_TOPIC_PARTITIONS, fields)).topics
+            assert [partition.partition_index for partition in events.partitions] == [0, 1, 2]
+
+    asyncio.run(main())
