@@ -139,8 +139,9 @@ def whole(value: Any) -> Any:
     """
     if not isinstance(value, msgspec.Raw) or len(bytes(value)) >= DIGITS_MAX:
         return value
-    number = Decimal(text_of(value))
-    if abs(number) < WHOLE_MAX and number == int(number):
+    number = _number(text_of(value))
+    # Unlike `abs`, a comparison can't overflow.
+    if number is not None and -WHOLE_MAX < number < WHOLE_MAX and number == int(number):
         return int(number)
     return value
 

@@ -84,3 +84,9 @@ def test_the_documents_of_a_file(text, documents):
         (number, document.decode())
         for number, document in documents_in(text.encode().splitlines(keepends=True))
     ] == documents
+
+
+@pytest.mark.parametrize("text", ["NaN", "-Infinity", "1e9999999", "1e99999999999999999999"])
+def test_a_number_that_is_no_integer_stays_as_it_is(text: str) -> None:
+    value = exact_json.loads(text)
+    assert exact_json.whole(value) is value
