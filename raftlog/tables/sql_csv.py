@@ -265,7 +265,11 @@ def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]
     has_unnamed = False
     with opened(path) as source, copy.open("w", encoding="utf-8", newline="") as output:
         table = Table(
-            lines_from(source, None), Options(), note=notes.append, fix="save the file as UTF-8"
+            lines_from(source, None),
+            Options(),
+            note=notes.append,
+            fix="save the file as UTF-8",
+            can_name_columns=False,
         )
         if table.may_lack_names and words.isdisjoint(name.lower() for name in table.names):
             warn(
@@ -281,7 +285,7 @@ def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]
             row_count += 1
             votes.add(row)
     for note in notes:
-        warn(f"{path}: {note.partition('; if it is a record')[0]}")
+        warn(f"{path}: {note}")
 
     if not table.names:
         return None

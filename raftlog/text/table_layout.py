@@ -150,10 +150,7 @@ def recognise(ahead: Ahead, options: Options) -> Layout:
         note is None and options.names_line is None and any(map(_NUMBER.fullmatch, names))
     )
     if may_lack_names:
-        note = (
-            f"{place_of(row.line, row.last_line)} names the columns: {listed(names)}; "
-            f"if it is a record, name them with {spell('columns')}"
-        )
+        note = f"{place_of(row.line, row.last_line)} names the columns: {listed(names)}"
     return Layout(separator, names, row.last_line, skips_spaces, note, may_lack_names)
 
 

@@ -35,6 +35,7 @@ class Table:
         note: Callable[[str], None],
         fix: str = FIX,
         refuse: Callable[[list[str], TableProblem], None] | None = None,
+        can_name_columns: bool = True,
     ) -> None:
         """Read the first lines, and detect the layout.
 
@@ -44,6 +45,7 @@ class Table:
             fix: The advice for a line that is not UTF-8.
             refuse: Called with each row that does not fit the columns. Without it, the first such
                 row raises TableProblem.
+            can_name_columns: The user has an option for the names, which a note may suggest.
 
         Raises:
             TableProblem: The layout is invalid or ambiguous.
@@ -61,7 +63,9 @@ class Table:
         self.line = 0  # The first line of the latest row.
         self.names = [name for name in self._layout.names if name]
         self.may_lack_names = self._layout.may_lack_names
-        if self._layout.note is not None:
+        if self.may_lack_names and can_name_columns:
+            note(f"{self._layout.note}; if it is a record, name them with {self._spell('columns')}")
+        elif self._layout.note is not None:
             note(self._layout.note)
 
     def __iter__(self) -> Iterator[dict[str, str]]:

@@ -155,3 +155,9 @@ def test_empty_lines_at_the_end_of_one_column_are_left_out_with_a_note():
     rows, notes = read("name\n\ntea\n\n\n")
     assert rows == [{"name": ""}, {"name": "tea"}]
     assert "from line 4 to the end" in notes[0]
+
+
+def test_a_note_suggests_no_option_that_the_user_lacks() -> None:
+    notes: list[str] = []
+    Table(io.BytesIO(b"1,tea\n2,milk\n"), Options(), note=notes.append, can_name_columns=False)
+    assert notes == ["line 1 names the columns: 1, tea"]
