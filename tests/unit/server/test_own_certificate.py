@@ -138,11 +138,10 @@ def test_doctor_and_the_node_name_the_command(
 
 
 def test_doctor_names_a_refused_certificate_first() -> None:
-    silence = (
-        "the TLS handshake failed: its certificate is not valid: Hostname mismatch, "
-        "certificate is not valid for 'west'."
-    )
-    finding, *_ = examine(Facts(brokers={4: Broker(4, "west", 9092, silence=silence)}))
+    problem = "Hostname mismatch, certificate is not valid for 'west'."
+    silence = f"the TLS handshake failed: its certificate is not valid: {problem}"
+    broker = Broker(4, "west", 9092, silence=silence, certificate_problem=problem)
+    finding, *_ = examine(Facts(brokers={4: broker}))
     assert finding.check == "certificates"
     assert finding.fixes[0].command == "raftlog certificates issue -c FILE"
 
