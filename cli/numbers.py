@@ -18,7 +18,8 @@ NUMBER_TYPES: Final = ("int", "int range", "float", "float range")
 BITS: Final = {
     "replication_factor": 16,
     **dict.fromkeys(
-        ("to_offset", "start_offset", "from_offset", "shift_by", "throttle", "count", "seed"), 64
+        ("to_offset", "start_offset", "from_offset", "shift_by", "throttle_bytes", "count", "seed"),
+        64,
     ),
 }
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from typing import Any
+
 import pytest
 import typer
-from raftlog_cli.main import run
-from raftlog_cli.numbers import parse_seconds
+from raftlog_cli.main import make_app, run
+from raftlog_cli.numbers import BITS, NUMBER_TYPES, parse_seconds
 
 from raftlog.admin.queries.configs import parse_change
 from raftlog.client.errors import InvalidArgument
@@ -53,3 +56,14 @@ def test_configs_with_units() -> None:
     assert parse_change("leader.replication.throttled.replicas+=1,000").value == "1,000"
     with pytest.raises(InvalidArgument, match=r"retention\.ms: '7x' is not like"):
         parse_change("retention.ms=7x")
+
+
+def numeric_parameters(command: Any) -> Iterator[str]:
+    yield from (each.name for each in command.params if each.type.name in NUMBER_TYPES)
+    for subcommand in getattr(command, "commands", {}).values():
+        yield from numeric_parameters(subcommand)
+
+
+def test_each_size_belongs_to_a_parameter() -> None:
+    names = set(numeric_parameters(typer.main.get_command(make_app())))
+    assert BITS.keys() - names == set()
