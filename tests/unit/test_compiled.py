@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import ast
+import importlib
 import os
 import pathlib
 import shutil
@@ -251,6 +252,9 @@ def test_compiled_classes_allow_the_subclasses_that_they_have() -> None:
         for line in path.read_text(encoding="utf-8").splitlines():
             if line.startswith("class "):
                 bases = line.partition("(")[2].partition(")")[0].split(", ")
-                assert closed.isdisjoint(base.partition("[")[0] for base in bases), (
-                    f"{path}: {line}"
-                )
+                # Several modules have classes of the same name, so look up which one is meant.
+                for name in closed.intersection(base.partition("[")[0] for base in bases):
+                    parts = path.relative_to(compiled.PACKAGE.parent).with_suffix("").parts
+                    module = importlib.import_module(".".join(parts).removesuffix(".__init__"))
+                    origin = getattr(module, name).__module__
+                    assert origin not in compiled.MODULES, f"{path}: {line}"
