@@ -81,7 +81,7 @@ class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
     def format(self) -> str:
         """Return the JSON.
 
-        If it is too long, old repairs are left out first, and then open damage.
+        If it is too long, old repairs are left out first, then open damage, disks and files.
         """
         report = self
         listed_count = len(self.damage)
@@ -94,8 +94,12 @@ class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
                 report = msgspec.structs.replace(
                     report, damage=_shortened(self.damage, listed_count)
                 )
-            else:
+            elif report.disks:
                 report = msgspec.structs.replace(report, disks=report.disks[:-1])
+            else:
+                files = dict(report.unrepaired_files)
+                files.popitem()
+                report = msgspec.structs.replace(report, unrepaired_files=files)
         return text.decode()
 
     @classmethod
