@@ -8,8 +8,10 @@ from unittest import mock
 import pytest
 
 from raftlog.broker.archive import lost_producers
+from raftlog.broker.archive.manager import RESTORING
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.errors import ErrorCode
+from raftlog.protocol.archive_report import OUTAGE
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation.memory_store import StoreFault
@@ -165,3 +167,13 @@ async def test_a_transaction_stays_aborted_if_its_producer_is_forgotten(scene: S
     await scene.cluster.stop(1)
     await scene.start(1)
     assert await scene.read() == scene.written
+
+
+@on_stage()
+async def test_a_store_that_is_down_is_reported_as_an_outage(scene: Scene) -> None:
+    await archive_first_batch(scene)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _method, key: key.startswith(TOPIC))
+    await restart_without_snapshots(scene)
+    archive = scene.archive_manager().archive
+    await scene.until(lambda: RESTORING in archive.problems)
+    assert archive.kind_of(RESTORING) == OUTAGE

@@ -26,7 +26,7 @@ from raftlog.broker.archive.claim import Claim
 from raftlog.broker.archive.cuts import Cuts, Obstacle
 from raftlog.broker.archive.freeing import Freeing
 from raftlog.broker.archive.history import History
-from raftlog.broker.archive.lost_producers import LostProducers
+from raftlog.broker.archive.lost_producers import UNUSABLE, LostProducers
 from raftlog.broker.archive.merges import Merges
 from raftlog.broker.archive.metadata_topic import MetadataTopic
 from raftlog.broker.archive.operator_requests import OperatorRequests
@@ -524,7 +524,7 @@ class ArchiveManager:
         """Report missing objects for each partition, and other errors once for all partitions."""
         if isinstance(error, Incomplete):
             self.archive.failed(_work_on(kind, tiered_state), error, kind=problem_kinds.PARTITION)
-        elif kind == RESTORING:
+        elif kind == RESTORING and isinstance(error, UNUSABLE):
             self.archive.failed(kind, error, kind=problem_kinds.PARTITION)
         else:
             self.archive.failed(kind, error)
