@@ -5,7 +5,6 @@ A controller without a leader writes a note that says which voters are missing, 
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -24,7 +23,6 @@ from .facts import Damage
 from .findings import Fix, listed, verb
 
 FRESH_MS: Final = 10_000  # A running controller renews its note more often.
-_CLUSTERS: Final = re.compile(r"node (\d+) belongs to cluster ([\w-]+), not to ([\w-]+)")
 
 
 class StoredController(NamedTuple):
@@ -42,7 +40,7 @@ def quorum_damages(path: Path, nodes: Sequence[StoredController]) -> Iterator[Da
     now_ms = time.time_ns() // 1_000_000
     notes = [(node, note) for node in nodes if (note := missing_voters(node.directory)) is not None]
     for node, note in notes:
-        if clusters := other_clusters(note):
+        if clusters := note.other_clusters:
             yield wrong_cluster(node, note, clusters)
             return
 
@@ -127,17 +125,6 @@ def without_majority(path: Path, note: Missing, *, age_ms: int) -> Damage:
         is_cause=True,
         others=(recover,),
     )
-
-
-def other_clusters(note: Missing) -> dict[int, str]:
-    """Return the cluster ids of the voters that belong to another cluster."""
-    clusters = {}
-    for node_id, reason in note.silent.items():
-        if match := _CLUSTERS.search(reason):
-            # The reason may be about either side: this node, or the voter.
-            named_node, its_cluster, other_cluster = match.groups()
-            clusters[node_id] = other_cluster if int(named_node) == note.node_id else its_cluster
-    return clusters
 
 
 def wrong_cluster(node: StoredController, note: Missing, clusters: Mapping[int, str]) -> Damage:

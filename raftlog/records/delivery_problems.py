@@ -7,7 +7,7 @@ the cause, such as a partition without a leader or a setting of the topic.
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.admin.queries.configs import TOPIC, Resource, describe_configs
 from raftlog.client.brokers import Brokers
@@ -21,10 +21,16 @@ if TYPE_CHECKING:
 COMPACTED: Final = "cleanup.policy"
 SIZE_MAX: Final = "max.message.bytes"
 REPLICAS_MIN: Final = "min.insync.replicas"
-NEEDS_KEY: Final = "each record needs a key"
 
 
-def why_refused(session: Session, topic: str, error: KafkaError) -> str:
+class Refusal(NamedTuple):
+    """Why a record was not delivered."""
+
+    reason: str
+    needs_key: bool = False  # The topic accepts only records with a key.
+
+
+def why_refused(session: Session, topic: str, error: KafkaError) -> Refusal:
     """Return the error of a record, with its cause and what to do if that can be found out."""
     from confluent_kafka import KafkaError
 
@@ -33,32 +39,34 @@ def why_refused(session: Session, topic: str, error: KafkaError) -> str:
         KafkaError.CLUSTER_AUTHORIZATION_FAILED,
     ):
         allow = shell_command("raftlog", "acls", "allow", "USER", "write", "--topic", topic)
-        return f"{error.str()}: an administrator can change that with: {allow}"
+        return Refusal(f"{error.str()}: an administrator can change that with: {allow}")
     if error.code() == KafkaError.INVALID_RECORD:
-        return why_key_needed(session, topic) or error.str()
+        return why_key_needed(session, topic) or Refusal(error.str())
     cause = None
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
         if error.code() == KafkaError._UNKNOWN_PARTITION:
             partition_count = len(brokers.metadata([topic]).topics[0].partitions)
-            return f"no such partition in {topic!r}: it has 0 to {partition_count - 1}"
+            return Refusal(f"no such partition in {topic!r}: it has 0 to {partition_count - 1}")
         elif error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
-            return (
+            return Refusal(
                 f"the record is larger than {SIZE_MAX}={_config(brokers, topic, SIZE_MAX)} "
                 f"of topic {topic}"
             )
         elif is_timeout(error):
             cause = why_silent(brokers, topic)
-    return error.str() if cause is None else f"{error.str()}: {cause}"
+    return Refusal(error.str() if cause is None else f"{error.str()}: {cause}")
 
 
-def why_key_needed(session: Session, topic: str) -> str | None:
+def why_key_needed(session: Session, topic: str) -> Refusal | None:
     """Return why the topic refuses records without a key.
 
     Return None if it accepts them, or if its settings can't be read.
     """
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
         if "compact" in _config(brokers, topic, COMPACTED):
-            return f"topic {topic} is compacted, so {NEEDS_KEY}"
+            return Refusal(
+                f"topic {topic} is compacted, so each record needs a key", needs_key=True
+            )
     return None
 
 

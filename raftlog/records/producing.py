@@ -21,6 +21,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.client.session import Session
 from raftlog.text.spelling import Spelling, as_option
 
+from .delivery_problems import Refusal
 from .sending.partitioners import choose_partitioner
 from .sending.producers import COMPRESSIONS, open_producer
 from .sending.sender import Sender, TransactionalSender
@@ -128,7 +129,7 @@ class ProduceOptions:
         *,
         rejects: Rejects | None,
         warn: Callable[[str], None],
-        advise: Callable[[KafkaError, str], str] = lambda error, reason: reason,
+        advise: Callable[[KafkaError, Refusal], str] = lambda error, refusal: refusal.reason,
     ) -> Sender:
         """Return a sender. Raises ClientError if the cluster refuses a transactional producer."""
         if self.transactional_id is None:

@@ -16,7 +16,7 @@ import typer
 from raftlog.admin.queries.topics import ensure_topic
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.records.delivery_problems import NEEDS_KEY
+from raftlog.records.delivery_problems import Refusal
 from raftlog.records.producing import ProduceOptions, with_original_topic
 from raftlog.records.sending.partitioners import named_partitioner
 from raftlog.records.sending.placement import Placement
@@ -420,13 +420,13 @@ def note(text: str) -> None:
     print_text(text, file=sys.stderr)
 
 
-def advise(error: KafkaError, reason: str) -> str:
+def advise(error: KafkaError, refusal: Refusal) -> str:
     """Add the options that would avoid a refusal."""
     if error.name() == "_UNKNOWN_PARTITION":
-        return f"{reason}; --partition -1 lets the keys choose the partitions"
-    if reason.endswith(NEEDS_KEY):
-        return f"{reason}; see --key, --key-separator and --key-field"
-    return reason
+        return f"{refusal.reason}; --partition -1 lets the keys choose the partitions"
+    if refusal.needs_key:
+        return f"{refusal.reason}; see --key, --key-separator and --key-field"
+    return refusal.reason
 
 
 def report(sender: Sender, rejects: Rejects | None, *, acks: str, as_json: bool) -> None:

@@ -46,6 +46,7 @@ class _Cause(NamedTuple):
 
     error_type: type[Exception]
     kind: str  # One of the kinds of problems in `protocol/archive_report.py`.
+    segment_key: str | None  # The damaged segment, if that is the cause.
 
 
 class Archive:
@@ -166,10 +167,18 @@ class Archive:
             kind=problem_kinds.PARTITION,
         )
 
-    def failed(self, work: str, error: Exception, *, kind: str = problem_kinds.OUTAGE) -> None:
+    def failed(
+        self,
+        work: str,
+        error: Exception,
+        *,
+        kind: str = problem_kinds.OUTAGE,
+        segment_key: str | None = None,
+    ) -> None:
         """Report a failure. It is logged once, however often the work is retried.
 
         `kind` tells `raftlog doctor` what is affected. See `protocol/archive_report.py`.
+        With `segment_key`, the problem ends when that segment is deleted.
         """
         if work not in self.problems:
             if len(self.problems) == PROBLEMS_MAX:
@@ -181,7 +190,7 @@ class Archive:
                 error,
             )
         self.problems[work] = str(error)
-        self._causes[work] = _Cause(type(error), kind)
+        self._causes[work] = _Cause(type(error), kind, segment_key)
         for ended in self._causes.keys() - self.problems.keys():
             del self._causes[ended]
 
@@ -252,8 +261,8 @@ class Archive:
         except StoreError:
             self.deletes.error_count += len(keys)
             raise
-        # Problems with damaged objects have the key in their name, and end with the object.
-        for work in [work for work in self.problems if any(key in work for key in keys)]:
+        # Problems with damaged objects end with the object.
+        for work in [work for work in self.problems if self._causes[work].segment_key in keys]:
             del self.problems[work]
 
     async def pace_fetch(self, size_bytes: int) -> None:

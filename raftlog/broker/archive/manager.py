@@ -76,7 +76,6 @@ REMOVING: Final = "deleting from the archive"
 MERGING: Final = "merging small segments in the archive"
 RESTORING: Final = "reading lost producers from the archive"
 CHECKING: Final = "checking the segments in the archive"
-REPLICA_WORK: Final = (UPLOADING, TRIMMING, REMOVING, MERGING, CHECKING, RESTORING)
 
 
 class ArchiveManager:
@@ -149,6 +148,7 @@ class ArchiveManager:
         self._shutdown_report: ShutdownReport | None = None
         self._trims = Turns(TRIMS_PER_TURN)
         self._busy: set[tuple[str, TieredReplicaState]] = set()
+        self._failed_work: set[str] = set()  # The names that `_do` may have put among the problems.
         self._retention_ms = environment.clock.expiry_ms()  # When the retention was last applied.
         self._background = BackgroundTasks()
         self._work = BackgroundTasks()  # The tasks that work on one tiered replica each.
@@ -389,14 +389,14 @@ class ArchiveManager:
     def _forget_problems(self) -> None:
         """Forget the failures of work that is not retried any more, as after a leader change."""
         problems = self.archive.problems
-        failed = {work for work in problems if work.startswith(REPLICA_WORK)}
-        if not failed:
+        self._failed_work &= problems.keys()
+        if not self._failed_work:
             return
         retried: set[str] = set()
         for tiered_state in self._tiered_states.values():
             for kind in tiered_state.retries:
                 retried.update((kind, _work_on(kind, tiered_state)))
-        for work in failed - retried:
+        for work in self._failed_work - retried:
             del problems[work]
 
     async def _trim(self, tiered_state: TieredReplicaState) -> None:
@@ -516,6 +516,8 @@ class ArchiveManager:
             archive.unexpected.note(kind, error)
         finally:
             self._busy.discard((kind, tiered_state))
+            if failure_count:
+                self._failed_work.update((kind, _work_on(kind, tiered_state)))
             tiered_state.retries[kind] = Retry(failure_count, archive.retry_ms(failure_count))
 
     def _report_failure(

@@ -205,7 +205,9 @@ class SegmentObjects:
             damage = (
                 f"{source.key}{suffix}, which has the offsets {offsets}, can't be used: {error}"
             )
-            self._archive.failed(work, ObjectDamaged(damage), kind=problem_kinds.DAMAGE)
+            self._archive.failed(
+                work, ObjectDamaged(damage), kind=problem_kinds.DAMAGE, segment_key=source.key
+            )
             raise ObjectDamaged(damage) from None
         self._archive.succeeded(work)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -23,7 +24,12 @@ FILE: Final = "raftlog-missing.json"
 REPORTS_SKIPPED_MAX: Final = 30
 # After this many reports in a row, the file stays when the node stops.
 LASTING_REPORTS: Final = 3
-OTHER_CLUSTER: Final = "belongs to cluster"
+# A voter sends its refusal only as text, and the file stores only that text. So this wording is
+# part of both formats, also for earlier releases, and must stay.
+OTHER_CLUSTER: Final = "node {peer} belongs to cluster {theirs}, not to {ours}"
+_OTHER_CLUSTER_PATTERN: Final = re.compile(
+    OTHER_CLUSTER.format(peer=r"(\d+)", theirs=r"(.+?)", ours=r"([\w-]+)")
+)
 LOGS_LOST: Final = (
     "a majority of controllers with a metadata log. If their disks are lost, see: "
     "raftlog quorum recover --help"
@@ -59,6 +65,18 @@ class Missing(Struct, frozen=True, kw_only=True):
         """
         return len(self.voters) > 2 and 2 * len(self.empty) >= len(self.voters)
 
+    @property
+    def other_clusters(self) -> dict[NodeId, str]:
+        """The cluster ids of the voters that belong to another cluster."""
+        clusters = {}
+        for node_id, reason in self.silent.items():
+            if match := _OTHER_CLUSTER_PATTERN.search(reason):
+                # The reason may be about either side: this node, or the voter.
+                named_node, its_cluster, other_cluster = match.groups()
+                is_about_this_node = int(named_node) == self.node_id
+                clusters[node_id] = other_cluster if is_about_this_node else its_cluster
+        return clusters
+
     @staticmethod
     def parse(content: bytes) -> Missing | None:
         """Parse the file. Return None if it is damaged, which can happen as it is not synced."""
@@ -89,7 +107,7 @@ class MissingReports:
         reasons = ", ".join(
             f"node {node_id} ({reason})" for node_id, reason in missing.silent.items()
         )
-        if is_new and OTHER_CLUSTER in reasons:
+        if is_new and missing.other_clusters:
             reasons += f". {NEVER_WORKED}"
         if not is_led and missing.is_lost:
             reasons = LOGS_LOST
@@ -109,9 +127,7 @@ class MissingReports:
         self._may_exist = True
         self._count += 1
         self._is_lasting = (
-            missing.is_lost
-            or self._count >= LASTING_REPORTS
-            or any(OTHER_CLUSTER in text for text in missing.silent.values())
+            missing.is_lost or self._count >= LASTING_REPORTS or bool(missing.other_clusters)
         )
         with contextlib.suppress(StorageError):  # It is only a hint.
             replace_unsynced(self._files, self._path, msgspec.json.encode(missing))

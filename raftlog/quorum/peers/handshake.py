@@ -28,6 +28,7 @@ from raftlog.ids import NO_NODE, NO_UUID, NodeId
 from raftlog.network.peers import PeerConnection, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
 from raftlog.quorum.membership.identity import VoterIdentity
+from raftlog.quorum.membership.missing import OTHER_CLUSTER
 from raftlog.quorum.messages import VERSION, Message
 from raftlog.quorum.states import MetadataLogStatus
 from raftlog.quorum.voter_set import VoterSet
@@ -126,13 +127,12 @@ class Handshake:
         if len(cluster_id) != length:
             raise VoterRefused("not a hello")
         if cluster_id != self._cluster_id:
-            raise OtherCluster(
-                peer,
-                (
-                    f"node {peer} belongs to cluster {cluster_id.decode(errors='replace')}, "
-                    f"not to {self._cluster_id.decode()}"
-                ),
+            text = OTHER_CLUSTER.format(
+                peer=peer,
+                theirs=cluster_id.decode(errors="replace"),
+                ours=self._cluster_id.decode(),
             )
+            raise OtherCluster(peer, text)
         if wanted == NO_NODE:
             return Hello(peer, generation)  # Any node of the cluster may ask a question.
 

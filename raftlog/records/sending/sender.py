@@ -24,6 +24,7 @@ from raftlog.client.errors import ClientError, Interrupted
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.session import Session
 from raftlog.records.delivery_problems import (
+    Refusal,
     ends_sending,
     error_of_kind,
     is_timeout,
@@ -60,7 +61,7 @@ class Sender:
         acks: str = "all",
         rejects: Rejects | None = None,
         warn: Callable[[str], object] = lambda text: None,
-        advise: Callable[[KafkaError, str], str] = lambda error, reason: reason,
+        advise: Callable[[KafkaError, Refusal], str] = lambda error, refusal: refusal.reason,
     ) -> None:
         """`warn` gets problems that do not end the sending.
 
@@ -249,10 +250,10 @@ class Sender:
                 return
 
     @cached_property
-    def _why_key_needed(self) -> str | None:
+    def _why_key_needed(self) -> Refusal | None:
         return why_key_needed(self._session, self._topic)
 
-    def _refuse_keyless(self, record: Record, reason: str) -> None:
+    def _refuse_keyless(self, record: Record, refusal: Refusal) -> None:
         """Reject a record without a key for a compacted topic, without sending it.
 
         The broker would refuse its whole batch. The other records of that batch would then arrive
@@ -264,7 +265,7 @@ class Sender:
         error = KafkaError(KafkaError.INVALID_RECORD)
         self.sent += 1
         self._fail(error)
-        self._rejects.add(record.line, self._advise(error, reason))
+        self._rejects.add(record.line, self._advise(error, refusal))
 
     def _fail(self, error: KafkaError) -> None:
         """Count a failed record.
