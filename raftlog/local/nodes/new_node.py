@@ -14,7 +14,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.files import replace_file
@@ -61,6 +61,9 @@ from raftlog.local.monitoring.prometheus import write_prometheus_files
 from raftlog.local.security.protection import CLUSTER_ID_FILE, LISTENER, Protection
 from raftlog.text.shell import shell_command
 
+if TYPE_CHECKING:
+    from raftlog.config.node import Settings
+
 CLIENT_PORT: Final = 9092
 # Where Kafka's metrics usually are: the port of Prometheus' JMX exporter.
 METRICS_PORT: Final = 9404
@@ -74,6 +77,45 @@ class Running(NamedTuple):
 
     clients: Sequence[str]
     metrics: Sequence[str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Request:
+    """The arguments of `prepare_node`."""
+
+    directory: Path
+    node_id: int
+    voters: str
+    is_joining: bool
+    listener: str | None
+    controller: str | None
+    secure: bool
+    overrides: Mapping[str, str]
+    running: Running | None
+    authority_key: Path | None
+    brokers: int
+    archive: str | None
+
+
+class _Addresses(NamedTuple):
+    """The addresses of this node and of the voters."""
+
+    host: str  # Of this node.
+    clients: Mapping[int, str]  # By node id.
+    metrics: Mapping[int, str]  # By node id. This node's settings may override its own.
+    taken: set[str]  # The addresses of the controllers.
+    voter_count: int
+
+
+class _Configuration(NamedTuple):
+    """The settings of this node and of the further brokers of its machine."""
+
+    pairs: dict[str, str]  # The content of the node's file.
+    settings: Settings  # The same, parsed.
+    further: dict[Path, dict[str, str]]  # The files that the further brokers still lack.
+    overrides: Mapping[str, str]  # The user's, and the settings of the archive's store.
+    protection: Protection | None
+    archive_notes: Sequence[str]
 
 
 class _Advice(NamedTuple):
@@ -145,145 +187,216 @@ def prepare_node(
         ClientError: The options contradict each other or existing files, or a write has failed.
         ConfigError: A setting is invalid.
     """
-    from raftlog.config.loading import load
-    from raftlog.server.own_certificate import hosts_of
-    from raftlog.server.run import exposed_addresses
-
-    directory = directory.absolute()
-    path = directory / CONFIG_FILE
-    data = directory / DATA_DIRECTORY
-    check_path(directory)
-    check_is_new(path, node_id)
-    check_options(
-        overrides,
+    request = _Request(
+        directory=directory.absolute(),
         node_id=node_id,
         voters=voters,
+        is_joining=cluster_id is not None,
         listener=listener,
         controller=controller,
-        is_host_checked=running is None,
+        secure=secure,
+        overrides=overrides,
+        running=running,
+        authority_key=authority_key,
+        brokers=brokers,
+        archive=archive,
     )
-    is_joining = cluster_id is not None
-    if not 1 <= brokers <= BROKERS_MAX:
-        raise InvalidArgument(f"--brokers must be from 1 to {BROKERS_MAX}, not {brokers}")
-    clients = _client_addresses(voters, node_id, listener, brokers)
-    if not is_joining and clients and node_id not in clients:
+    _check_request(request)
+    addresses = _choose_addresses(request)
+    if cluster_id is None:
+        # An interrupted attempt may have written an id already.
+        found_id = found_cluster_id(request.directory / DATA_DIRECTORY)
+        cluster_id = found_id or _new_cluster_id(request.directory)
+    else:
+        check_cluster_id(cluster_id)
+    configuration = _configure(request, addresses, cluster_id)
+    advice = _advice(request, addresses, configuration, cluster_id)
+
+    _issue_certificate(request, addresses, configuration)
+    _prepare_disks(configuration, cluster_id)
+    prometheus_config = _write_for_tools(request, addresses, configuration)
+    _write_node_files(request, configuration, cluster_id, advice)
+    return _prepared(request, addresses, configuration, cluster_id, advice, prometheus_config)
+
+
+def _check_request(request: _Request) -> None:
+    """Raise ClientError if the node exists already, or if the options contradict each other."""
+    check_path(request.directory)
+    check_is_new(request.directory / CONFIG_FILE, request.node_id)
+    check_options(
+        request.overrides,
+        node_id=request.node_id,
+        voters=request.voters,
+        listener=request.listener,
+        controller=request.controller,
+        is_host_checked=request.running is None,
+    )
+    if not 1 <= request.brokers <= BROKERS_MAX:
+        raise InvalidArgument(f"--brokers must be from 1 to {BROKERS_MAX}, not {request.brokers}")
+
+
+def _choose_addresses(request: _Request) -> _Addresses:
+    """Raises InvalidArgument if the first node of a cluster is not one of its voters."""
+    node_id = request.node_id
+    clients = _client_addresses(request.voters, node_id, request.listener, request.brokers)
+    if not request.is_joining and clients and node_id not in clients:
         raise InvalidArgument(
             f"node {node_id} is not one of the voters, so it joins their cluster: "
             "add its --cluster-id"
         )
-    if cluster_id is None:
-        # An interrupted attempt may have written an id already.
-        cluster_id = found_cluster_id(data) or _new_cluster_id(directory)
-    else:
-        check_cluster_id(cluster_id)
+    voter_count = len(clients)
 
-    # Choose the addresses. Count the voters first: a node that is only a broker must get the same
-    # replication settings as they have.
-    replication = cluster_settings(len(clients))
-    default_listener = f"{host_of(controller or '') or '127.0.0.1'}:{CLIENT_PORT}"
-    listener = listener or clients.get(node_id, default_listener)
-    clients[node_id] = listener
-    host = host_of(listener)
-    metrics = addresses_of_voters(voters, METRICS_PORT, brokers)
+    controller = request.controller or ""
+    default_listener = f"{host_of(controller) or '127.0.0.1'}:{CLIENT_PORT}"
+    clients[node_id] = request.listener or clients.get(node_id, default_listener)
+    host = host_of(clients[node_id])
+    metrics = addresses_of_voters(request.voters, METRICS_PORT, request.brokers)
     metrics.setdefault(node_id, f"{host}:{METRICS_PORT}")
+    taken = {*voters_of({"controller.quorum.voters": request.voters}).values(), controller}
+    return _Addresses(host, clients, metrics, taken, voter_count)
 
-    # Collect the settings. The user's overrides take precedence over the defaults.
+
+def _configure(request: _Request, addresses: _Addresses, cluster_id: str) -> _Configuration:
+    """Collect and check the settings.
+
+    For a new cluster, this also begins its archive and creates its secrets.
+    """
+    from raftlog.config.loading import load
+
+    directory = request.directory
+    data = directory / DATA_DIRECTORY
     notes: list[str] = []
-    more = replication | {"metrics.listener": metrics[node_id]}
-    if archive is not None:
-        overrides = {**overrides, **store_settings(archive, overrides, tell=notes.append)}
-        more |= NEW_CLUSTER
-    more |= overrides
-    if brokers > 1:
-        check_machine_options(
-            overrides,
-            brokers=brokers,
-            node_id=node_id,
-            voters=voters,
-            host=host,
-            is_controller=controller is not None,
-        )
-        more = {MACHINE_SETTING: machine_name(host, node_id)} | more | own_disks(overrides, node_id)
-    if archive is not None and not is_joining:
-        begin_archive(more, home=directory, cluster_id=found_cluster_id(data))
+    overrides = dict(request.overrides)
+    if request.archive is not None:
+        overrides |= store_settings(request.archive, request.overrides, tell=notes.append)
+    chosen = _with_defaults(request, addresses, overrides)
+    if request.archive is not None and not request.is_joining:
+        begin_archive(chosen, home=directory, cluster_id=found_cluster_id(data))
+
     protection = None
-    if secure:
-        protection = _open_protection(directory, is_joining=is_joining, authority_key=authority_key)
-        more = protection.node_settings(directory / CERTIFICATE_FILE) | more
-    name = "PLAINTEXT" if protection is None else LISTENER
+    if request.secure:
+        protection = _open_protection(
+            directory, is_joining=request.is_joining, authority_key=request.authority_key
+        )
+        chosen = protection.node_settings(directory / CERTIFICATE_FILE) | chosen
     pairs = node_settings(
-        node_id=node_id, voters=voters, listener=listener, data=data, more=more, listener_name=name
+        node_id=request.node_id,
+        voters=request.voters,
+        listener=addresses.clients[request.node_id],
+        data=data,
+        more=chosen,
+        listener_name="PLAINTEXT" if protection is None else LISTENER,
     )
-    if controller is not None:
-        pairs = _joining_controller(pairs, voters, controller)
+    if request.controller is not None:
+        pairs = _joining_controller(pairs, request.voters, request.controller)
     settings = load("", overrides=pairs)
-    taken = {*voters_of({"controller.quorum.voters": voters}).values(), controller or ""}
+
     further: dict[Path, dict[str, str]] = {}
-    if brokers > 1:
+    if request.brokers > 1:
         further = settings_of_brokers(
-            pairs, directory, brokers=brokers, overrides=overrides, taken=taken
+            pairs, directory, brokers=request.brokers, overrides=overrides, taken=addresses.taken
         )
     further = _unprepared(further, cluster_id)
+    return _Configuration(pairs, settings, further, overrides, protection, notes)
 
-    # Write the certificate, the log directories, and the files for clients and Prometheus.
-    if protection is not None:
-        protection.issue(directory / CERTIFICATE_FILE, [host.strip("[]"), *hosts_of(settings)])
-    for each in (settings, *(load("", overrides=own) for own in further.values())):
-        for log_directory in each.log_dirs:
-            prepare_data_directory(Path(log_directory), cluster_id=cluster_id, node_id=each.node_id)
-    metrics[node_id] = metrics_address(pairs, host)
-    scraped = list(metrics.values()) if running is None else [*running.metrics, metrics[node_id]]
-    servers = list(clients.values()) if running is None else sorted({*running.clients, listener})
-    prometheus_config = _write_for_tools(
-        directory,
-        protection,
-        metadata_directory=Path(settings.metadata_directory),
-        servers=servers,
-        scraped=_with_further_brokers(scraped, brokers, taken),
-    )
 
-    common = ["--cluster-id", cluster_id, "--voters", voters, *(["--secure"] if secure else [])]
-    if archive is not None:
-        common += ["--archive", pairs[URL]]
-        overrides = {name: value for name, value in overrides.items() if name != URL}
-    advice = _advice(
-        node_id,
-        directory,
-        clients,
+def _with_defaults(
+    request: _Request, addresses: _Addresses, overrides: Mapping[str, str]
+) -> dict[str, str]:
+    """Add the defaults for this cluster and machine to the overrides, which take precedence."""
+    node_id = request.node_id
+    # A node that is only a broker must get the same replication settings as the voters have.
+    chosen = cluster_settings(addresses.voter_count) | {
+        "metrics.listener": addresses.metrics[node_id]
+    }
+    if request.archive is not None:
+        chosen |= NEW_CLUSTER
+    chosen |= overrides
+    if request.brokers == 1:
+        return chosen
+    check_machine_options(
         overrides,
-        common=common,
-        brokers=brokers,
-        controller=controller,
-        is_running=running is not None,
+        brokers=request.brokers,
+        node_id=node_id,
+        voters=request.voters,
+        host=addresses.host,
+        is_controller=request.controller is not None,
     )
-    # The first node's file comes last, because `check_is_new` refuses a repetition after it.
-    for config, written in (*further.items(), (path, pairs)):
-        title = f"Node {written['node.id']} of the raftlog cluster {cluster_id}. "
-        write_properties(config, written, heading=title + "\n".join(advice.lines))
-    if protection is not None:
-        replace_file(protection.folder / CLUSTER_ID_FILE, f"{cluster_id}\n")
+    machine = {MACHINE_SETTING: machine_name(addresses.host, node_id)}
+    return machine | chosen | own_disks(overrides, node_id)
 
-    must_check_archive = is_joining and pairs.get(URL) and not settings.archive_read_only
+
+def _issue_certificate(
+    request: _Request, addresses: _Addresses, configuration: _Configuration
+) -> None:
+    from raftlog.server.own_certificate import hosts_of
+
+    if configuration.protection is not None:
+        hosts = [addresses.host.strip("[]"), *hosts_of(configuration.settings)]
+        configuration.protection.issue(request.directory / CERTIFICATE_FILE, hosts)
+
+
+def _prepare_disks(configuration: _Configuration, cluster_id: str) -> None:
+    """Prepare the log directories of the node and of the further brokers."""
+    from raftlog.config.loading import load
+
+    further = [load("", overrides=pairs) for pairs in configuration.further.values()]
+    for settings in (configuration.settings, *further):
+        for directory in settings.log_dirs:
+            prepare_data_directory(Path(directory), cluster_id=cluster_id, node_id=settings.node_id)
+
+
+def _write_node_files(
+    request: _Request, configuration: _Configuration, cluster_id: str, advice: _Advice
+) -> None:
+    # The first node's file comes last, because `check_is_new` refuses a repetition after it.
+    own_file = (request.directory / CONFIG_FILE, configuration.pairs)
+    for path, pairs in (*configuration.further.items(), own_file):
+        title = f"Node {pairs['node.id']} of the raftlog cluster {cluster_id}. "
+        write_properties(path, pairs, heading=title + "\n".join(advice.lines))
+    if configuration.protection is not None:
+        replace_file(configuration.protection.folder / CLUSTER_ID_FILE, f"{cluster_id}\n")
+
+
+def _prepared(
+    request: _Request,
+    addresses: _Addresses,
+    configuration: _Configuration,
+    cluster_id: str,
+    advice: _Advice,
+    prometheus_config: Path,
+) -> PreparedNode:
+    """Describe the node whose files are written."""
+    from raftlog.server.run import exposed_addresses
+
+    node_id = request.node_id
+    pairs = configuration.pairs
+    settings = configuration.settings
+    archive_url = pairs.get(URL)
+    must_check_archive = request.is_joining and archive_url and not settings.archive_read_only
+    new_target = None if request.running is None else metrics_address(pairs, addresses.host)
     return PreparedNode(
         cluster_id=cluster_id,
         node_id=node_id,
-        config=path,
+        config=request.directory / CONFIG_FILE,
         data_directory=settings.data_directory,
-        is_first=not is_joining,
+        is_first=not request.is_joining,
         other_commands={
             number: line for number, line in advice.commands.items() if number != node_id
         },
         unshared=advice.unshared,
         is_exposed=bool(exposed_addresses(settings)),
-        awaits_vote=controller is not None,
-        new_target=None if running is None else metrics[node_id] or None,
+        awaits_vote=request.controller is not None,
+        new_target=new_target or None,
         prometheus_config=prometheus_config,
-        protection=protection,
+        protection=configuration.protection,
         further_ids=tuple(
-            further_ids(node_id, brokers)
-            or (prepared_nodes(directory) if pairs.get(MACHINE_SETTING) else ())
+            further_ids(node_id, request.brokers)
+            or (prepared_nodes(request.directory) if pairs.get(MACHINE_SETTING) else ())
         ),
-        archive_notes=(f"archive: {pairs[URL]}", *notes) if pairs.get(URL) else (),
+        archive_notes=(f"archive: {archive_url}", *configuration.archive_notes)
+        if archive_url
+        else (),
         archive_problem=why_unusable(pairs, cluster_id=cluster_id) if must_check_archive else None,
     )
 
@@ -314,51 +427,61 @@ def _unprepared(
 
 
 def _write_for_tools(
-    directory: Path,
-    protection: Protection | None,
-    *,
-    metadata_directory: Path,
-    servers: list[str],
-    scraped: list[str],
+    request: _Request, addresses: _Addresses, configuration: _Configuration
 ) -> Path:
-    """Write the files for Prometheus, and with `protection` the first users and their logins.
+    """Write the files for Prometheus, and in a secure cluster the first users and their logins.
 
     Return the configuration of Prometheus.
     """
+    own_metrics = metrics_address(configuration.pairs, addresses.host)
+    if request.running is None:
+        scraped = list({**addresses.metrics, request.node_id: own_metrics}.values())
+        servers = list(addresses.clients.values())
+    else:
+        scraped = [*request.running.metrics, own_metrics]
+        servers = sorted({*request.running.clients, addresses.clients[request.node_id]})
+    scraped = _with_further_brokers(scraped, request.brokers, addresses.taken)
+
+    protection = configuration.protection
     if protection is None:
-        return write_prometheus_files(directory, scraped)
-    protection.write_first_users(metadata_directory)
+        return write_prometheus_files(request.directory, scraped)
+    protection.write_first_users(Path(configuration.settings.metadata_directory))
     protection.write_client_files(servers)
     return protection.write_prometheus_files(scraped)
 
 
 def _advice(
-    node_id: int,
-    directory: Path,
-    clients: Mapping[int, str],
-    overrides: Mapping[str, str],
-    *,
-    common: list[str],
-    brokers: int,
-    controller: str | None,
-    is_running: bool,
+    request: _Request, addresses: _Addresses, configuration: _Configuration, cluster_id: str
 ) -> _Advice:
-    """Build the commands that prepare the other nodes, and this one after a loss of its disk.
-
-    `common` are the options that all nodes need. `is_running` is true for a running cluster.
-    """
+    """Build the commands that prepare the other nodes, and this one after a loss of its disk."""
+    node_id = request.node_id
+    directory = request.directory
+    overrides = dict(configuration.overrides)
+    common = ["--cluster-id", cluster_id, "--voters", request.voters]  # All nodes need these.
+    if request.secure:
+        common.append("--secure")
+    if request.archive is not None:
+        common += ["--archive", configuration.pairs[URL]]
+        overrides.pop(URL, None)
     shared, own = _sort_overrides(overrides)
     unshared = tuple(sorted(overrides.keys() - shared.keys()))
-    common = [*common, *_set_options(shared), *(["--brokers", str(brokers)] if brokers > 1 else [])]
-    as_controller = [] if controller is None else ["--controller", controller]
+    common += _set_options(shared)
+    if request.brokers > 1:
+        common += ["--brokers", str(request.brokers)]
+
+    as_controller = [] if request.controller is None else ["--controller", request.controller]
     commands = _init_commands(
-        node_id, clients, directory, common, own_options=[*as_controller, *_set_options(own)]
+        node_id,
+        addresses.clients,
+        directory,
+        common,
+        own_options=[*as_controller, *_set_options(own)],
     )
     lines = [
         "These commands prepare its nodes, also after one has lost its disk:",
         *commands.values(),
     ]
-    if is_running:
+    if request.running is not None:
         kept = _set_options(
             {name: own[name] for name in own if name in (*OF_DISKS, MACHINE_SETTING)}
         )
