@@ -188,7 +188,10 @@ class File(Protocol):
         """As `read_at`, off the event loop."""
 
     async def read_at_uncached(self, offset: int, size_bytes: int) -> Buffer:
-        """As `read_at_cold`, but bypass the page cache if the system allows that."""
+        """As `read_at_cold`, but read the disk itself, if the system allows that.
+
+        The page cache is then neither read nor changed.
+        """
 
     def supports_zero_copy(self) -> bool:
         """Return True if `zero_copy_range` may be called.

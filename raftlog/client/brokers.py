@@ -196,7 +196,7 @@ class Brokers:
             deadline_s = time.monotonic() + self.timeout_s
             for server in sorted(given + known, key=self._silence_rank):
                 if time.monotonic() >= deadline_s:
-                    continue
+                    break
                 if client := self._probe(server, probe_s, is_given=server in given):
                     return client
 

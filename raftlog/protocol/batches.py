@@ -340,7 +340,7 @@ def _check_new_header(header: BatchHeader, *, from_client: bool) -> None:
     )
     if count <= 0 or count != last_delta + 1:
         raise InvalidRecord(f"{count} records do not match the last offset delta {last_delta}")
-    if count > length:
+    if count > length:  # Nearly all batches have more bytes than records, and skip the exact test.
         records_per_byte = COMPRESSED_RECORDS_PER_BYTE_MAX if attributes & COMPRESSION_MASK else 1
         if count > header.size_bytes * records_per_byte:
             raise InvalidRecord(

@@ -520,6 +520,8 @@ class BrokerRole:
             lambda image: image.offset > 0 and bool(image.features), timeout_ms=METADATA_TIMEOUT_MS
         )
 
+        # The inventories get this process's incarnation id before it registers. Otherwise, after a
+        # crash, the directories would not know the registration, and would look like stale clones.
         await self._logs.log_trust.save()
         lifecycle.start()
         await lifecycle.wait_until_registered(waits_for_quorum=waits_for_quorum)
@@ -528,6 +530,7 @@ class BrokerRole:
             # The following steps can write timestamps, so the time must be checked first.
             await self._clocks.wait_for_majority()
 
+        # Find out what the directories have lost, before any replica leads or follows.
         await self.replicas.missing.take_stock(self.metadata.image, self._settings)
         await self.replicas.aside.check_futures(self.metadata.image)
         # The image may have changed during the awaits above. There is no await between applying it

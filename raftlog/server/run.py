@@ -104,6 +104,7 @@ def main(
 
     if exposure := _exposure_problem(settings):
         return _print_error(f"{config}: {exposure}", EXIT_USAGE)
+    # Every protocol except PLAINTEXT, which is 0, has TLS or SASL.
     if any(settings.protocol_of(end.listener) for end in settings.endpoints):
         _import_logins()
     flaws = _flaws_of_certificates(settings, Path(config))

@@ -263,7 +263,10 @@ class LogAdminHandlers:
 
 
 async def _ended(waiting: Collection[asyncio.Future[Offset]]) -> None:
-    """Wait until all futures are done. Cancel them if the client disconnects."""
+    """Wait until all futures are done. Cancel them if this handler is cancelled.
+
+    That happens when the node stops. A disconnect of the client does not cancel a deletion.
+    """
     try:
         await asyncio.wait(waiting)
     except asyncio.CancelledError:
@@ -271,4 +274,4 @@ async def _ended(waiting: Collection[asyncio.Future[Offset]]) -> None:
             future.cancel()
         raise
     for future in waiting:
-        future.exception()  # Otherwise asyncio logs the error if the client disconnects later.
+        future.exception()  # Otherwise asyncio logs the error if the handler is cancelled later.

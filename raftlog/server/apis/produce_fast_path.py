@@ -222,7 +222,7 @@ class ProduceFastPath:
             if last is None or found is None:
                 return None
 
-        # Only the general path measures the time that a request takes.
+        # A client with a quota on request time takes the general path, which measures that time.
         if (
             self._router.measure is not None
             and self._quotas.limits_of(last.context).request is not None

@@ -187,7 +187,7 @@ class ClusterClock(Clock):
             if machine_count < MACHINES_TO_OUTVOTE:
                 self._agreement = None
         elif is_confirmed or not self.is_confirmed:
-            # A result without a majority never replaces one that had a majority.
+            # An unconfirmed result never replaces a confirmed one.
             self._agreement = Agreement(earliest_ms - now_ms, latest_ms - now_ms, is_confirmed)
         self._correct(self.machine_ms())
         if is_confirmed and machine_count >= MACHINES_TO_OUTVOTE:
