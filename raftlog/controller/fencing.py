@@ -226,7 +226,7 @@ class Fencing:
             self._last_arrival_ms = self._clock.monotonic_ms()
 
     def _witness(self, topic: Topic, partition_id: int) -> Sequence[NodeId]:
-        """Return the ISR and ELR as they were at activation, if nothing was committed since.
+        """Return the ISR and ELR at activation, if the partition has committed no records since.
 
         That is certain while this controller has heard neither from the current leader nor from a
         member of that ISR. After a power loss, brokers are fenced one by one, and each is named

@@ -5,7 +5,7 @@ Time and random numbers are arguments.
 metadata/        the records of the metadata log, and the image that they build: start here
 controller/      what the active controller decides
 replication/     leaders, followers, the ISR and the high watermark
-log/             the records of one partition: producers, epochs, retention, compaction
+log/             the records of one partition: producers, transactions, epochs, compaction
 coordinators/    groups, transactions and the state of share groups
 sharing/         the records in flight of one share partition
 archive/         the segments in the archive, and their formats

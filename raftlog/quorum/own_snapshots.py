@@ -4,10 +4,10 @@ Entries are deleted only after a snapshot that contains them is on disk. So the 
 file, sync it, rename it, delete old snapshots, and delete old segments. A large snapshot is written
 over several turns, so that heartbeats are not delayed.
 
-A start replays the log after the latest snapshot. The setting allows 20 MiB between snapshots by
-default, and replaying that takes seconds. So an early snapshot is written as soon as that is much
-less work than the replay. An early snapshot deletes no log: a controller that was down for a short
-time can then catch up without a snapshot.
+A start replays the log after the latest snapshot. `metadata.log.max.record.bytes.between.snapshots`
+allows 20 MiB by default, and replaying that takes seconds. So an early snapshot is written as soon
+as that is much less work than the replay. An early snapshot deletes no log: a controller that was
+down for a short time can then catch up without a snapshot.
 """
 
 from __future__ import annotations

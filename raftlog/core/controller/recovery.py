@@ -14,6 +14,9 @@ no other replica can have a committed record that it lacks. That is proven in on
 - All replicas have reported, and no member's log is untrusted. Replicas that left the ISR earlier
   must report, too: they may have on disk what the members had only in memory.
 
+Brokers of Kafka and of earlier releases can't report. The second proof only requires that they are
+able to lead, so it does not cover their logs. `Candidates.best` says when such a broker wins.
+
 A replica that left the ISR earlier, or has an untrusted log, can win only if its log contains the
 best log of a member. Two logs that have the same epoch at an offset are equal up to there, so one
 epoch decides that. A newer last epoch is not enough: the replica may be a deposed leader whose

@@ -29,7 +29,7 @@ class Elections:
         # Voters that would vote for this one. None if it has not asked them.
         self._supporters: set[NodeId] | None = None
 
-    def spare_the_leader(self) -> None:
+    def postpone_after_pause(self) -> None:
         """After a pause of this process, wait for one more election timeout before an election.
 
         The leader's messages may still be unread on this node. If the whole machine was suspended,

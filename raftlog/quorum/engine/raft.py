@@ -90,7 +90,7 @@ class RaftEngine:
         # A node that may not be elected keeps moving its deadline, so it never starts an election.
         if (self.returning.is_under_way or not state.may_be_elected) and not state.is_leader:
             state.delay_election()
-        self._elections.spare_the_leader()
+        self._elections.postpone_after_pause()
         if state.guards.pre_vote:
             self._elections.ask_before()
         self._syncobj.doTick(0.0)
@@ -105,7 +105,7 @@ class RaftEngine:
     def connect(self, peer: NodeId, *, version: int = VERSION) -> None:
         """Handle a new connection. `version` is the version of its messages."""
         if not self._state.connected:
-            self._elections.spare_the_leader()
+            self._elections.postpone_after_pause()
         self.sending.forget(peer)
         self._state.connect(peer, version)
 
