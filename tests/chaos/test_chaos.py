@@ -84,11 +84,9 @@ COPYING = "kill-everything"  # It also has transactions, and consumers that read
     "name", [pytest.param(name, marks=[pytest.mark.long] * (name != SHORT)) for name in SCENARIOS]
 )
 def test_nothing_is_lost_and_writes_resume(name: str, tmp_path: Path) -> None:
-    scenario, history, report = (
-        tmp_path / f"{name}.toml",
-        tmp_path / "history.jsonl",
-        tmp_path / "report.html",
-    )
+    scenario = tmp_path / f"{name}.toml"
+    history = tmp_path / "history.jsonl"
+    report = tmp_path / "report.html"
     head = f'title = "{name}"\nabout = "a short round"\nwrites_resume_within_s = 60\n'
     scenario.write_text(head + SCENARIOS[name], encoding="utf-8")
     status, lines, complaints = chaos(

@@ -1,5 +1,6 @@
-"""All nodes of a durable cluster lose power at once: real processes are killed, and their files
-keep only what was synced.
+"""All nodes of a durable cluster lose power at once.
+
+Real processes are killed, and their files keep only what was synced.
 """
 
 from __future__ import annotations

@@ -117,7 +117,9 @@ def nodes(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 @pytest.mark.parametrize(
-    "rounds", [pytest.param(1, marks=pytest.mark.long), pytest.param(8, marks=pytest.mark.soak)]
+    "rounds",
+    [pytest.param(1, marks=pytest.mark.long), pytest.param(8, marks=pytest.mark.soak)],
+    ids=["one round", "eight rounds"],
 )
 def test_each_committed_record_arrives_once(
     nodes: LocalCluster, tmp_path: Path, rounds: int

@@ -1,5 +1,6 @@
-"""Short runs of `scripts/chaos-restore`: all nodes are lost under load, and the cluster is restored
-from its archive.
+"""Short runs of `scripts/chaos-restore`.
+
+All nodes are lost under load, and the cluster is restored from its archive.
 """
 
 from __future__ import annotations

@@ -123,7 +123,7 @@ async def test_records_are_uploaded_when_their_long_transaction_ends(scene: Scen
 @pytest.mark.parametrize(
     "configs",
     [{"remote_storage_enable": "false"}, {}, {"remote_copy_lag_ms": 600_000}],
-    ids=["copied", "tiered", "delayed"],
+    ids=["backed up", "tiered", "delayed"],
 )
 @on_stage(archive_interval_ms=300_000)
 async def test_an_order_archives_what_waits_and_nothing_later(

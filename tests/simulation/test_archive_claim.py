@@ -1,4 +1,4 @@
-"""Who wins an archive, and what the keeper writes, where that depends on time."""
+"""Who wins an archive, and what the archive coordinator writes, where that depends on time."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ async def started(nodes: int = 1) -> SimulatedCluster:
 
 
 def copy_of(original: SimulatedCluster, seed: int) -> SimulatedCluster:
-    """Return a stopped cluster with a copy of the only node's disk, and the same store."""
+    """Return a stopped cluster with a clone of the only node's disk, and the same store."""
     second = SimulatedCluster(nodes=1, voters=1, seed=seed, settings=SETTINGS)
     disk = original.disks[1]
     second.disks[1] = copy.deepcopy(disk, {id(disk.wall_ms): disk.wall_ms, id(disk._locked): set()})
@@ -113,8 +113,10 @@ async def set_for_all(
     )
 
 
-@pytest.mark.parametrize("delay_s", [0.1, PERIOD_S - 0.5])
-def test_a_running_original_wins_against_a_copy_that_starts_at_once(delay_s: float) -> None:
+@pytest.mark.parametrize(
+    "delay_s", [0.1, PERIOD_S - 0.5], ids=["early in the period", "late in the period"]
+)
+def test_a_running_original_wins_against_a_clone_that_starts_at_once(delay_s: float) -> None:
     async def main() -> None:
         original = await started()
         await asyncio.sleep(delay_s)
@@ -127,7 +129,7 @@ def test_a_running_original_wins_against_a_copy_that_starts_at_once(delay_s: flo
 
 
 @pytest.mark.parametrize("seed", [2, 3])
-def test_of_two_copies_that_start_together_exactly_one_wins(seed: int) -> None:
+def test_of_two_clones_that_start_together_exactly_one_wins(seed: int) -> None:
     async def main() -> None:
         original = await started()
         await original.stop(1)
@@ -143,7 +145,7 @@ def test_of_two_copies_that_start_together_exactly_one_wins(seed: int) -> None:
     virtual_time.run(main())
 
 
-def test_an_old_copy_takes_the_archive_only_on_request_and_deletes_no_topic_that_it_lacks() -> None:
+def test_a_stale_clone_takes_the_archive_only_on_request_and_deletes_no_topic_it_lacks() -> None:
     async def main() -> None:
         original = await started()
         store = original.store.client()
@@ -245,7 +247,7 @@ def test_callers_share_an_answer_but_never_one_that_was_asked_for_before_their_c
     virtual_time.run(main())
 
 
-def test_the_next_keeper_notes_a_deleted_topic_first_and_a_restarted_broker_does_not_wait() -> None:
+def test_the_next_archive_coordinator_notes_a_deletion_first_and_a_restart_does_not_wait() -> None:
     async def main() -> None:
         cluster = await started(3)
         store = cluster.store.client()

@@ -26,7 +26,7 @@ from tests.simulation.cluster.archive import scenes
 from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.cluster.archive.switching import Switching
 from tests.simulation.test_archive_histories import PLAIN, SETTLED_S, backup_of, records_of, take
-from tests.simulation.test_archived_copies import GRACE_S, INTERVAL_S, keys, newest, until_copied
+from tests.simulation.test_archived_copies import GRACE_S, INTERVAL_S, keys, newest, until_backed_up
 
 DAY_MS = 86_400_000
 OFF = {"remote_storage_enable": "false", "remote_log_delete_on_disable": "true"}
@@ -40,7 +40,7 @@ async def archived(scene: Scene, *replicas: int) -> None:
     await scene.until_uploaded()
 
 
-def hold_copies(scene: Scene) -> None:
+def hold_backups(scene: Scene) -> None:
     scene.store.set_fault(
         StoreFault.HANGS,
         only=lambda method, key: method == "put" and key.startswith(BACKUPS + TOPIC),
@@ -48,7 +48,7 @@ def hold_copies(scene: Scene) -> None:
 
 
 @on_stage()
-async def test_a_removal_under_way_waits_for_the_copy_when_tiering_is_switched_off(
+async def test_a_removal_under_way_waits_for_the_backup_when_tiered_storage_is_switched_off(
     scene: Scene,
 ) -> None:
     await archived(scene)
@@ -59,15 +59,15 @@ async def test_a_removal_under_way_waits_for_the_copy_when_tiering_is_switched_o
     await scene.delete_records(3)
     await asyncio.sleep(1)
     await scene.configure(**OFF)
-    hold_copies(scene)
+    hold_backups(scene)
     await asyncio.sleep(SETTLED_S)
     assert records_of(await backup_of(scene)) == scene.written  # No moment has the deletion.
 
 
-@pytest.mark.parametrize("is_committed", [True, False])
+@pytest.mark.parametrize("is_committed", [True, False], ids=["committed", "not committed"])
 @pytest.mark.parametrize("failing", ["mark", "deletion"])
 @on_stage(3)
-async def test_tiering_is_switched_on_again_while_a_record_of_the_deletion_is_uncertain(
+async def test_tiered_storage_is_switched_on_again_while_a_record_of_the_deletion_is_uncertain(
     scene: Scene, failing: str, is_committed: bool
 ) -> None:
     await archived(scene, 2, 3)
@@ -108,11 +108,11 @@ async def test_tiering_is_switched_on_again_while_a_record_of_the_deletion_is_un
 
 
 @on_stage(3, archive_interval_ms=30_000)
-async def test_a_leader_that_has_missed_that_tiering_is_on_again_deletes_nothing(
+async def test_a_leader_that_has_missed_that_tiered_storage_is_on_again_deletes_nothing(
     scene: Scene,
 ) -> None:
     await archived(scene, 2, 3)
-    hold_copies(scene)
+    hold_backups(scene)
     await scene.configure(**OFF)
     await asyncio.sleep(3)
     claim = scene.archive_manager(2).archive.claim
@@ -138,7 +138,7 @@ async def test_a_leader_that_has_missed_that_tiering_is_on_again_deletes_nothing
 
 
 @on_stage()
-async def test_an_unfinished_segment_that_a_restore_would_use_waits_for_the_copy(
+async def test_an_unfinished_segment_that_a_restore_would_use_waits_for_the_backup(
     scene: Scene,
 ) -> None:
     await scene.create()
@@ -154,7 +154,7 @@ async def test_an_unfinished_segment_that_a_restore_would_use_waits_for_the_copy
     await scene.until(lambda: any(f"/{3:020d}-" in key for key in scene.keys(".rsm-manifest")))
     end_offset = (await backup_of(scene)).logs[TOPIC, 0].end
     await scene.configure(**OFF)
-    hold_copies(scene)
+    hold_backups(scene)
     await asyncio.sleep(SETTLED_S)
     assert (await backup_of(scene)).logs[TOPIC, 0].end == end_offset > 3
 
@@ -173,10 +173,12 @@ async def test_segments_stay_until_a_restore_knows_that_their_records_are_delete
 
 
 @on_stage()
-async def test_segments_stay_until_a_copy_that_has_vanished_is_written_again(scene: Scene) -> None:
+async def test_segments_stay_until_a_backup_that_has_vanished_is_written_again(
+    scene: Scene,
+) -> None:
     await archived(scene)
     await scene.configure(remote_log_copy_disable="true")
-    await until_copied(scene)
+    await until_backed_up(scene)
     await asyncio.sleep(1)
     for key in keys(scene, HEAD):
         del scene.store.objects[key]
@@ -224,12 +226,12 @@ async def test_take_keeps_a_whole_log_that_is_on_no_disk(scene: Scene, suffix: s
 
 @pytest.mark.parametrize("fix", ["put back", "take"])
 @on_stage()
-async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(
+async def test_a_backup_stays_while_the_store_lacks_a_segment_that_replaces_it(
     scene: Scene, fix: str
 ) -> None:
     await scene.create(**PLAIN)
     await scene.write(9)
-    await until_copied(scene)
+    await until_backed_up(scene)
     await scene.configure(remote_storage_enable="true")
     await scene.until_uploaded()
     whole = scene.store.objects.pop(key := scene.keys(".log")[1])
@@ -248,12 +250,12 @@ async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(
 
 @pytest.mark.parametrize("suffix", [".log", ".rsm-manifest"])
 @on_stage()
-async def test_take_keeps_a_copy_that_is_the_only_place_of_records(
+async def test_take_keeps_a_backup_that_is_the_only_place_of_records(
     scene: Scene, suffix: str
 ) -> None:
     await scene.create(**PLAIN)
     await scene.write(9)
-    await until_copied(scene)
+    await until_backed_up(scene)
     await scene.configure(**ON)
     await scene.until_remote()
     del scene.store.objects[scene.keys(suffix)[1]]
@@ -262,7 +264,9 @@ async def test_take_keeps_a_copy_that_is_the_only_place_of_records(
     assert records_of(await backup_of(scene)) == scene.written
 
 
-@pytest.mark.parametrize("segment_bytes", [1024, 2000])
+@pytest.mark.parametrize(
+    "segment_bytes", [1024, 2000], ids=["segments of 1024 bytes", "segments of 2000 bytes"]
+)
 @on_stage(3)
 async def test_a_follower_with_records_that_the_archive_lacks_asks_to_lead(
     scene: Scene, segment_bytes: int
@@ -285,7 +289,7 @@ async def test_a_follower_with_records_that_the_archive_lacks_asks_to_lead(
     assert records_of(await backup_of(scene)) == scene.written
 
 
-@pytest.mark.parametrize("overlaps", [False, True])
+@pytest.mark.parametrize("overlaps", [False, True], ids=["no overlap", "overlapping segments"])
 @on_stage(3, replica_fetch_max_bytes=400)
 async def test_a_follower_that_only_lags_reports_no_gap(scene: Scene, overlaps: bool) -> None:
     await scene.create(2, **PLAIN, segment_bytes=8000, follower_replication_throttled_replicas="*")
@@ -370,7 +374,7 @@ async def test_a_follower_reports_a_marked_segment_that_ends_at_the_high_waterma
     await scene.until(lambda: "Let broker 2 lead" in str(scene.archive_manager(2).archive.problems))
 
 
-def test_a_controller_that_was_replaced_does_not_confirm_that_tiering_is_off(
+def test_a_controller_that_was_replaced_does_not_confirm_that_tiered_storage_is_off(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     @on_stage(3)
@@ -396,7 +400,9 @@ def test_a_controller_that_was_replaced_does_not_confirm_that_tiering_is_off(
 
 
 @on_stage()
-async def test_a_copy_stays_if_the_segments_were_deleted_since_the_last_look(scene: Scene) -> None:
+async def test_a_backup_stays_if_the_segments_were_deleted_since_the_last_look(
+    scene: Scene,
+) -> None:
     await archived(scene)
     await scene.configure(**OFF)
     while scene.segments():  # noqa: ASYNC110 - `until` would let the next look come first.
@@ -410,7 +416,7 @@ async def test_a_copy_stays_if_the_segments_were_deleted_since_the_last_look(sce
 
 
 @on_stage()
-async def test_a_first_piece_without_a_head_is_deleted_when_tiering_is_switched_on(
+async def test_a_first_piece_without_a_head_is_deleted_when_tiered_storage_is_switched_on(
     scene: Scene,
 ) -> None:
     await scene.create(**PLAIN)
@@ -429,7 +435,7 @@ async def test_a_first_piece_without_a_head_is_deleted_when_tiering_is_switched_
 
 
 # After that time, the catalog knows that the deletion has finished.
-@pytest.mark.parametrize("finishing_s", [0, 3])
+@pytest.mark.parametrize("finishing_s", [0, 3], ids=["finishes after 0 s", "finishes after 3 s"])
 @on_stage()
 async def test_an_upload_that_was_deleted_meanwhile_leaves_no_object(
     scene: Scene, finishing_s: int
@@ -478,7 +484,7 @@ async def test_segments_that_the_store_has_lost_in_silence_are_a_problem(scene: 
 
 
 @on_stage()
-async def test_take_repairs_a_copy_in_the_own_archive(scene: Scene) -> None:
+async def test_take_repairs_a_backup_in_the_own_archive(scene: Scene) -> None:
     await scene.create(**PLAIN)
     await scene.write(4)
     await asyncio.sleep(2 * GRACE_S)
@@ -497,7 +503,7 @@ async def test_a_new_leader_with_a_lower_high_watermark_writes_no_shorter_head(
     await scene.configure(remote_log_copy_disable="true", min_insync_replicas=2)
     await scene.write(3)
     await scene.cluster.stop(3)  # It has the last batch, but has not heard that it is committed.
-    await until_copied(scene)
+    await until_backed_up(scene)
     await scene.cluster.kill(2)
     await scene.start(3)
     await asyncio.sleep(2 * GRACE_S)
@@ -507,7 +513,7 @@ async def test_a_new_leader_with_a_lower_high_watermark_writes_no_shorter_head(
 
 @pytest.mark.parametrize("seed", seeds(100, short=1, long=6))
 @on_stage(3)
-async def test_no_record_is_lost_while_tiering_is_switched_at_random(
+async def test_no_record_is_lost_while_tiered_storage_is_switched_at_random(
     scene: Scene, seed: int
 ) -> None:
     switching = Switching(scene, seed)

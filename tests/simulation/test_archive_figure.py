@@ -36,7 +36,7 @@ from tests.simulation.test_archive_histories import backup_of, records_of
 BOTH_KINDS = pytest.mark.parametrize(
     "configs",
     [{"remote_storage_enable": "false"}, {"local_retention_bytes": -2}],
-    ids=["copied", "tiered"],
+    ids=["backed up", "tiered"],
 )
 
 
@@ -87,7 +87,7 @@ async def test_a_restart_does_not_make_waiting_records_younger(
     assert figure_ms(scene) == 0
 
 
-@pytest.mark.parametrize("was_in_sync", [True, False])
+@pytest.mark.parametrize("was_in_sync", [True, False], ids=["was in sync", "was out of sync"])
 @on_stage(3)
 async def test_a_new_leader_of_a_tiered_partition_knows_the_age_only_if_it_was_in_sync(
     scene: Scene, was_in_sync: bool
@@ -184,7 +184,7 @@ async def test_a_broker_says_at_its_stop_what_the_archive_lacks(
 
 
 async def coordinator_other_than_controller(scene: Scene) -> int:
-    """Make a topic on node 1, and return a keeper that is another node."""
+    """Make a topic on node 1, and return an archive coordinator on another node."""
     await scene.create(1)
     await until_archived(scene)
     if archive_coordinator_of(scene.cluster.newest) == 1:
@@ -198,16 +198,16 @@ async def coordinator_other_than_controller(scene: Scene) -> int:
 @pytest.mark.parametrize(
     ("wait_s", "fault"),
     [
-        (0.1, None),
-        (0.5, None),
-        (1, None),
-        (3, None),
-        (0.1, StoreFault.DOWN),
-        (0.1, StoreFault.HANGS),
+        pytest.param(0.1, None, id="after 0.1 s"),
+        pytest.param(0.5, None, id="after 0.5 s"),
+        pytest.param(1, None, id="after 1 s"),
+        pytest.param(3, None, id="after 3 s"),
+        pytest.param(0.1, StoreFault.DOWN, id="store down"),
+        pytest.param(0.1, StoreFault.HANGS, id="store hangs"),
     ],
 )
 @on_stage(3)
-async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of(
+async def test_a_change_that_a_cut_off_archive_coordinator_missed_is_written_or_warned_of(
     scene: Scene, wait_s: float, fault: StoreFault | None
 ) -> None:
     cluster = scene.cluster
@@ -234,9 +234,9 @@ async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of
     ) or "the last changes of topics" in str(logger.warning.call_args_list)
 
 
-@pytest.mark.parametrize("is_changed", [True, False])
+@pytest.mark.parametrize("is_changed", [True, False], ids=["changed", "unchanged"])
 @on_stage(3)
-async def test_a_keeper_that_is_replaced_during_its_stop_still_says_what_it_has_not_written(
+async def test_an_archive_coordinator_replaced_during_its_stop_says_what_it_has_not_written(
     scene: Scene, is_changed: bool
 ) -> None:
     coordinator = await coordinator_other_than_controller(scene)
@@ -248,9 +248,9 @@ async def test_a_keeper_that_is_replaced_during_its_stop_still_says_what_it_has_
     assert "the last changes of topics" in words if is_changed else words == LEFT_NOTHING
 
 
-@pytest.mark.parametrize("request_s", [0.01, 0.2])
+@pytest.mark.parametrize("request_s", [0.01, 0.2], ids=["0.01 s a request", "0.2 s a request"])
 @on_stage(archive_interval_ms=300_000)
-async def test_the_keeper_writes_the_last_changes_at_its_stop(
+async def test_the_archive_coordinator_writes_the_last_changes_at_its_stop(
     scene: Scene, request_s: float
 ) -> None:
     await scene.create()

@@ -27,7 +27,7 @@ from tests.simulation.cluster.records import seen_in
 
 SETTLED_S = 6  # Two intervals.
 PLAIN = {"remote_storage_enable": "false", "local_retention_bytes": -2, "retention_ms": -1}
-BOTH_KINDS = pytest.mark.parametrize("configs", [PLAIN, {}], ids=["copied", "tiered"])
+BOTH_KINDS = pytest.mark.parametrize("configs", [PLAIN, {}], ids=["backed up", "tiered"])
 
 
 async def backup_of(scene: Scene, *deleted: str) -> Backup:
@@ -43,7 +43,7 @@ def records_of(backup: Backup) -> list[tuple[int, bytes | None]]:
 
 
 async def saved(scene: Scene) -> tuple[Any, list[tuple[int, bytes]]]:
-    """Stop the node, and return a copy of its disk with the records that it has."""
+    """Stop the node, and return a clone of its disk with the records that it has."""
     await asyncio.sleep(SETTLED_S)
     await scene.cluster.stop(1)
     disk = scene.cluster.disks[1]
@@ -75,9 +75,9 @@ async def take(scene: Scene) -> None:
 
 
 @BOTH_KINDS
-@pytest.mark.parametrize("count", [2, 8])
+@pytest.mark.parametrize("count", [2, 8], ids=["2 new records", "8 new records"])
 @on_stage()
-async def test_a_restore_has_only_the_records_of_the_copy_that_took_the_archive_last(
+async def test_a_restore_has_only_the_records_of_the_clone_that_took_the_archive_last(
     scene: Scene, configs: dict[str, object], count: int
 ) -> None:
     await scene.create(**configs)
@@ -107,9 +107,9 @@ async def test_a_restore_has_only_the_records_of_the_copy_that_took_the_archive_
     assert key in (await backup_of(scene)).losses[0]
 
 
-@pytest.mark.parametrize("is_tiered", [False, True])
+@pytest.mark.parametrize("is_tiered", [False, True], ids=["not tiered", "tiered"])
 @on_stage()
-async def test_the_copy_and_the_partitions_of_the_other_cluster_are_not_restored_in_silence(
+async def test_the_backup_and_the_partitions_of_the_other_cluster_are_not_restored_silently(
     scene: Scene, is_tiered: bool
 ) -> None:
     await scene.create(
@@ -200,7 +200,9 @@ async def test_a_broker_that_is_stopping_logs_no_failure_as_an_error(scene: Scen
 
 
 @on_stage()
-async def test_a_restored_cluster_does_not_rely_on_the_copy_of_the_former_one(scene: Scene) -> None:
+async def test_a_restored_cluster_does_not_rely_on_the_backup_of_the_former_one(
+    scene: Scene,
+) -> None:
     await scene.create(**PLAIN)
     await scene.write(4)
     await asyncio.sleep(SETTLED_S)
@@ -246,7 +248,7 @@ async def test_a_deleted_topic_comes_back_without_its_deleted_records(
 @pytest.mark.parametrize("suffix", [".log", ".rsm-manifest"])
 @pytest.mark.parametrize("numbers", [(0,), (1,), (2,), (0, 1, 2)], ids=str)
 @on_stage()
-async def test_a_whole_copy_makes_up_for_damaged_segments(
+async def test_a_whole_backup_makes_up_for_damaged_segments(
     scene: Scene, suffix: str, numbers: tuple[int, ...]
 ) -> None:
     await scene.create(**PLAIN)

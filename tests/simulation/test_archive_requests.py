@@ -19,7 +19,7 @@ from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.scenes import BROKER_CONFIGS, TOPIC, Scene, on_stage
 from tests.simulation.test_archive_histories import PLAIN, backup_of, records_of
 
-SETTLED_S = 15  # The keeper needs five seconds for a refusal.
+SETTLED_S = 15  # The archive coordinator needs five seconds for a refusal.
 
 
 async def tiered(scene: Scene, *replicas: int) -> None:
@@ -69,7 +69,7 @@ async def test_a_request_that_a_refused_cluster_cannot_follow_is_removed(scene: 
 
 @pytest.mark.parametrize("fault", [StoreFault.DOWN, StoreFault.HANGS])
 @on_stage()
-async def test_a_request_during_an_outage_does_not_wait_for_its_end(
+async def test_a_claim_override_during_an_outage_does_not_wait_for_its_end(
     scene: Scene, fault: StoreFault
 ) -> None:
     await tiered(scene)
@@ -80,7 +80,7 @@ async def test_a_request_during_an_outage_does_not_wait_for_its_end(
 
 
 @on_stage(nodes=2)
-async def test_a_request_does_not_wait_for_a_keeper(scene: Scene) -> None:
+async def test_a_claim_override_does_not_wait_for_an_archive_coordinator(scene: Scene) -> None:
     await tiered(scene, 1)
     scene.store.set_fault(StoreFault.EMPTY)
     await asyncio.sleep(SETTLED_S)
@@ -132,7 +132,7 @@ async def test_all_records_can_be_saved_after_a_new_archive_in_an_empty_mount_po
     assert all(key in scene.store.objects for key in drive if key.startswith(TOPIC))
 
 
-@pytest.mark.parametrize("configs", [PLAIN, {}], ids=["copied", "tiered"])
+@pytest.mark.parametrize("configs", [PLAIN, {}], ids=["backed up", "tiered"])
 @on_stage()
 async def test_an_archive_is_taken_back_from_restores_whose_clusters_never_ran(
     scene: Scene, configs: dict[str, object]
@@ -159,7 +159,9 @@ async def test_an_archive_is_taken_back_from_restores_whose_clusters_never_ran(
     assert await scene.read() == scene.written
 
 
-@pytest.mark.parametrize("is_restored_again", [False, True])
+@pytest.mark.parametrize(
+    "is_restored_again", [False, True], ids=["restored once", "restored again"]
+)
 @on_stage()
 async def test_an_archive_is_not_taken_back_after_a_restored_cluster_has_used_it(
     scene: Scene, is_restored_again: bool

@@ -1,4 +1,4 @@
-"""The copies of partitions that are not tiered, the schemas before them, and the brokers' progress.
+"""Backups of partitions that are not tiered, the schemas before them, and the brokers' progress.
 
 Under the virtual clock.
 """
@@ -66,7 +66,7 @@ def newest(scene: Scene, topic: str = TOPIC) -> Head | None:
     return head_at(scene, found[-1]) if (found := keys(scene, HEAD, topic)) else None
 
 
-async def until_copied(scene: Scene) -> Head:
+async def until_backed_up(scene: Scene) -> Head:
     await scene.until(
         lambda: (head := newest(scene)) and head.end_offset == scene.log().log_end_offset
     )
@@ -150,22 +150,22 @@ def table_of(content: bytes) -> dict[bytes | None, bytes]:
     return {key: value for key, value in table.items() if value is not None}
 
 
-# --- Copies ---
+# --- Backups ---
 
 
 @on_stage(3)
-async def test_a_copy_is_continued_by_the_next_leader_and_costs_nothing_while_idle(
+async def test_a_backup_is_continued_by_the_next_leader_and_costs_nothing_while_idle(
     scene: Scene,
 ) -> None:
     await scene.create(1, 2, **PLAIN)
     for _ in range(2):
         await scene.write(4)
         start_s = scene.cluster.loop.time()
-        first = await until_copied(scene)
+        first = await until_backed_up(scene)
     assert scene.cluster.loop.time() - start_s < INTERVAL_S
     await scene.move_to(2, 1)
     await scene.write(1)
-    second = await until_copied(scene)
+    second = await until_backed_up(scene)
     assert second.pieces[:-1] == first.pieces
     assert second.pieces[-1].size_bytes == BATCH_BYTES
     assert await restored(scene) == scene.written
@@ -216,7 +216,7 @@ async def test_pieces_below_the_start_go_after_the_grace_time(scene: Scene) -> N
     await scene.create(**PLAIN)
     for _ in range(2):
         await scene.write(3)
-        await until_copied(scene)
+        await until_backed_up(scene)
     first = keys(scene, ".log")[0]
     await scene.delete_records(4)
     await scene.until(lambda: newest(scene).start_offset == 4)
@@ -233,10 +233,10 @@ async def test_small_pieces_are_merged_and_large_ranges_are_cut(scene: Scene) ->
         scene.store.set_fault(StoreFault.DOWN)
         await scene.write(30)
         scene.store.set_fault(None)
-        large = (await until_copied(scene)).pieces
+        large = (await until_backed_up(scene)).pieces
         for _ in range(17):
             await scene.write(1)
-            head = await until_copied(scene)
+            head = await until_backed_up(scene)
     assert 2 <= len(large) <= 3
     assert head.pieces[: len(large)] == large
     assert len(head.pieces) == len(large) + 1
@@ -245,10 +245,10 @@ async def test_small_pieces_are_merged_and_large_ranges_are_cut(scene: Scene) ->
 
 @pytest.mark.parametrize("suffix", [".log", ".rsm-manifest", HEAD])
 @on_stage()
-async def test_a_copy_with_a_lost_or_damaged_object_heals(scene: Scene, suffix: str) -> None:
+async def test_a_backup_with_a_lost_or_damaged_object_heals(scene: Scene, suffix: str) -> None:
     await scene.create(**PLAIN)
     await scene.write(4)
-    before = await until_copied(scene)
+    before = await until_backed_up(scene)
     if suffix == HEAD:
         await scene.cluster.stop(1)
         scene.store.objects[keys(scene, HEAD)[-1]] += b"?"
@@ -266,14 +266,14 @@ async def test_records_that_an_unclean_election_has_lost_stay_for_a_time(scene: 
     await scene.write(4)
     await scene.cluster.stop(3)
     await scene.write(4)
-    await until_copied(scene)
+    await until_backed_up(scene)
     lost = keys(scene, ".log")
     await scene.cluster.stop(2)
     await scene.start(3)
     await scene.until(lambda: scene.leader() == 3)
     del scene.written[4:]
     await scene.write(5)
-    await until_copied(scene)
+    await until_backed_up(scene)
     await asyncio.sleep(2 * GRACE_S)
     assert await restored(scene) == scene.written
     assert set(lost) <= set(keys(scene))
@@ -290,7 +290,7 @@ async def test_a_former_leader_that_is_cut_off_deletes_nothing(scene: Scene) -> 
     await scene.create(2, 3, min_insync_replicas=1, **PLAIN)
     for _ in range(2):
         await scene.write(3)
-        await until_copied(scene)
+        await until_backed_up(scene)
     await scene.write(1)
     for other in (1, 3):
         scene.cluster.network.cut(2, other)
@@ -301,7 +301,7 @@ async def test_a_former_leader_that_is_cut_off_deletes_nothing(scene: Scene) -> 
     ) as delete:
         await scene.until(lambda: scene.leader() == 3)
         await scene.write(3)
-        head = await until_copied(scene)
+        head = await until_backed_up(scene)
         await asyncio.sleep(2 * GRACE_S + 1)
     assert not [
         key for call in delete.call_args_list for key in call.args[0] if key.startswith(BACKUPS)
@@ -312,10 +312,10 @@ async def test_a_former_leader_that_is_cut_off_deletes_nothing(scene: Scene) -> 
 
 
 @on_stage()
-async def test_a_copy_and_remote_segments_take_over_from_each_other(scene: Scene) -> None:
+async def test_a_backup_and_remote_segments_take_over_from_each_other(scene: Scene) -> None:
     await scene.create(**PLAIN)
     await scene.write(4)
-    await until_copied(scene)
+    await until_backed_up(scene)
     scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(TOPIC))
     await scene.configure(remote_storage_enable="true")
     await asyncio.sleep(2 * GRACE_S)
@@ -324,7 +324,7 @@ async def test_a_copy_and_remote_segments_take_over_from_each_other(scene: Scene
     await scene.until(lambda: not keys(scene))
     await scene.configure(remote_log_copy_disable="true")
     await scene.write(2)
-    await until_copied(scene)
+    await until_backed_up(scene)
     await scene.configure(BROKER_CONFIGS, "", archive_exclude_topics="eve*")
     await scene.until(lambda: not keys(scene))
     scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(BACKUPS))
@@ -338,7 +338,7 @@ async def test_a_copy_and_remote_segments_take_over_from_each_other(scene: Scene
 
 
 @on_stage(3)
-async def test_a_leader_with_more_on_its_disk_copies_that_before_the_remote_segments_go(
+async def test_a_leader_with_more_on_its_disk_backs_that_up_before_the_remote_segments_go(
     scene: Scene,
 ) -> None:
     await scene.create(2, min_insync_replicas=1)
@@ -354,7 +354,7 @@ async def test_a_leader_with_more_on_its_disk_copies_that_before_the_remote_segm
         await scene.move_to(3, 2)
         await scene.configure(local_retention_bytes=-2, remote_log_copy_disable="true")
     await scene.write(1)
-    assert (await until_copied(scene)).start_offset == 12
+    assert (await until_backed_up(scene)).start_offset == 12
     await scene.move_to(2, 3)
     await scene.configure(remote_storage_enable="false", remote_log_delete_on_disable="true")
     await scene.until(lambda: not scene.segments())
@@ -362,14 +362,14 @@ async def test_a_leader_with_more_on_its_disk_copies_that_before_the_remote_segm
 
 
 @on_stage()
-async def test_a_new_archive_gets_all_copies_again(scene: Scene) -> None:
+async def test_a_new_archive_gets_all_backups_again(scene: Scene) -> None:
     await scene.create(**PLAIN)
     await scene.write(4)
-    await until_copied(scene)
+    await until_backed_up(scene)
     scene.store.objects.clear()
     await scene.until(lambda: "claiming the archive" in scene.archive_manager().archive.problems)
     await scene.configure(BROKER_CONFIGS, "", archive_claim="new")
-    await until_copied(scene)
+    await until_backed_up(scene)
     assert await restored(scene) == scene.written
 
 
@@ -377,13 +377,13 @@ async def test_a_new_archive_gets_all_copies_again(scene: Scene) -> None:
 
 
 @on_stage()
-async def test_what_compaction_has_removed_leaves_the_copy(scene: Scene) -> None:
+async def test_what_compaction_has_removed_leaves_the_backup(scene: Scene) -> None:
     await scene.create(**COMPACTED)
     await put(scene, b"secret", b"forget me")
-    await until_copied(scene)
+    await until_backed_up(scene)
     with mock.patch.object(copying, "RENEWAL_INTERVALS", 5):
         await put(scene, b"secret", None)
-        await until_copied(scene)
+        await until_backed_up(scene)
         for number in range(8):
             await scene.write(1, key=b"%d" % number)
         await scene.until(
@@ -399,14 +399,14 @@ async def test_a_tombstone_that_is_removed_during_an_outage_still_deletes_its_ke
     await scene.create(**COMPACTED)
     for number in range(12):
         await scene.write(1, key=b"%d" % number)
-    await until_copied(scene)
+    await until_backed_up(scene)
     scene.store.set_fault(StoreFault.DOWN)
     await put(scene, b"0", None)
     while not scene.log().purge_count:
         await scene.write(3, key=b"other")
         await asyncio.sleep(1)
     scene.store.set_fault(None)
-    await until_copied(scene)
+    await until_backed_up(scene)
     assert (await restored(scene))[0] == scene.written[1]
 
 
@@ -427,7 +427,7 @@ async def test_a_renewal_keeps_tombstones_through_failures_but_not_for_ever(scen
     await scene.move_to(3, 2)
     await scene.until(lambda: not scene.log(2).keeps_tombstones)
     scene.store.set_fault(None)
-    await until_copied(scene)
+    await until_backed_up(scene)
     await scene.until(lambda: not scene.log().keeps_tombstones)
 
 
@@ -473,11 +473,12 @@ async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(
             content = b"".join(
                 scene.store.objects[backup_key(name, piece.stamp) + ".log"] for piece in head.pieces
             )
-            assert table_of(content) == table_of(history) and not head.strays, key
+            assert table_of(content) == table_of(history), key
+            assert not head.strays, key
 
-    def look_first(right: Any, cleaning: CompactionRound) -> Any:
+    def look_first(right: Any, compaction: CompactionRound) -> Any:
         watch.look()
-        return right(cleaning)
+        return right(compaction)
 
     async def disturb() -> None:
         while scene.cluster.loop.time() < until_s:
@@ -510,7 +511,7 @@ async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(
             check_heads()
             await asyncio.wait([work], timeout=0.2)
         await work
-        await until_copied(scene)
+        await until_backed_up(scene)
         check_heads()
     assert len(checked) > 2
     assert scene.log().purge_count
@@ -519,7 +520,7 @@ async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(
 # --- Schemas and transactions ---
 
 
-@pytest.mark.parametrize("configs", [PLAIN, {}], ids=["copied", "tiered"])
+@pytest.mark.parametrize("configs", [PLAIN, {}], ids=["backed up", "tiered"])
 @on_stage(3, archive_interval_ms=20_000, archive_exclude_topics="_*")
 async def test_schemas_are_archived_at_once_and_before_records(
     scene: Scene, configs: dict[str, object]
@@ -592,16 +593,16 @@ async def test_records_wait_for_the_schemas_of_the_present_leader(scene: Scene) 
     await asyncio.sleep(GRACE_S)
     assert not keys(scene)
     scene.store.set_fault(None)
-    await until_copied(scene)
+    await until_backed_up(scene)
     await scene.start(2)
     await scene.until(lambda: len(scene.cluster.newest.topics[SCHEMAS].partitions[0].isr) == 2)
     await scene.cluster.stop(3)
     await scene.write(1)
-    await until_copied(scene)  # Although the next leader has no new schema.
+    await until_backed_up(scene)  # Although the next leader has no new schema.
 
 
 @on_stage(archive_interval_ms=300_000)
-async def test_the_state_of_transactions_is_copied_promptly_but_not_at_each_change(
+async def test_the_state_of_transactions_is_backed_up_promptly_but_not_at_each_change(
     scene: Scene,
 ) -> None:
     await scene.create(**COMPACTED)
@@ -620,7 +621,7 @@ async def test_the_state_of_transactions_is_copied_promptly_but_not_at_each_chan
 # --- The status ---
 
 
-@pytest.mark.parametrize("configs", [PLAIN, {}], ids=["copied", "tiered"])
+@pytest.mark.parametrize("configs", [PLAIN, {}], ids=["backed up", "tiered"])
 @on_stage(3)
 async def test_the_status_counts_an_outage_also_on_a_new_leader(
     scene: Scene, configs: dict[str, object]
@@ -643,10 +644,10 @@ async def test_the_status_counts_an_outage_also_on_a_new_leader(
 
 
 @on_stage()
-async def test_copies_and_the_status_work_while_the_catalog_cannot_be_read(scene: Scene) -> None:
+async def test_backups_and_the_status_work_while_the_catalog_cannot_be_read(scene: Scene) -> None:
     await scene.create(**PLAIN)
     await scene.write(1)
-    await until_copied(scene)
+    await until_backed_up(scene)
     with contextlib.ExitStack() as stack:
         for node_id in scene.cluster.node_ids:
             stack.enter_context(
@@ -655,7 +656,7 @@ async def test_copies_and_the_status_work_while_the_catalog_cannot_be_read(scene
                 )
             )
         await scene.write(1)
-        await until_copied(scene)
+        await until_backed_up(scene)
         await scene.configure(remote_storage_enable="true")
         await scene.write(1)
         await asyncio.sleep(10)

@@ -1,5 +1,6 @@
-"""A topic is created again while a backup holds a file of the deleted one, in a whole cluster with
-the rules of Windows.
+"""A topic is created again while a backup program has a file of the deleted one open.
+
+The simulated cluster follows the rules of Windows for files.
 """
 
 from __future__ import annotations
@@ -21,8 +22,15 @@ pytestmark = pytest.mark.usefixtures("quiet")
 HELD_S = 20
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize(("nodes", "blocked"), [(3, {1}), (3, {1, 2, 3}), (1, {1})])
+@pytest.mark.parametrize("restarts", [False, True], ids=["no restart", "restart"])
+@pytest.mark.parametrize(
+    ("nodes", "blocked"),
+    [
+        pytest.param(3, {1}, id="one of three blocked"),
+        pytest.param(3, {1, 2, 3}, id="all three blocked"),
+        pytest.param(1, {1}, id="single node blocked"),
+    ],
+)
 def test_other_replicas_lead_and_the_blocked_ones_come_back(
     nodes: int, blocked: set[int], restarts: bool
 ) -> None:

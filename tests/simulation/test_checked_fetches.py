@@ -20,7 +20,7 @@ BASE_OFFSET = 7
 LENGTH = 11
 LEADER_EPOCH = 15
 RECORDS = HEADER_BYTES + 20
-WITHOUT_COPY = {"archive.exclude.topics": TOPIC}
+WITHOUT_BACKUP = {"archive.exclude.topics": TOPIC}
 
 
 def flip(scene: Scene, offset: int, place: int, *, mask: int = 1) -> None:
@@ -48,9 +48,17 @@ async def fetch_after_repair(scene: Scene, offset: int, *, size_bytes: int = 1 <
     raise AssertionError("the consumer gets no records")
 
 
-@pytest.mark.parametrize("count_max", [2, fetch_service.CHECKED_AT_ONCE_MAX])
-@pytest.mark.parametrize("place", [BASE_OFFSET, LENGTH, LEADER_EPOCH, RECORDS])
-@on_stage(nodes=2, **WITHOUT_COPY)
+@pytest.mark.parametrize(
+    "count_max",
+    [2, fetch_service.CHECKED_AT_ONCE_MAX],
+    ids=["two checked at once", "default limit"],
+)
+@pytest.mark.parametrize(
+    "place",
+    [BASE_OFFSET, LENGTH, LEADER_EPOCH, RECORDS],
+    ids=["base offset", "length", "leader epoch", "records"],
+)
+@on_stage(nodes=2, **WITHOUT_BACKUP)
 async def test_a_fetch_has_only_intact_batches(scene: Scene, place: int, count_max: int) -> None:
     await scene.create(1, 2, **LOCAL)
     await scene.write(5)
@@ -61,7 +69,7 @@ async def test_a_fetch_has_only_intact_batches(scene: Scene, place: int, count_m
         assert intact.endswith(await fetch_after_repair(scene, 3))
 
 
-@on_stage(nodes=2, **WITHOUT_COPY)
+@on_stage(nodes=2, **WITHOUT_BACKUP)
 async def test_a_batch_does_not_pass_with_the_epoch_of_the_one_before(scene: Scene) -> None:
     await scene.create(1, 2, **LOCAL)
     await scene.write(2)
@@ -73,7 +81,7 @@ async def test_a_batch_does_not_pass_with_the_epoch_of_the_one_before(scene: Sce
     assert await fetch_after_repair(scene, 0) == intact
 
 
-@on_stage(nodes=2, **WITHOUT_COPY)
+@on_stage(nodes=2, **WITHOUT_BACKUP)
 async def test_a_single_batch_does_not_pass_with_a_lower_offset(scene: Scene) -> None:
     await scene.create(1, 2, **LOCAL)
     await scene.write(3, records=3)
@@ -83,7 +91,7 @@ async def test_a_single_batch_does_not_pass_with_a_lower_offset(scene: Scene) ->
     assert await fetch_after_repair(scene, 3, size_bytes=1) == intact
 
 
-@on_stage(nodes=2, **WITHOUT_COPY)
+@on_stage(nodes=2, **WITHOUT_BACKUP)
 async def test_a_batch_does_not_pass_if_segments_change_during_its_check(scene: Scene) -> None:
     await scene.create(1, 2, **LOCAL)
     await scene.write(5)
@@ -115,8 +123,10 @@ async def test_a_batch_does_not_pass_if_segments_change_during_its_check(scene: 
         pytest.param(2, 1, id="an earlier batch"),
     ],
 )
-@on_stage(nodes=3, **WITHOUT_COPY)
-async def test_a_follower_copies_no_flipped_epoch(scene: Scene, count: int, offset: int) -> None:
+@on_stage(nodes=3, **WITHOUT_BACKUP)
+async def test_a_follower_replicates_no_flipped_epoch(
+    scene: Scene, count: int, offset: int
+) -> None:
     """The false epoch is one that the follower expects."""
     await scene.create(1, 2, 3, **LOCAL)
     await scene.write(1)
@@ -142,7 +152,7 @@ def stored_bytes(scene: Scene, node_id: int) -> bytes:
     return b"".join(scene.cluster.disks[node_id].read(segment.path()) for segment in segments)
 
 
-@on_stage(nodes=2, **WITHOUT_COPY, **{"log.cleaner.backoff.ms": 100})
+@on_stage(nodes=2, **WITHOUT_BACKUP, **{"log.cleaner.backoff.ms": 100})
 async def test_a_compacted_log_does_not_hold_up_a_followers_other_partitions(scene: Scene) -> None:
     """The inspection of a large segment takes seconds, and one fetch has all partitions."""
     compacted = {"cleanup_policy": "compact", "segment_bytes": 1024, "min_cleanable_dirty_ratio": 0}

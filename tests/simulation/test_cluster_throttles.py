@@ -1,4 +1,4 @@
-"""Replication quotas under the virtual clock: the rate alone decides how long a reassignment takes."""
+"""Replication quotas in a simulation: the rate alone decides how long a reassignment takes."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.usefixtures("quiet")
 CONTROLLER = 1
 
 
-class FencedBeforeTheConsent(Scene):
+class FencedBeforeTheElection(Scene):
     """All replicas crash. Only SECOND has all records, and it is cut off from the controller."""
 
     settings = (("min.insync.replicas", "2"),)
@@ -79,12 +79,12 @@ class FencedBeforeTheConsent(Scene):
         assert state.leader == NO_NODE
 
 
-class FencedDuringTheConsent(FencedBeforeTheConsent):
+class FencedDuringTheElection(FencedBeforeTheElection):
     """The operator has seen all replicas, and SECOND is fenced before the request arrives."""
 
     is_request_under_way = True
 
 
-@pytest.mark.parametrize("scene", [FencedBeforeTheConsent, FencedDuringTheConsent])
-def test_the_consent_waits_for_a_fenced_replica(scene: type[Scene]) -> None:
+@pytest.mark.parametrize("scene", [FencedBeforeTheElection, FencedDuringTheElection])
+def test_the_unclean_election_waits_for_a_fenced_replica(scene: type[Scene]) -> None:
     assert not scene.of_seed(1).problems

@@ -68,7 +68,7 @@ def test_the_checks_know_that_a_truncation_leaves_earlier_damage() -> None:
         assert wounds.is_in_place(wounds.all[0]) == is_in_place
 
 
-@pytest.mark.parametrize("cut_bytes", [0, 10])
+@pytest.mark.parametrize("cut_bytes", [0, 10], ids=["0 bytes cut", "10 bytes cut"])
 def test_a_bad_block_does_not_take_records_that_are_appended_later(cut_bytes: int) -> None:
     """Nothing has secured another copy of them."""
     disk = MemoryFiles()
@@ -83,7 +83,7 @@ def test_a_bad_block_does_not_take_records_that_are_appended_later(cut_bytes: in
     assert file.read_at(0, BLOCK_BYTES).endswith(b"later")
 
 
-@pytest.mark.parametrize("is_sent_twice", [False, True])
+@pytest.mark.parametrize("is_sent_twice", [False, True], ids=["flipped offset", "sent twice"])
 def test_the_checks_tell_a_flipped_offset_from_a_batch_that_was_sent_twice(
     is_sent_twice: bool,
 ) -> None:

@@ -1,5 +1,6 @@
-"""Each kind of file, with each kind of damage, on a leader, a follower and a single node, running
-and stopped.
+"""Each kind of file, with each kind of damage.
+
+The damage hits a leader, a follower and a single node, both running and stopped.
 
 After a scrub, each cell is healed, or has an exact report if no copy is left. No answer is silently
 wrong.
@@ -44,7 +45,12 @@ class Place:
     is_killed: bool = False  # Only then does a start use the flush marks.
 
     def __str__(self) -> str:
-        role = "single node" if self.nodes == 1 else "leader" if self.node_id == 1 else "follower"
+        if self.nodes == 1:
+            role = "single node"
+        elif self.node_id == 1:
+            role = "leader"
+        else:
+            role = "follower"
         state = "killed" if self.is_killed else "stopped"
         return f"{'running' if self.is_running else state} {role}"
 
@@ -134,12 +140,10 @@ class Trial:
         # were gaps.
         for position, header in iterate_headers(disk[f"{directory}/{self.cell.path}"]):
             is_hit = position < positions.stop and positions.start < position + header.size_bytes
-            self.lost[name] |= set(
-                range(
-                    lost_end,
-                    header.end_offset if is_hit else header.base_offset if is_after_hit else 0,
-                )
-            )
+            if is_hit:
+                self.lost[name] |= set(range(lost_end, header.end_offset))
+            elif is_after_hit:
+                self.lost[name] |= set(range(lost_end, header.base_offset))
             lost_end = header.end_offset
             is_after_hit = is_hit
 
@@ -163,9 +167,7 @@ class Trial:
                 await self.cluster.broker(1).repairs.accept_loss(Selection(name.topic))
 
     def _check_lost_start(self, name: TopicPartition, start_offset: int) -> None:
-        """The only replica continues without its first segment, as after retention, and reports
-        that.
-        """
+        """The only replica reports a lost first segment, and continues as after retention."""
         (repair,) = (
             each
             for each in self.cluster.broker(1).repairs.report().disks[0].repairs
@@ -185,7 +187,9 @@ class Trial:
         )
 
     def _hides_its_place(self) -> bool:
-        """In a compacted segment, nothing tells which batch has a wrong offset, or which ones an
+        """True if the damaged place can't be found.
+
+        In a compacted segment, nothing tells which batch has a wrong offset, or which batches an
         older version has.
         """
         return self.cell.damage == "older" or "base offset" in self.cell.damage
@@ -220,12 +224,14 @@ class Trial:
         assert view.epochs.items() <= right.epochs.items()
 
 
+def marks_of(part: int) -> list[pytest.MarkDecorator]:
+    if part < 4:
+        return []
+    return [pytest.mark.long if part < 12 else pytest.mark.soak]
+
+
 def parts() -> list:
-    marks = (
-        [] if part < 4 else pytest.mark.long if part < 12 else pytest.mark.soak
-        for part in range(PARTS)
-    )
-    return [pytest.param(part, marks=mark) for part, mark in enumerate(marks)]
+    return [pytest.param(part, marks=marks_of(part), id=f"part {part}") for part in range(PARTS)]
 
 
 @pytest.mark.parametrize("part", parts())

@@ -76,7 +76,7 @@ async def fill(scene: Scene, configs: dict[str, object]) -> None:
 
 
 @BOTH_KINDS
-@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["running", "restarted"])
 @on_stage(archive_history_ms=3_600_000)
 async def test_deleted_records_leave_a_full_store_on_request(
     scene: Scene, configs: dict[str, object], is_restarted: bool
@@ -110,7 +110,7 @@ async def test_deleted_records_leave_a_full_store_on_request(
 
 
 @BOTH_KINDS
-@pytest.mark.parametrize("is_noted", [False, True])
+@pytest.mark.parametrize("is_noted", [False, True], ids=["deleted while full", "deleted before"])
 @on_stage(archive_history_ms=3_600_000)
 async def test_a_deleted_topic_leaves_a_full_store_on_request(
     scene: Scene, configs: dict[str, object], is_noted: bool
@@ -273,7 +273,7 @@ async def test_no_moment_that_was_under_way_during_the_preview_stays_without_its
 
 
 @on_stage(archive_history_ms=3_600_000)
-async def test_deleted_records_of_a_copy_that_no_moment_has_leave_a_full_store(
+async def test_deleted_records_of_a_backup_that_no_moment_has_leave_a_full_store(
     scene: Scene,
     tmp_path: Path,
 ) -> None:
@@ -362,7 +362,7 @@ async def with_deletions(scene: Scene, configs: dict[str, object]) -> Program:
 
 
 @BOTH_KINDS
-@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize("is_deleted", [False, True], ids=["records deleted", "topic deleted"])
 @on_stage(archive_history_ms=3_600_000)
 async def test_the_first_step_on_a_full_store_can_be_interrupted_without_a_loss(
     scene: Scene, tmp_path: Path, configs: dict[str, object], is_deleted: bool

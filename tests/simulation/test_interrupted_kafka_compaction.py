@@ -55,7 +55,7 @@ async def leave_as_kafka(
             disk.replace(path.replace(".log", ".timeindex"), b"")
     for folder in (directory, partition):
         for name in disk.list(folder):
-            # Without its inventory, the controller would take the directory for an old copy.
+            # Without its inventory, the controller would take the directory for a stale clone.
             if "raftlog" in name and name != INVENTORY:
                 disk.remove(f"{folder}/{name}")
     points = f"0\n1\n{TOPIC} 0 {point}\n"
@@ -72,7 +72,13 @@ async def check_records(scene: Scene, removed: set[int]) -> None:
 
 @pytest.mark.parametrize("removed", ROUNDS.values(), ids=list(ROUNDS))
 @pytest.mark.parametrize(
-    ("is_clean", "point"), [(True, COUNT), (False, 12), (False, 3), (False, 0)]
+    ("is_clean", "point"),
+    [
+        pytest.param(True, COUNT, id="clean shutdown"),
+        pytest.param(False, 12, id="crash, recovery point 12"),
+        pytest.param(False, 3, id="crash, recovery point 3"),
+        pytest.param(False, 0, id="crash, recovery point 0"),
+    ],
 )
 @on_stage(**SETTINGS)
 async def test_readers_get_all_that_is_left(
@@ -107,7 +113,7 @@ async def test_a_gap_is_damage_in_a_topic_without_compaction(scene: Scene) -> No
 
 
 @pytest.mark.parametrize("policy", ["compact", "delete"])
-@pytest.mark.parametrize("crashes_again", [False, True])
+@pytest.mark.parametrize("crashes_again", [False, True], ids=["one crash", "crashes again"])
 @on_stage(3, **SETTINGS)
 async def test_other_replicas_fill_a_gap(scene: Scene, policy: str, crashes_again: bool) -> None:
     """A power loss leaves the same files as a compaction."""

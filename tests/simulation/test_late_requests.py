@@ -1,5 +1,4 @@
-"""Requests of a transactional producer that arrive after its transaction has ended, in a whole
-cluster under the virtual clock.
+"""Requests that arrive after their producer's transaction has ended, in a simulated cluster.
 
 Such requests were in the network while the producer had given them up. Jepsen found two
 consequences in Kafka: a transaction that stays open for ever, and a write in the next transaction.
@@ -192,7 +191,7 @@ async def _write_late(producer: Producer) -> asyncio.Task[ErrorCode]:
     return late
 
 
-@pytest.mark.parametrize("is_verified", [True, False])
+@pytest.mark.parametrize("is_verified", [True, False], ids=["verified", "not verified"])
 def test_a_late_write_does_not_leave_a_transaction_open(is_verified: bool) -> None:
     """Without verification, `read_committed` consumers would never get past the late record."""
 
@@ -209,7 +208,7 @@ def test_a_late_write_does_not_leave_a_transaction_open(is_verified: bool) -> No
     virtual_time.run(main())
 
 
-@pytest.mark.parametrize("version", [NEW, OLD])
+@pytest.mark.parametrize("version", [NEW, OLD], ids=["new protocol", "old protocol"])
 def test_a_late_write_does_not_get_into_the_next_transaction(version: int) -> None:
     """Only new clients have a new epoch with each transaction.
 

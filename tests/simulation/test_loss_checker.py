@@ -28,7 +28,7 @@ def batches(*offsets: int) -> bytes:
 
 
 class Cluster:
-    """Two replicas with the acknowledged records 0, 1 and 2, and a third node that is no replica."""
+    """Two replicas with the acknowledged records 0, 1 and 2, and a third node without a replica."""
 
     def __init__(self) -> None:
         self.disks = {1: {LOG: batches(0, 1, 2)}, 2: {LOG: batches(0, 1, 2)}, 3: {}}
@@ -93,7 +93,7 @@ def test_a_power_loss_is_no_excuse_in_a_durable_cluster() -> None:
     assert cluster.problems(0, 1) == ["record lost: 1 of orders-0, at offsets 2 to 2"]
 
 
-def test_records_may_be_set_aside_only_with_consent() -> None:
+def test_records_may_be_set_aside_only_after_a_requested_unclean_election() -> None:
     cluster = Cluster()
     cluster.disks[1] = {LOG: batches(0), ASIDE: batches(1, 2)}
     assert cluster.problems(0) == ["unreadable without consent: 2 of orders-0, at offsets 1 to 2"]

@@ -47,7 +47,7 @@ async def restore_and_read(objects: dict[str, bytes]) -> tuple[list[tuple[int, b
 
 @BOTH_KINDS
 @on_stage()
-async def test_a_lost_take_is_named_and_costs_only_the_choice_between_the_copies(
+async def test_a_lost_take_is_named_and_costs_only_the_choice_between_the_clones(
     scene: Scene, configs: dict[str, object]
 ) -> None:
     await scene.create(**configs)
@@ -55,7 +55,7 @@ async def test_a_lost_take_is_named_and_costs_only_the_choice_between_the_copies
     older = await saved(scene)
     await scene.start(1)
     await scene.write(5)
-    _, of_other_copy = await saved(scene)
+    _, of_other_clone = await saved(scene)
     await run_from(scene, older, count=2)
     await take(scene)
     await scene.cluster.kill(1)
@@ -63,7 +63,7 @@ async def test_a_lost_take_is_named_and_costs_only_the_choice_between_the_copies
     for objects in spoiled(scene.store.objects, key):
         records, losses = await restore_and_read(objects)
         assert [offset for offset, _ in records] == [offset for offset, _ in scene.written]
-        assert set(records) <= {*scene.written, *of_other_copy}
+        assert set(records) <= {*scene.written, *of_other_clone}
         assert key in losses
 
 
@@ -80,7 +80,7 @@ async def test_a_lost_snapshot_of_the_catalog_costs_nothing(scene: Scene) -> Non
 
 
 @pytest.mark.parametrize("suffix", [LOG, INDEXES, MANIFEST])
-@pytest.mark.parametrize("has_sources", [True, False])
+@pytest.mark.parametrize("has_sources", [True, False], ids=["with sources", "without sources"])
 @on_stage()
 async def test_a_lost_object_of_a_merged_segment_costs_only_what_it_held(
     scene: Scene, suffix: str, has_sources: bool

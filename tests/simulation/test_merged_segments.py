@@ -176,7 +176,8 @@ async def test_a_rehearsal_follows_the_merges_of_the_owner(scene: Scene) -> None
     await asyncio.sleep(1)
     await until_tidy(scene, [(0, 1), (1, 6), (6, 7)])
     await scene.cluster.stop(1)
-    scene.cluster.disks[1], scene.cluster.newest = before_merge, MetadataImage()
+    scene.cluster.disks[1] = before_merge
+    scene.cluster.newest = MetadataImage()
     scene.cluster._settings["archive.read.only"] = "true"
     await scene.start(1)
     objects = dict(scene.store.objects)

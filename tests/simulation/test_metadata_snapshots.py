@@ -78,7 +78,14 @@ def test_no_snapshot_has_a_part_of_a_metadata_transaction(monkeypatch: pytest.Mo
     assert set(counts) == {(0, 0), (0, 1500)}
 
 
-@pytest.mark.parametrize(("voters", "end"), [(1, "kill"), (3, "kill"), (3, "stop")])
+@pytest.mark.parametrize(
+    ("voters", "end"),
+    [
+        pytest.param(1, "kill", id="one voter, killed"),
+        pytest.param(3, "kill", id="three voters, killed"),
+        pytest.param(3, "stop", id="three voters, stopped"),
+    ],
+)
 def test_a_former_leader_sets_nothing_aside(voters: int, end: str) -> None:
     """Node 3 has records that were never committed, and another of its topics is deleted while it
     is away.
@@ -89,12 +96,15 @@ def test_a_former_leader_sets_nothing_aside(voters: int, end: str) -> None:
         await admin.create_topic("t", partitions=3, replicas=3, configs={})
         deleted = await admin.create_topic("deleted", partitions=1, replicas=3, configs={})
         await asyncio.sleep(1)
-        (led,) = (
+        (leader_partition,) = (
             TopicPartition("t", number)
             for number, state in cluster.newest.topics["t"].partitions.items()
             if state.leader == 3
         )
-        logs = [cluster.nodes[3].logs.get(name) for name in (led, TopicPartition("deleted", 0))]
+        logs = [
+            cluster.nodes[3].logs.get(name)
+            for name in (leader_partition, TopicPartition("deleted", 0))
+        ]
         await getattr(cluster, end)(3)
         for log in logs:
             segment = f"{log.directory}/{0:020d}.log"
@@ -109,8 +119,8 @@ def test_a_former_leader_sets_nothing_aside(voters: int, end: str) -> None:
         cluster.start(3)
         await cluster.wait_until_ready()
         await asyncio.sleep(3)
-        assert 3 in cluster.newest.partition(led).isr
-        assert cluster.nodes[3].logs.get(led).log_end_offset == 0
+        assert 3 in cluster.newest.partition(leader_partition).isr
+        assert cluster.nodes[3].logs.get(leader_partition).log_end_offset == 0
         assert [
             name for name in cluster.disks[3].list("/node-3") if name.startswith("aside+")
         ] == []

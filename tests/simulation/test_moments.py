@@ -51,7 +51,7 @@ from tests.simulation.test_restore_plans import planned
 
 HOUR_MS = 3_600_000
 UNTIERED = {"remote_storage_enable": "false", "local_retention_bytes": -2}
-KINDS = pytest.mark.parametrize("configs", [TIERED, COPIED], ids=["tiered", "copied"])
+KINDS = pytest.mark.parametrize("configs", [TIERED, COPIED], ids=["tiered", "backed up"])
 
 
 def values(*numbers: int) -> list[tuple[None, bytes]]:
@@ -257,7 +257,7 @@ async def test_records_after_the_cut_do_not_compact_those_of_the_moment(scene: S
     assert await numbers_in(restored, "table") == [0]
 
 
-@pytest.mark.parametrize("wrong_offset", [None, 1])
+@pytest.mark.parametrize("wrong_offset", [None, 1], ids=["intact", "wrong offset"])
 @on_stage()
 async def test_a_group_in_a_gap_of_compaction_skips_no_input(
     scene: Scene, wrong_offset: int | None
@@ -346,7 +346,9 @@ async def test_a_moment_from_a_clock_that_was_ahead_is_given_up_in_its_turn(scen
     await scene.until(lambda: wrong.key not in scene.store.objects)
 
 
-@pytest.mark.parametrize("behind_ms", [HOUR_MS // 2, 720 * HOUR_MS])
+@pytest.mark.parametrize(
+    "behind_ms", [HOUR_MS // 2, 720 * HOUR_MS], ids=["half an hour", "thirty days"]
+)
 @on_stage(archive_history_ms=HOUR_MS)
 async def test_a_moment_from_a_clock_that_was_behind_does_not_hide_the_one_before(
     scene: Scene, behind_ms: int
@@ -437,7 +439,7 @@ async def test_an_idle_cluster_records_no_moment_and_sends_few_requests(scene: S
     assert scene.store.requests.total() <= 1038
 
 
-@pytest.mark.parametrize("is_missing", [True, False])
+@pytest.mark.parametrize("is_missing", [True, False], ids=["missing", "damaged"])
 @on_stage(archive_history_ms=HOUR_MS)
 async def test_an_idle_cluster_replaces_a_lost_moment(
     scene: Scene, tmp_path: Path, is_missing: bool
@@ -584,10 +586,8 @@ async def test_a_deleted_topic_leaves_an_idle_archive_after_its_note_was_late(sc
 @pytest.mark.long
 @on_stage(archive_history_ms=HOUR_MS)
 async def test_any_one_missing_or_damaged_object_costs_only_what_it_held(scene: Scene) -> None:
-    program, written = (
-        Program(scene),
-        {"tiered": list[int](), "copied": list[int](), "table": list[int]()},
-    )
+    program = Program(scene)
+    written = {"tiered": list[int](), "copied": list[int](), "table": list[int]()}
     for topic, configs in zip(written, (TIERED, COPIED, COMPACTED), strict=True):
         await program.create(topic, configs)
     await program.create("gone", COPIED)
@@ -628,13 +628,10 @@ async def test_any_one_missing_or_damaged_object_costs_only_what_it_held(scene: 
                 for number in written[topic]
                 if number not in found[topic]
             ]
-            held_count = (
-                0
-                if not key.endswith(".log") or GROUP_METADATA_TOPIC in key
-                else 2
-                if damaged is None
-                else 1
-            )
+            if not key.endswith(".log") or GROUP_METADATA_TOPIC in key:
+                held_count = 0
+            else:
+                held_count = 2 if damaged is None else 1
             assert len(lost) == held_count, (key, damaged is None, found)
             assert findings.losses or not lost, key
             assert await Program(restored).committed("stage", "tiered") >= 4, key

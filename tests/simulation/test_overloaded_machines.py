@@ -1,6 +1,4 @@
-"""Hung and slow disks, starved machines and floods of connections, in a whole cluster under the
-virtual clock.
-"""
+"""Hung and slow disks, starved machines and floods of connections, in a simulated cluster."""
 
 from __future__ import annotations
 

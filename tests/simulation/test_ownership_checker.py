@@ -38,8 +38,12 @@ async def assign(member: consumers.ConsumerMember, *, has_offsets: bool) -> None
         await member._heartbeat(1)
 
 
-@pytest.mark.parametrize("first_has_offsets", [False, True])
-@pytest.mark.parametrize("second_has_offsets", [False, True])
+@pytest.mark.parametrize(
+    "first_has_offsets", [False, True], ids=["first without offsets", "first with offsets"]
+)
+@pytest.mark.parametrize(
+    "second_has_offsets", [False, True], ids=["second without offsets", "second with offsets"]
+)
 def test_a_member_owns_only_what_its_heartbeats_list(
     first_has_offsets: bool, second_has_offsets: bool
 ) -> None:

@@ -1,6 +1,6 @@
-"""The simulated disk fails an assertion if bytes are changed that were lent.
+"""The simulated disk fails an assertion if bytes change while they are sent with zero-copy.
 
-In these runs every committed read is lent, however small.
+In these runs every committed read is sent with zero-copy, however small.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ LIMITS = FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=1 << 20, ta
 
 
 @pytest.fixture
-def lent() -> Iterator[list[int]]:
-    """Lend all that may be lent, and collect the sizes."""
+def zero_copy_sizes() -> Iterator[list[int]]:
+    """Send with zero-copy wherever that is allowed, and collect the sizes."""
     sizes: list[int] = []
 
     def connection_made(right: Any, self: ServerConnection, transport: Any) -> None:
@@ -73,17 +73,19 @@ def read_and_lose() -> Outcome:
 
 
 @pytest.mark.parametrize("seed", seeds(1, 41, short=1, long=3))
-def test_random_faults_change_nothing_that_is_in_flight(seed: int, lent: list[int]) -> None:
+def test_random_faults_change_nothing_that_is_in_flight(
+    seed: int, zero_copy_sizes: list[int]
+) -> None:
     assert not simulate(seed, faults_until_s=4.0).problems
-    assert lent
+    assert zero_copy_sizes
 
 
-def test_an_unclean_election_changes_nothing_that_is_in_flight(lent: list[int]) -> None:
+def test_an_unclean_election_changes_nothing_that_is_in_flight(zero_copy_sizes: list[int]) -> None:
     assert not read_and_lose().problems
-    assert lent
+    assert zero_copy_sizes
 
 
-def test_the_planted_bug_of_a_cut_in_place_is_caught(lent: list[int]) -> None:
+def test_the_planted_bug_of_a_cut_in_place_is_caught(zero_copy_sizes: list[int]) -> None:
     caught: list[str] = []
 
     def truncate(right: Any, self: MemoryFile, size_bytes: int) -> None:

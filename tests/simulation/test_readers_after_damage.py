@@ -114,7 +114,7 @@ async def test_transactions_keep_their_outcome_without_their_markers(
     assert await scene.read() == right
 
 
-@pytest.mark.parametrize("is_last", [True, False])
+@pytest.mark.parametrize("is_last", [True, False], ids=["marker last", "marker not last"])
 @on_stage(nodes=2, **{"archive.exclude.topics": TOPIC})
 async def test_a_transaction_waits_for_its_missing_marker(scene: Scene, is_last: bool) -> None:
     """The marker's segment is gone with its index. The producer's next commit must not count."""
@@ -166,8 +166,8 @@ async def test_an_archived_transaction_waits_for_its_missing_marker(scene: Scene
     scene.cluster.failures.clear()  # The node has reported the loss.
 
 
-@pytest.mark.parametrize("first", [1, 2])
-@pytest.mark.parametrize("rolls", [False, True])
+@pytest.mark.parametrize("first", [1, 2], ids=["producer 1 first", "producer 2 first"])
+@pytest.mark.parametrize("rolls", [False, True], ids=["same segment", "new segment"])
 @pytest.mark.parametrize("between", ["nothing", "same transaction", "next transaction"])
 @on_stage(nodes=2, **{"archive.exclude.topics": TOPIC})
 async def test_two_lost_commits_each_get_a_marker(
@@ -200,7 +200,7 @@ async def test_two_lost_commits_each_get_a_marker(
 
 
 @on_stage()
-async def test_a_topic_that_is_not_tiered_is_repaired_from_its_copy(scene: Scene) -> None:
+async def test_a_topic_that_is_not_tiered_is_repaired_from_its_backup(scene: Scene) -> None:
     await scene.create(**LOCAL)
     for _ in range(2):
         await scene.write(20)

@@ -86,13 +86,13 @@ class Consumer:
         size_bytes: int = MIB,
         total_bytes: int = 50 * MIB,
     ) -> None:
-        self.scene, self.connection, self.size_bytes = scene, mock.Mock(), size_bytes
+        self.scene = scene
+        self.connection = mock.Mock()
+        self.size_bytes = size_bytes
         self.limits = FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=total_bytes)
-        self.session_id, self.epoch, self.sent = (
-            0,
-            INITIAL_EPOCH if has_session else FINAL_EPOCH,
-            {},
-        )
+        self.session_id = 0
+        self.epoch = INITIAL_EPOCH if has_session else FINAL_EPOCH
+        self.sent = {}
 
     async def fetch(self, offsets: Mapping[int, int]) -> dict[int, Fetched]:
         """Return the partitions that have records or an error."""
@@ -112,11 +112,9 @@ class Consumer:
         answer = self.scene.cluster.nodes[1].broker.replicas.fetch(self.limits, request)
         answer = answer if isinstance(answer, SessionResponse) else await answer
         if answer.session_id:
-            self.session_id, self.epoch, self.sent = (
-                answer.session_id,
-                self.epoch + 1,
-                dict(offsets),
-            )
+            self.session_id = answer.session_id
+            self.epoch = self.epoch + 1
+            self.sent = dict(offsets)
         return {
             target.partition: found
             for target, found in answer.items
@@ -230,7 +228,9 @@ async def test_a_fetch_leaves_nothing_to_the_garbage_collector(
     scene.cluster.failures.clear()
 
 
-@pytest.mark.parametrize("total_bytes", [BATCH_BYTES, 50 * MIB])
+@pytest.mark.parametrize(
+    "total_bytes", [BATCH_BYTES, 50 * MIB], ids=["limit of one batch", "limit of 50 MiB"]
+)
 @on_stage()
 async def test_remote_and_local_partitions_take_turns_however_slow_a_read_is(
     scene: Scene, total_bytes: int
@@ -265,9 +265,9 @@ async def test_remote_partitions_leave_room_for_local_ones_while_the_store_hangs
     ] == [False, False, True]
 
 
-@pytest.mark.parametrize("has_session", [False, True])
+@pytest.mark.parametrize("has_session", [False, True], ids=["no session", "session"])
 @on_stage(remote_fetch_max_wait_ms=500)
-async def test_a_slow_consumer_with_local_records_gets_remote_ones_in_a_crowd(
+async def test_a_slow_consumer_with_local_records_gets_archived_ones_among_many_readers(
     scene: Scene, has_session: bool
 ) -> None:
     async def slow(*args, **limits):
@@ -282,20 +282,26 @@ async def test_a_slow_consumer_with_local_records_gets_remote_ones_in_a_crowd(
     read = ArchivedLogs.read
     consumer = Consumer(scene, has_session=has_session)
     with mock.patch.object(ArchivedLogs, "read", slow):
-        crowd = [asyncio.ensure_future(catch_up(number)) for number in range(3)]
+        readers = [asyncio.ensure_future(catch_up(number)) for number in range(3)]
         for expected in ({17}, {0, 17}, {0, 17}):
             assert set(await consumer.fetch({17: 0, 0: 0})) == expected
             await asyncio.sleep(3)
-        for each in crowd:
+        for each in readers:
             each.cancel()
     for call in consumer.connection.on_close.call_args_list:
         call.args[0]()
     assert not service(scene)._archive_fetches._consumers
 
 
-@pytest.mark.parametrize(("count", "read_s"), [(6, 0.05), (12, 0.3)])
+@pytest.mark.parametrize(
+    ("count", "read_s"),
+    [
+        pytest.param(6, 0.05, id="six with fast reads"),
+        pytest.param(12, 0.3, id="twelve with slow reads"),
+    ],
+)
 @on_stage(remote_fetch_max_wait_ms=500)
-async def test_slow_consumers_do_not_crowd_each_other_out(
+async def test_slow_consumers_do_not_starve_each_other(
     scene: Scene, count: int, read_s: float
 ) -> None:
     async def slow(*args, **limits):
@@ -318,7 +324,7 @@ async def test_slow_consumers_do_not_crowd_each_other_out(
     assert min(counts) >= 4
 
 
-@pytest.mark.parametrize("has_session", [False, True])
+@pytest.mark.parametrize("has_session", [False, True], ids=["no session", "session"])
 @on_stage(remote_fetch_max_wait_ms=1000)
 async def test_only_a_consumer_that_has_paused_waits_longer_beside_local_records(
     scene: Scene, has_session: bool
@@ -358,9 +364,14 @@ async def test_a_slow_consumer_sees_an_error_only_while_its_cause_lasts(scene: S
     assert (await consumer.fetch({0: 0, 1: 0}))[0].records
 
 
-@pytest.mark.parametrize("has_session", [False, True])
+@pytest.mark.parametrize("has_session", [False, True], ids=["no session", "session"])
 @pytest.mark.parametrize(
-    ("bad_count", "total_bytes", "local_count"), [(16, 50 * MIB, 0), (3, MIB, 0), (33, 50 * MIB, 1)]
+    ("bad_count", "total_bytes", "local_count"),
+    [
+        pytest.param(16, 50 * MIB, 0, id="16 unreadable"),
+        pytest.param(3, MIB, 0, id="3 unreadable, low limit"),
+        pytest.param(33, 50 * MIB, 1, id="33 unreadable, one local"),
+    ],
 )
 @on_stage()
 async def test_unreadable_partitions_hide_no_others(
@@ -372,10 +383,8 @@ async def test_unreadable_partitions_hide_no_others(
         StoreFault.DOWN,
         only=lambda method, key: is_read(method, key) and f"/{bad_count}/" not in key,
     )
-    consumer, offsets = (
-        Consumer(scene, has_session=has_session, total_bytes=total_bytes),
-        dict.fromkeys(range(bad_count + 1 + local_count), 0),
-    )
+    consumer = Consumer(scene, has_session=has_session, total_bytes=total_bytes)
+    offsets = dict.fromkeys(range(bad_count + 1 + local_count), 0)
     seen: dict[int, Fetched] = {}
     async with asyncio.timeout(10):
         while len(seen) < len(offsets):
@@ -385,7 +394,12 @@ async def test_unreadable_partitions_hide_no_others(
 
 
 @pytest.mark.parametrize(
-    ("size_bytes", "has_session"), [(1, False), (MIB // 8, False), (MIB // 8, True)]
+    ("size_bytes", "has_session"),
+    [
+        pytest.param(1, False, id="one byte"),
+        pytest.param(MIB // 8, False, id="128 KiB"),
+        pytest.param(MIB // 8, True, id="128 KiB with a session"),
+    ],
 )
 @on_stage(archive_cache_bytes=16 * MIB)
 async def test_a_consumer_with_a_low_limit_uses_up_a_block_and_then_moves_on(
@@ -444,7 +458,13 @@ async def test_many_readers_are_served_in_order_and_those_that_have_left_hold_up
     assert not service(scene)._archive_fetches._held_bytes
 
 
-@pytest.mark.parametrize(("count", "value_bytes"), [(1, 18 * MIB), (4, 5 * MIB)])
+@pytest.mark.parametrize(
+    ("count", "value_bytes"),
+    [
+        pytest.param(1, 18 * MIB, id="one of 18 MiB"),
+        pytest.param(4, 5 * MIB, id="four of 5 MiB"),
+    ],
+)
 @on_stage(archive_cache_bytes=16 * MIB)
 async def test_large_batches_are_read_once_from_a_slow_store(
     scene: Scene, count: int, value_bytes: int
@@ -549,7 +569,7 @@ async def test_empty_batches_between_records_are_left_out(scene: Scene) -> None:
     assert [header.base_offset for _, header in iterate_headers(fetched.records)][:2] == [0, 3]
 
 
-@pytest.mark.parametrize("timestamp", [T0, -3])
+@pytest.mark.parametrize("timestamp", [T0, -3], ids=["by time", "max timestamp"])
 @on_stage()
 async def test_searches_in_many_partitions_wait_for_the_store_together(
     scene: Scene, timestamp: int

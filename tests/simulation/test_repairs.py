@@ -24,7 +24,7 @@ from raftlog.storage.log.repairs import RepairPostponed, SegmentRepairs
 from raftlog.storage.side_files.checkpoints import HIGH_WATERMARKS, SEGMENT_COUNTS
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
-from tests.simulation.damage.lived import CLEANING, COMPACTED, PLAIN, SETTINGS, Cluster, lived
+from tests.simulation.damage.lived import COMPACTED, COMPACTING, PLAIN, SETTINGS, Cluster, lived
 from tests.waiting import until
 
 
@@ -351,7 +351,7 @@ def test_a_commit_marker_that_is_repaired_late_keeps_its_transaction_committed()
     with_cluster(scenario)
 
 
-@pytest.mark.parametrize("place", [0, 1])
+@pytest.mark.parametrize("place", [0, 1], ids=["first segment", "second segment"])
 def test_a_segment_that_was_removed_with_its_indexes_gets_its_aborted_transactions_back(
     place: int,
 ) -> None:
@@ -531,7 +531,7 @@ def test_damage_that_is_found_while_a_loss_is_accepted_is_repaired(
         right = await cluster.view(1, PLAIN)
         log = cluster.log(1, PLAIN)
 
-        async def meet_damage(copies: RepairSources, offsets: range) -> bool:
+        async def meet_damage(sources: RepairSources, offsets: range) -> bool:
             monkeypatch.undo()
             harm(cluster, 1, PLAIN, "records of the last batch", segment=0)
             log.suspect(log.log_start_offset, "a reader has met damage")
@@ -580,7 +580,7 @@ def test_a_repair_does_not_bring_back_the_file_of_a_truncated_segment() -> None:
     with_cluster(scenario, nodes=1)
 
 
-@pytest.mark.parametrize("is_damaged", [False, True])
+@pytest.mark.parametrize("is_damaged", [False, True], ids=["intact", "damaged"])
 def test_a_removed_replica_is_set_aside_if_the_remaining_one_is_damaged(is_damaged: bool) -> None:
     async def scenario(cluster: Cluster) -> None:
         if is_damaged:
@@ -644,7 +644,7 @@ def test_a_compacted_log_without_a_whole_copy_is_kept_on_all_replicas() -> None:
         "cut between batches",
     ],
 )
-def test_a_new_replica_does_not_copy_damage_that_no_scrub_has_found(
+def test_a_new_replica_does_not_replicate_damage_that_no_scrub_has_found(
     name: TopicPartition, kind: str
 ) -> None:
     async def scenario(cluster: Cluster) -> None:
@@ -682,7 +682,7 @@ def test_the_cleaner_finds_damage_and_continues_after_the_repair() -> None:
         )
         assert (await cluster.view(3, COMPACTED)).table == (await cluster.view(1, COMPACTED)).table
 
-    with_cluster(scenario, settings=CLEANING)
+    with_cluster(scenario, settings=COMPACTING)
 
 
 @pytest.mark.parametrize("name", [PLAIN, COMPACTED], ids=str)

@@ -1,4 +1,4 @@
-"""A controller that can't write an entry gives up leadership, and the cluster has another one soon."""
+"""A controller that can't write an entry resigns, and the cluster soon has another one."""
 
 from __future__ import annotations
 
@@ -29,8 +29,14 @@ def queue_full(_engine: RaftEngine, _command: bytes, answered: Any) -> None:
     answered(None, QUEUE_FULL)
 
 
-@pytest.mark.parametrize("nodes", [1, 3])
-@pytest.mark.parametrize(("owner", "refuse"), [(Voter, too_large), (RaftEngine, queue_full)])
+@pytest.mark.parametrize("nodes", [1, 3], ids=["cluster of 1", "cluster of 3"])
+@pytest.mark.parametrize(
+    ("owner", "refuse"),
+    [
+        pytest.param(Voter, too_large, id="entry too large"),
+        pytest.param(RaftEngine, queue_full, id="queue full"),
+    ],
+)
 def test_the_cluster_has_a_controller_again_after_a_refused_entry(
     monkeypatch: pytest.MonkeyPatch, nodes: int, owner: type, refuse: Any
 ) -> None:

@@ -45,10 +45,8 @@ DAY_MS = 86_400_000
 
 
 async def surveyed(scene: Scene, folder: Path, *deleted: str, verifies: bool = False) -> Survey:
-    settings, selection = (
-        scene.cluster.nodes[1].settings,
-        Selection(deleted=deleted, verifies=verifies),
-    )
+    settings = scene.cluster.nodes[1].settings
+    selection = Selection(deleted=deleted, verifies=verifies)
     return await Surveyor(
         scene.store.client(),
         folder,
@@ -122,7 +120,7 @@ async def test_a_group_does_not_keep_its_offset_for_the_next_topic_of_that_name(
 
 
 @on_stage()
-async def test_segments_count_until_the_first_copy_has_caught_up(
+async def test_segments_count_until_the_first_backup_has_caught_up(
     scene: Scene, tmp_path: Path
 ) -> None:
     await scene.create(local_retention_bytes=-2)
@@ -153,7 +151,7 @@ async def test_segments_count_until_the_first_copy_has_caught_up(
 
 
 @on_stage()
-async def test_each_restore_from_one_copy_skips_other_schema_ids(
+async def test_each_restore_from_one_backup_skips_other_schema_ids(
     scene: Scene, tmp_path: Path
 ) -> None:
     await scene.ask_anyone(
@@ -240,7 +238,7 @@ def expired(survey: Survey, after_ms: int) -> list[tuple[int, int, bool]]:
         {"local_retention_bytes": -2},
         {"local_retention_bytes": -2, "remote_storage_enable": "false", "segment_bytes": 2**20},
     ],
-    ids=["tiered", "copy"],
+    ids=["tiered", "backed up"],
 )
 @on_stage()
 async def test_a_late_restore_needs_a_choice_and_a_prompt_one_does_not(
@@ -293,7 +291,7 @@ async def test_a_few_large_batches_expire_before_many_small_ones(
     scene.store.set_fault(
         StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(BACKUPS)
     )
-    # The copy still has the record from the future, which holds nothing back any more.
+    # The backup still has the record from the future, which no longer holds anything back.
     await scene.delete_records(1)
     await asyncio.sleep(INTERVAL_S)
     survey = await surveyed(scene, tmp_path)
@@ -303,7 +301,7 @@ async def test_a_few_large_batches_expire_before_many_small_ones(
     assert needs_choice
 
 
-@pytest.mark.parametrize("is_tiered", [True, False])
+@pytest.mark.parametrize("is_tiered", [True, False], ids=["tiered", "not tiered"])
 @pytest.mark.parametrize(
     "ages_ms",
     [(8 * DAY_MS,), (0, 8 * DAY_MS), ()],

@@ -70,10 +70,16 @@ def nothing_kept() -> Any:
 @pytest.mark.parametrize(
     ("planted", "simulate", "symptom"),
     [
-        (newest_starts, pipelines.simulate, "of purged-in have no output"),
-        (newest_groups, pipelines.simulate, "of plain-in have no output"),
-        (former_epoch, pipelines.simulate, "do not notice the cut"),
-        (nothing_kept, undoing.simulate, "the archive lacks the offsets"),
+        pytest.param(
+            newest_starts, pipelines.simulate, "of purged-in have no output", id="newest starts"
+        ),
+        pytest.param(
+            newest_groups, pipelines.simulate, "of plain-in have no output", id="newest groups"
+        ),
+        pytest.param(former_epoch, pipelines.simulate, "do not notice the cut", id="former epoch"),
+        pytest.param(
+            nothing_kept, undoing.simulate, "the archive lacks the offsets", id="nothing kept"
+        ),
     ],
 )
 def test_a_planted_bug_is_caught(

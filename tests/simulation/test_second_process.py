@@ -45,7 +45,13 @@ def test_a_second_process_does_not_displace_a_broker_before_its_first_heartbeat(
     virtual_time.run(main())
 
 
-@pytest.mark.parametrize(("has_moved", "limit_s"), [(False, 1.5), (True, 6.0)])
+@pytest.mark.parametrize(
+    ("has_moved", "limit_s"),
+    [
+        pytest.param(False, 1.5, id="same address"),
+        pytest.param(True, 6.0, id="another address"),
+    ],
+)
 def test_a_killed_broker_waits_only_if_it_has_another_address(
     has_moved: bool, limit_s: float
 ) -> None:

@@ -1,6 +1,4 @@
-"""ShareFetch and ShareAcknowledge over the protocol: sessions, acknowledgements, and the error
-codes of wrong requests.
-"""
+"""ShareFetch and ShareAcknowledge over the protocol: sessions, acknowledgements and error codes."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""The state of share partitions in a whole cluster under the virtual clock: on any broker, after
-elections, and in a short log.
+"""The state of share partitions in a simulated cluster.
+
+The tests cover requests to any broker, elections, and a short log.
 """
 
 from __future__ import annotations
@@ -124,9 +125,7 @@ def test_a_new_leader_epoch_during_pruning_deletes_no_state() -> None:
         elections = []
 
         async def decide_and_load_again(*arguments: Any, **options: Any) -> Any:
-            """The round's snapshot is written, and then the shard is replaced, as in a new leader
-            epoch.
-            """
+            """Write the round's snapshot, then replace the shard, as in a new leader epoch."""
             runtime.decide = decide  # type: ignore[method-assign]
             reply = await decide(*arguments, **options)
             runtime._load_again(0)

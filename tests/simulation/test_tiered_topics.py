@@ -86,7 +86,7 @@ async def test_list_offsets_knows_both_tiers(scene: Scene) -> None:
 
 
 @on_stage(3)
-async def test_tiering_is_turned_off_and_on_while_a_follower_is_down(scene: Scene) -> None:
+async def test_tiered_storage_is_turned_off_and_on_while_a_follower_is_down(scene: Scene) -> None:
     await scene.create(2, 3, min_insync_replicas=1)
     await scene.write(6)
     await scene.until_remote(2)
@@ -105,7 +105,7 @@ async def test_tiering_is_turned_off_and_on_while_a_follower_is_down(scene: Scen
 
 
 @on_stage()
-async def test_without_copies_the_archive_is_read_and_the_retention_covers_both_tiers(
+async def test_without_uploads_the_archive_is_read_and_the_retention_covers_both_tiers(
     scene: Scene,
 ) -> None:
     await scene.create()
@@ -121,7 +121,7 @@ async def test_without_copies_the_archive_is_read_and_the_retention_covers_both_
     await scene.until(lambda: scene.log().earliest_offset == 9 and not scene.segments())
 
 
-@pytest.mark.parametrize("is_uploaded", [True, False])
+@pytest.mark.parametrize("is_uploaded", [True, False], ids=["uploaded", "local"])
 @on_stage(3)
 async def test_records_are_deleted_up_to_the_middle_of_a_batch(
     scene: Scene, is_uploaded: bool
@@ -414,7 +414,7 @@ async def test_a_transaction_that_compaction_has_removed_is_not_open_in_the_arch
     } <= {None, 14}
 
 
-@pytest.mark.parametrize("is_missing", [True, False])
+@pytest.mark.parametrize("is_missing", [True, False], ids=["missing", "damaged"])
 @on_stage(3)
 async def test_a_new_follower_continues_after_the_next_segment_if_one_is_unusable(
     scene: Scene, is_missing: bool
@@ -433,7 +433,7 @@ async def test_a_new_follower_continues_after_the_next_segment_if_one_is_unusabl
     scene.cluster.failures.clear()
 
 
-@pytest.mark.parametrize("is_killed", [True, False])
+@pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "stopped"])
 @on_stage(3)
 async def test_a_follower_is_briefly_empty_when_it_skips_the_archive(
     scene: Scene, is_killed: bool
@@ -471,7 +471,7 @@ async def test_a_follower_is_briefly_empty_when_it_skips_the_archive(
     assert await scene.read() == scene.written
 
 
-@pytest.mark.parametrize("is_killed", [True, False])
+@pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "stopped"])
 @on_stage(3)
 async def test_reads_and_uploads_continue_soon_while_the_former_leader_stays_down(
     scene: Scene, is_killed: bool
@@ -633,7 +633,7 @@ async def test_a_lag_of_the_uploads_does_not_outlast_the_retention(
     await scene.until(lambda: scene.log().earliest_offset >= 9)
 
 
-@pytest.mark.parametrize("is_tiered", [True, False])
+@pytest.mark.parametrize("is_tiered", [True, False], ids=["tiered", "not tiered"])
 @on_stage()
 async def test_the_newest_record_is_found_among_those_that_were_not_deleted(
     scene: Scene, is_tiered: bool
@@ -651,7 +651,7 @@ async def test_the_newest_record_is_found_among_those_that_were_not_deleted(
         )
 
 
-@pytest.mark.parametrize("before", [0, 3])
+@pytest.mark.parametrize("before", [0, 3], ids=["0 batches before", "3 batches before"])
 @on_stage()
 async def test_the_newest_record_is_found_among_those_that_compaction_has_left(
     scene: Scene, before: int

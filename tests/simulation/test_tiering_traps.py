@@ -1,6 +1,4 @@
-"""Ten mistakes that other implementations of tiered storage have made, each under the virtual
-clock.
-"""
+"""Ten mistakes that other implementations of tiered storage have made, each in a simulation."""
 
 from __future__ import annotations
 
@@ -171,7 +169,7 @@ async def test_a_new_leader_that_has_missed_deletions_moves_its_start(scene: Sce
     assert scene.log(3).earliest_offset == start
 
 
-@pytest.mark.parametrize("is_marker_local", [True, False])
+@pytest.mark.parametrize("is_marker_local", [True, False], ids=["local marker", "archived marker"])
 @on_stage()
 async def test_aborted_records_are_hidden_wherever_their_marker_is(
     scene: Scene, is_marker_local: bool
@@ -244,10 +242,8 @@ async def test_a_start_reads_only_what_a_valid_snapshot_lacks(scene: Scene, snap
     stale_count = stale.positions[0].offset
     count = current.positions[0].offset
     if snapshot == "foreign":
-        stale.topic_id, stale.positions = (
-            scene.cluster.newest.topics[TOPIC].topic_id,
-            current.positions,
-        )
+        stale.topic_id = scene.cluster.newest.topics[TOPIC].topic_id
+        stale.positions = current.positions
     elif snapshot in ("ahead", "of another history"):
         stale.positions[0] = (
             Position(count + 5, current.positions[0].epoch)
@@ -373,27 +369,41 @@ def _snapshot_trusted() -> object:
 @pytest.mark.parametrize(
     ("planted", "test", "arguments"),
     [
-        (_without_epochs, test_records_that_an_unclean_election_has_lost_are_not_served, {}),
-        (
+        pytest.param(
+            _without_epochs,
+            test_records_that_an_unclean_election_has_lost_are_not_served,
+            {},
+            id="without epochs",
+        ),
+        pytest.param(
             _snapshot_trusted,
             test_a_start_reads_only_what_a_valid_snapshot_lacks,
             {"snapshot": "of another history"},
+            id="snapshot trusted",
         ),
-        (MUTANTS["segments-counted-twice"].planted, test_a_new_leader_counts_no_segment_twice, {}),
-        (
+        pytest.param(
+            MUTANTS["segments-counted-twice"].planted,
+            test_a_new_leader_counts_no_segment_twice,
+            {},
+            id="segments counted twice",
+        ),
+        pytest.param(
             MUTANTS["unfinished-uploads-stay"].planted,
             test_failed_uploads_do_not_count_and_are_deleted,
             {},
+            id="unfinished uploads stay",
         ),
-        (
+        pytest.param(
             MUTANTS["missing-object-taken-for-deleted"].planted,
             test_a_missing_object_is_an_outage_and_no_deletion,
             {},
+            id="missing object taken for deleted",
         ),
-        (
+        pytest.param(
             MUTANTS["aborted-only-from-one-segment"].planted,
             test_aborted_records_are_hidden_wherever_their_marker_is,
             {"is_marker_local": True},
+            id="aborted only from one segment",
         ),
     ],
 )

@@ -1,5 +1,4 @@
-"""How soon a node that falls silent is replaced as leader, in a whole cluster under the virtual
-clock.
+"""How soon a node that falls silent is replaced as leader, in a simulated cluster.
 
 The process freezes or the machine loses power: no connection is closed. A node that only pauses, or
 that is behind slow links, stays.
@@ -63,7 +62,12 @@ def chosen(cluster: FragileCluster, role: str) -> int:
 
 @pytest.mark.parametrize("power_loss", [False, True], ids=["frozen", "power loss"])
 @pytest.mark.parametrize(
-    ("role", "limit_s"), [("voter", 2.5), ("broker", 2.5), ("controller", 3.0)]
+    ("role", "limit_s"),
+    [
+        pytest.param("voter", 2.5, id="voter"),
+        pytest.param("broker", 2.5, id="broker"),
+        pytest.param("controller", 3.0, id="controller"),
+    ],
 )
 def test_a_silent_node_is_replaced(role: str, limit_s: float, power_loss: bool) -> None:
     async def main(seed: int) -> float:
@@ -93,7 +97,9 @@ def test_a_silent_node_is_replaced(role: str, limit_s: float, power_loss: bool) 
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_slow", [False, True], ids=["fast links", "slow links"])
-@pytest.mark.parametrize("role", ["voter", "broker", "controller"])
+@pytest.mark.parametrize(
+    "role", ["voter", "broker", "controller"], ids=["voter", "broker", "controller"]
+)
 def test_a_node_that_pauses_for_a_second_stays(role: str, is_slow: bool) -> None:
     async def main(seed: int) -> None:
         cluster = await started(seed)
@@ -121,7 +127,7 @@ def test_a_node_that_pauses_for_a_second_stays(role: str, is_slow: bool) -> None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("pause_s", [1, 3, 8])
+@pytest.mark.parametrize("pause_s", [1, 3, 8], ids=["pause of 1 s", "pause of 3 s", "pause of 8 s"])
 def test_a_controller_that_pauses_reads_the_heartbeats_first(pause_s: float) -> None:
     """No other one can take over, and it must not blame the brokers for its own silence."""
 

@@ -286,7 +286,8 @@ class World:
             code, reply = await self.register(broker)
             assert code is ErrorCode.none, reply
             code, reply = await self.heartbeat(broker)
-            assert code is ErrorCode.none and not reply["is_fenced"], reply
+            assert code is ErrorCode.none, reply
+            assert not reply["is_fenced"], reply
 
 
 def registration(broker: Broker) -> SimpleNamespace:

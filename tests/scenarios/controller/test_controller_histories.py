@@ -367,12 +367,14 @@ async def simulate(seed: int) -> World:
 
 
 def check_reassignments(world: World, asked: dict[tuple[str, int], set[frozenset[int]]]) -> None:
-    """Check each record: a reassignment ends with the requested or the original replicas, and all
-    new replicas are in sync.
+    """Check how each reassignment ends.
+
+    It must end with the requested or the original replicas, and all new replicas must be in sync.
     """
     image = MetadataImage()
     for record in committed(world):
-        before, (image, _) = image, apply_batch(image, [record], offset=image.offset + 1, epoch=1)
+        before = image
+        image, _ = apply_batch(image, [record], offset=image.offset + 1, epoch=1)
         if not isinstance(record, r.PartitionChangeRecord):
             continue
         old, new = (
@@ -390,9 +392,8 @@ def check_reassignments(world: World, asked: dict[tuple[str, int], set[frozenset
             assert now == was, "the original replicas must stay known"
             assert frozenset(new.target_replicas) in targets
         elif now != was:
-            assert now in targets and set(new.isr) == now, (
-                "it must end with all target replicas in sync"
-            )
+            assert now in targets, "it must end with the target replicas"
+            assert set(new.isr) == now, "it must end with all target replicas in sync"
         elif old.reassigning and old.target_replicas != new.replicas:
             assert frozenset(new.replicas) == was
 
@@ -414,9 +415,7 @@ def committed(world: World) -> Iterator[r.MetadataRecord]:
 
 
 def check_replay(world: World, rng: random.Random) -> None:
-    """Check that a snapshot at any batch plus the rest of the log gives the same image as the whole
-    log.
-    """
+    """Check that any snapshot plus the rest of the log gives the image of the whole log."""
     cut = rng.randrange(len(world.log.batches) + 1)
     image = MetadataImage()
     for batch in world.log.batches[:cut]:

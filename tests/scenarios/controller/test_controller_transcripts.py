@@ -82,10 +82,8 @@ class Transcript:
                     if partition.removing
                     else ""
                 )
-                isr, replicas = (
-                    ",".join(map(str, partition.isr)),
-                    ",".join(map(str, partition.replicas)),
-                )
+                isr = ",".join(map(str, partition.isr))
+                replicas = ",".join(map(str, partition.replicas))
                 lines.append(
                     f"{key[0]}-{key[1]} leader={partition.leader} isr={isr} replicas={replicas} "
                     f"epochs={partition.leader_epoch}/{partition.partition_epoch}{state}"
@@ -223,7 +221,8 @@ class Transcript:
         self._say_later("add partitions", self.world.ask(37, request), self._results("results"))
 
     async def do_alter(self, names, options):
-        broker, (name, partition) = self.world.brokers[int(names[0])], names[1].rsplit("-", 1)
+        broker = self.world.brokers[int(names[0])]
+        name, partition = names[1].rsplit("-", 1)
         isr = ids(options.pop("isr"))
         changes = {key: int(value) for key, value in options.items()}
         request = alter_partition(
@@ -301,17 +300,17 @@ class Transcript:
         self.world.are_logs_reported = True
 
     async def do_report(self, names, options):
-        """`report 1 t-0 log=EPOCH/END`, with `durable=yes`, `doubtful=yes` or
-        `uncommitted=EPOCH/START,...`.
+        """Report a replica's log: `report 1 t-0 log=EPOCH/END`.
+
+        The options are `durable=yes`, `doubtful=yes` and `uncommitted=EPOCH/START,...`.
 
         `epochs=EPOCH/START,...` also has committed epochs, which an earlier release leaves out.
         `committed=OFFSET` is the high watermark. An earlier release does not report it: that is -1.
         """
-        broker, (name, _, index) = self.world.brokers[int(names[0])], names[1].rpartition("-")
-        topic, (last_epoch, end_offset) = (
-            self.world.image.topics[name],
-            map(int, options["log"].split("/")),
-        )
+        broker = self.world.brokers[int(names[0])]
+        name, _, index = names[1].rpartition("-")
+        topic = self.world.image.topics[name]
+        last_epoch, end_offset = map(int, options["log"].split("/"))
         listed = options.get("epochs") or options.get("uncommitted", "")
         epochs = [tuple(map(int, entry.split("/"))) for entry in listed.split(",") if entry]
         first_uncommitted = min((start for _, start in epochs), default=end_offset)
@@ -426,7 +425,7 @@ class Transcript:
 
 
 def check_equal_images(world: World) -> None:
-    """Check that the images of all controllers are equal, and equal to one loaded from a snapshot."""
+    """Check that all controllers have the same image, and that a snapshot gives it too."""
     first, second = (controller.image for controller in world.controllers.values())
     assert first == second
     copy, _ = apply_batch(

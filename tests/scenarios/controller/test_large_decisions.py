@@ -78,7 +78,9 @@ def test_later_requests_are_decided_after_a_long_one() -> None:
     virtual_time.run(main())
 
 
-@pytest.mark.parametrize("turns", [1, 5, 30])
+@pytest.mark.parametrize(
+    "turns", [1, 5, 30], ids=["after 1 turns", "after 5 turns", "after 30 turns"]
+)
 def test_a_controller_that_loses_leadership_leaves_nothing_of_a_long_decision(turns: int) -> None:
     async def main() -> None:
         world = await new_world()

@@ -12,7 +12,7 @@ from raftlog.controller.fencing import ANSWER_LATE_MS, PAUSE_GRACE_MS, RECONNECT
 from raftlog.testing.simulation import virtual_time
 
 
-@pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.parametrize("is_late", [False, True], ids=["on time", "late"])
 def test_a_broker_is_not_fenced_because_the_controller_answers_late(is_late: bool) -> None:
     async def main() -> None:
         world = World()
@@ -53,7 +53,7 @@ def test_a_heartbeat_counts_while_it_waits_for_other_decisions() -> None:
     virtual_time.run(main())
 
 
-@pytest.mark.parametrize("is_dead", [False, True])
+@pytest.mark.parametrize("is_dead", [False, True], ids=["alive", "dead"])
 def test_a_closed_connection_counts_although_the_controller_stands_still(is_dead: bool) -> None:
     async def main() -> None:
         world = World()

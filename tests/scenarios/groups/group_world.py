@@ -1,6 +1,4 @@
-"""A group shard with virtual time and a log in memory, and members that remember the replies they
-got.
-"""
+"""A group shard with virtual time and a log in memory, and members that remember their replies."""
 
 from __future__ import annotations
 
@@ -81,8 +79,9 @@ def image_of(counts: Mapping[str, int], offset: int = 1) -> MetadataImage:
 
 
 def subscription(*topics: str, owned: Mapping[str, Sequence[int]] | None = None) -> bytes:
-    """Return a consumer subscription without user data: version 0, or version 1 with the owned
-    partitions.
+    """Return a consumer subscription without user data.
+
+    It has version 0, or version 1 with the owned partitions.
     """
     names = b"".join(len(topic).to_bytes(2, "big") + topic.encode() for topic in topics)
     head = len(topics).to_bytes(4, "big") + names + b"\xff\xff\xff\xff"
@@ -322,11 +321,9 @@ class World:
             return
         self.answers.append((client.name, reply))
         if reply.error is ErrorCode.none:
-            client.member_id, client.generation, client.protocol = (
-                reply.member_id,
-                reply.generation,
-                reply.protocol,
-            )
+            client.member_id = reply.member_id
+            client.generation = reply.generation
+            client.protocol = reply.protocol
             client.is_leader = reply.leader == reply.member_id
             client.members = tuple(member.member_id for member in reply.members)
             client.assignment = None
@@ -372,10 +369,8 @@ class World:
     ) -> ErrorCode | None:
         """Return None if the request waits, as the methods below do."""
         client = self.client(name)
-        identity, generation = (
-            MemberIdentity(client.member_id, instance),
-            client.generation if generation is None else generation,
-        )
+        identity = MemberIdentity(client.member_id, instance)
+        generation = client.generation if generation is None else generation
         waits = object()
         reply = self.ask(
             lambda shard, context: msgspec.structs.replace(
@@ -626,7 +621,9 @@ def _apply(
 
 def _code(reply: Any) -> ErrorCode | None:
     """Return the only code of a reply, or the code of an error."""
-    return reply.code if isinstance(reply, ApiError) else None if reply is None else reply[0]
+    if isinstance(reply, ApiError):
+        return reply.code
+    return None if reply is None else reply[0]
 
 
 def _handle_response(one: Consumer, reply: HeartbeatReply | ApiError, *, is_slow: bool) -> None:
@@ -677,13 +674,13 @@ def _compacted(batches: Sequence[bytes]) -> list[bytes]:
     keys.transactions.expect(aborted)
     for batch in batches[: min(open_starts.values(), default=len(batches))]:
         deque(keys.learn(parse_header(batch), batch), maxlen=0)
-    survival = CompactionFilter(
+    compaction_filter = CompactionFilter(
         keys, is_last_of_producer=lambda _: False, now_ms=0, delete_retention_ms=0
     )
-    survival.transactions.expect(aborted)
+    compaction_filter.transactions.expect(aborted)
     left = []
     for batch in batches:
-        slices = survival.filter(parse_header(batch), batch, is_last=False)
+        slices = compaction_filter.filter(parse_header(batch), batch, is_last=False)
         try:
             while True:
                 next(slices)

@@ -1,5 +1,6 @@
-"""Random members of both group protocols with a failing coordinator: checks owners, epochs and
-offsets.
+"""Random members of both group protocols, with a failing coordinator.
+
+The checks cover owners, epochs and offsets.
 """
 
 from __future__ import annotations
@@ -82,7 +83,8 @@ class History:
     def subscribe(self, name: str) -> Consumer:
         one = self.world.consumer(name)
         wanted = self.random.choice(SUBSCRIPTIONS)
-        one.topics, one.regex = wanted["topics"], wanted.get("regex", "")
+        one.topics = wanted["topics"]
+        one.regex = wanted.get("regex", "")
         one.instance = "i-s" if name == "s" else None
         return one
 
@@ -141,8 +143,9 @@ class History:
             self.join(name, gives_up=False)
 
     def join(self, name: str, *, gives_up: bool) -> None:
-        """Join with or without the old partitions: an eager member revokes everything first, a
-        cooperative one keeps them.
+        """Join with or without the old partitions.
+
+        An eager member revokes everything first. A cooperative member keeps its partitions.
         """
         client = self.world.client(name)
         owned = (
@@ -322,9 +325,8 @@ class History:
             self.check()
             self.world.wait(1000)
         group = self.group
-        assert group is not None and not isinstance(group, ClassicGroup), self.where(
-            "there is no consumer group"
-        )
+        assert group is not None, self.where("there is no consumer group")
+        assert not isinstance(group, ClassicGroup), self.where("there is no consumer group")
         assert group.state is ConsumerState.STABLE, self.where(
             f"the group did not become stable: {self.told(group)}"
         )

@@ -1,4 +1,7 @@
-"""Random classic members with a failing coordinator: checks generations, assignments and offsets."""
+"""Random classic members, with a failing coordinator.
+
+The checks cover generations, assignments and offsets.
+"""
 
 from __future__ import annotations
 

@@ -165,12 +165,10 @@ class Transcript:
         """Restart a consumer. It knows nothing and may get another member id."""
         for name in names:
             one = self.world.consumer(name)
-            one.epoch, one.owned, one.told, one.member_id = (
-                0,
-                {},
-                None,
-                options.get("id", one.member_id),
-            )
+            one.epoch = 0
+            one.owned = {}
+            one.told = None
+            one.member_id = options.get("id", one.member_id)
 
     def do_resolve(self, names, options):
         return ["resolved " + " ".join(self.world.resolve())]
@@ -212,12 +210,9 @@ class Transcript:
 
     def do_commit_as(self, names, options):
         offset = TopicOffset(options.get("topic", "t"), 0, int(options["offset"]), -1, "")
-        return [
-            (
-                "commit "
-                f"{_name(self.world.commit_as(names[0], int(options['epoch']), offset, version=int(options.get('version', 9))))}"
-            )
-        ]
+        version = int(options.get("version", 9))
+        code = self.world.commit_as(names[0], int(options["epoch"]), offset, version=version)
+        return [f"commit {_name(code)}"]
 
     def do_log(self, names, options):
         """Show the types of the records written since the last call."""
@@ -282,8 +277,9 @@ class Transcript:
         return [f"commit {_name(code)}"]
 
     def do_send(self, names, options):
-        """Let a producer commit an offset in its transaction, with the identity of a member of
-        either protocol, or with none.
+        """Let a producer commit an offset in its transaction.
+
+        It uses the identity of a member of either protocol, or no identity.
         """
         member = self.world.clients.get(options.get("member", ""), Client(""))
         request = CommitRequest(

@@ -1,5 +1,6 @@
-"""Random commits inside and outside of transactions with a failing coordinator, checked against the
-whole log.
+"""Random commits inside and outside of transactions, with a failing coordinator.
+
+The results are checked against the whole log.
 """
 
 from __future__ import annotations
@@ -40,8 +41,10 @@ def read_batch(batch: bytes) -> tuple[BatchHeader, Any]:
 
 
 def expected(log: list[bytes]) -> tuple[dict[str, int], set[str], set[str]]:
-    """Return the committed offset of each topic, the topics with a pending one, and those that may
-    have one.
+    """Return the committed offsets, and the topics with pending offsets.
+
+    The result has the committed offset of each topic, the topics with a pending offset, and the
+    topics that may have one.
 
     The committed offset is that of the last record in the log that is not in an open or aborted
     transaction. If an offset was deleted and then committed again, a new coordinator need not know

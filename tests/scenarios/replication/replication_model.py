@@ -1,5 +1,6 @@
-"""One partition with its replicas and a controller, in memory. Leader and follower states are the
-real ones, the rest is minimal.
+"""One partition with its replicas and a controller, in memory.
+
+The leader and follower states are the real ones. The rest is minimal.
 
 Messages are values that a test delivers itself, in any order or never.
 """
@@ -355,8 +356,9 @@ class Cluster:
         self.nodes[node_id].apply_image(self.committed, self.now_ms)
 
     def alter(self, node_id: int, change: IsrChange) -> AlterResponse:
-        """Handle AlterPartition: the epochs must match, and all members must be active and have the
-        right broker epoch.
+        """Handle AlterPartition.
+
+        The epochs must match, and all members must be active and have the right broker epoch.
         """
         state = self.committed
         if change.leader_epoch != state.leader_epoch or state.leader != node_id:
@@ -395,7 +397,9 @@ class Cluster:
         if not (state.adding or state.removing) or not isr:
             return
         replicas = tuple(node_id for node_id in state.replicas if node_id not in state.adding)
-        self._commit(**self._led({"isr": isr, "replicas": replicas, "adding": (), "removing": ()}))
+        self._commit(
+            **self._with_leader({"isr": isr, "replicas": replicas, "adding": (), "removing": ()})
+        )
 
     def _finished(self, **changes: tuple[int, ...]) -> dict[str, object]:
         """Return the changes, and complete the reassignment if they allow it."""
@@ -416,21 +420,23 @@ class Cluster:
         moving = state["adding"] or state["removing"]
         if not moving or not set(replicas) <= set(isr):
             return dict(changes)
-        return self._led({"isr": isr, "replicas": replicas, "adding": (), "removing": ()})
+        return self._with_leader({"isr": isr, "replicas": replicas, "adding": (), "removing": ()})
 
-    def _led(self, changes: dict[str, object]) -> dict[str, object]:
+    def _with_leader(self, changes: dict[str, object]) -> dict[str, object]:
         """Add the leader to the changes. Removing a replica starts a new leader epoch."""
         state = self.committed
         members: tuple[int, ...] = changes["isr"]  # type: ignore[assignment]
         candidates = [node_id for node_id in members if not state.brokers[node_id].fenced]
-        leader = state.leader if state.leader in members else (candidates[0] if candidates else -1)
+        successor = candidates[0] if candidates else -1
+        leader = state.leader if state.leader in members else successor
         if leader != state.leader or not set(state.replicas) <= set(changes["replicas"]):  # type: ignore[call-overload]
             return {**changes, "leader": leader, "leader_epoch": state.leader_epoch + 1}
         return changes
 
     def fence(self, node_id: int) -> None:
-        """Fence a broker: remove it from the ISR, unless it is the last member, and elect another
-        leader.
+        """Fence a broker.
+
+        Remove it from the ISR, unless it is the last member, and elect another leader.
         """
         state = self.committed
         brokers = {
@@ -499,8 +505,9 @@ class Cluster:
             node.acked.clear()
 
     def violation(self) -> str | None:
-        """Return what is wrong, or None: every ISR member must have every acknowledged record at
-        its offset.
+        """Return what is wrong, or None.
+
+        Every ISR member must have every acknowledged record at its offset.
         """
         self.collect_acks()
         for offset, value in self.acked:

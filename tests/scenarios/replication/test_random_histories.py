@@ -247,8 +247,9 @@ class CountsShrunkIsrAtOnce(LeaderState):
 
 
 class IgnoresPendingExpansion(LeaderState):
-    """Planted bug: a replica does not count while its admission is pending, though it may already
-    be committed.
+    """Planted bug: a replica does not count while its admission is pending.
+
+    The controller may already have committed the admission.
     """
 
     def propose_expansion(self, brokers, **kwargs):
@@ -277,8 +278,9 @@ class IgnoresPendingExpansion(LeaderState):
 
 
 class AdmitsBelowEpochStart(LeaderState):
-    """Planted bug: a follower joins the ISR at a lagging high watermark, before it has all that the
-    last leader acknowledged.
+    """Planted bug: a follower joins the ISR at a lagging high watermark.
+
+    It does not yet have all the records that the last leader acknowledged.
     """
 
     def propose_expansion(self, brokers, **kwargs):

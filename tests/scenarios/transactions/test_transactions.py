@@ -134,7 +134,7 @@ def test_a_new_producer_fences_the_old_one():
     refused(ProducerFenced, world, lambda: world.init("a", old))
 
 
-@pytest.mark.parametrize("fails_over", [False, True])
+@pytest.mark.parametrize("fails_over", [False, True], ids=["same coordinator", "failover"])
 def test_a_repeated_request_gets_the_same_answer(fails_over: bool):
     world = World()
     first = world.init("a")
@@ -158,7 +158,13 @@ def test_a_repeated_request_gets_the_same_answer(fails_over: bool):
     assert world.init("a", second) == third
 
 
-@pytest.mark.parametrize(("epoch", "last"), [(5, Producer(1, 4)), (0, Producer(9, EPOCH_MAX - 1))])
+@pytest.mark.parametrize(
+    ("epoch", "last"),
+    [
+        pytest.param(5, Producer(1, 4), id="previous epoch"),
+        pytest.param(0, Producer(9, EPOCH_MAX - 1), id="previous producer id"),
+    ],
+)
 def test_a_request_to_kafkas_coordinator_is_repeated_here(epoch: int, last: Producer):
     """Kafka does not store the producer's last epoch."""
     ended = Transaction(
@@ -219,7 +225,7 @@ def test_a_producer_goes_on_after_a_timeout_in_its_last_epoch():
     assert world.init("a", last) == Producer(101, 0)
 
 
-@pytest.mark.parametrize("fails_over", [False, True])
+@pytest.mark.parametrize("fails_over", [False, True], ids=["same coordinator", "failover"])
 def test_a_transaction_that_takes_too_long_is_aborted(fails_over: bool):
     world = World()
     producer = world.init("a", timeout_ms=10_000)
@@ -242,7 +248,7 @@ def test_a_transaction_that_takes_too_long_is_aborted(fails_over: bool):
     assert world.end("a", producer, committed=False) == Producer(101, 1)
 
 
-@pytest.mark.parametrize("fails_over", [False, True])
+@pytest.mark.parametrize("fails_over", [False, True], ids=["same coordinator", "failover"])
 def test_a_transaction_that_began_while_the_clock_was_ahead_times_out(fails_over: bool):
     world = World()
     producer = world.init("a", timeout_ms=10_000)
@@ -255,8 +261,10 @@ def test_a_transaction_that_began_while_the_clock_was_ahead_times_out(fails_over
     assert world.state("a").state is State.PREPARE_ABORT
 
 
-@pytest.mark.parametrize("fails_over", [False, True])
-@pytest.mark.parametrize("jump_minutes", [-60, -2, 2, 60])
+@pytest.mark.parametrize("fails_over", [False, True], ids=["same coordinator", "failover"])
+@pytest.mark.parametrize(
+    "jump_minutes", [-60, -2, 2, 60], ids=["-60 minutes", "-2 minutes", "2 minutes", "60 minutes"]
+)
 def test_a_clock_that_is_set_ends_no_healthy_transaction(fails_over: bool, jump_minutes: int):
     world = World()
     idle = world.init("idle")

@@ -77,7 +77,7 @@ class Moves:
         self._targets.setdefault(name, set()).add(frozenset(target))
 
     def problem(self, name: TopicPartition, before: Partition, after: Partition) -> str | None:
-        """Return what is wrong with the change between two successive partition records, or None."""
+        """Return what is wrong with the change between two partition records, or None."""
         targets = self._targets.get(name, set())
         was, now = (frozenset(each.replicas) - frozenset(each.adding) for each in (before, after))
         if not set(after.adding) | set(after.removing) <= set(after.replicas):
@@ -131,7 +131,7 @@ class Watch:
         )
         # What each node had at the last look.
         self._replicas: dict[int, dict[TopicPartition, _Replica]] = {}
-        self._standing: list[object] = []  # The processes and their images at the last look.
+        self._processes: list[object] = []  # The processes and their images at the last look.
         self._marks: dict[tuple[int, TopicPartition], tuple[Node, Log, int]] = {}
         # The highest high watermark of any node.
         self._committed: dict[tuple[TopicPartition, uuid.UUID], int] = {}
@@ -148,9 +148,7 @@ class Watch:
     # --- metadata ---------------------------------------------------------------------------------
 
     def image_seen(self, node_id: int, image: MetadataImage) -> None:
-        """Check that all images at one offset are equal, and that each change to a partition is
-        legal.
-        """
+        """Check that all images at one offset are equal, and each partition change is legal."""
         first_node, first = self._image_at.setdefault(image.offset, (node_id, image))
         if first is not image and not same_images(first, image):
             self._report(
@@ -180,8 +178,9 @@ class Watch:
                         self._check_isr(name, partition)  # Before the leader hears of the change.
 
     def _check_brokers(self, before: MetadataImage, image: MetadataImage) -> None:
-        """A broker may be unfenced only after it has seen its own registration, and so all its
-        partitions.
+        """A broker may be unfenced only after it has seen its own registration.
+
+        By then it has also seen all its partitions.
         """
         for node_id, broker in image.brokers.items():
             known = before.brokers.get(node_id)
@@ -264,14 +263,12 @@ class Watch:
             await asyncio.sleep(LOOK_EVERY_S)
 
     def _look(self) -> None:
-        """Read the state of every replica, and repeat the checks whose input has changed since the
-        last look.
-        """
+        """Read the state of every replica, and repeat the checks whose input has changed."""
         changed: set[TopicPartition] = set()
-        standing: list[object] = [self._latest]
+        processes: list[object] = [self._latest]
         for node_id, node in self._cluster.nodes.items():
             self._check_controller(node_id, node)
-            standing += (node, node.image, node.broker, self._cluster.is_current(node_id))
+            processes += (node, node.image, node.broker, self._cluster.is_current(node_id))
             before = self._replicas.get(node_id, {})
             now = _replicas_of(node)
             if now == before:
@@ -282,10 +279,10 @@ class Watch:
                 if replica != before.get(name):
                     changed.add(name)
                     self._check_marks(node_id, node, name, replica)
-        is_same = len(standing) == len(self._standing) and all(
-            map(operator.is_, standing, self._standing)
+        is_same = len(processes) == len(self._processes) and all(
+            map(operator.is_, processes, self._processes)
         )
-        self._standing = standing
+        self._processes = processes
         if changed or not is_same:
             for name, partition in self._led():
                 if name in changed or not is_same:
@@ -305,9 +302,7 @@ class Watch:
     def _check_marks(
         self, node_id: int, node: Node, name: TopicPartition, replica: _Replica
     ) -> None:
-        """A high watermark never moves back while the process runs, and never passes the end of the
-        log.
-        """
+        """A high watermark never moves back while the process runs, nor passes the log's end."""
         log, topic_id, mark, start_offset, end_offset, cleaned_offset = replica
         if mark is None:
             return
@@ -363,9 +358,7 @@ class Watch:
         ]
 
     def _mark_of_leader(self, name: TopicPartition, partition: Partition) -> int | None:
-        """Return the leader's high watermark, or None if the leader does not know its newest leader
-        epoch yet.
-        """
+        """Return the leader's high watermark, or None until it knows its newest leader epoch."""
         leader = self._cluster.nodes[partition.leader]
         own = leader.image.topics.get(name.topic)
         if (
@@ -508,8 +501,9 @@ class Watch:
     def _compare_records(
         self, name: TopicPartition, contents: dict[int, bytes], ends: dict[int, int]
     ) -> None:
-        """Check compacted replicas: records at the same offset are equal, and each replica has the
-        last value of each key.
+        """Check compacted replicas.
+
+        Records at the same offset are equal, and each replica has the last value of each key.
         """
         seen = {
             node_id: {record.offset: record for record in committed_of(content)}
@@ -542,9 +536,7 @@ class Watch:
                 )
 
     async def _check_producers(self, name: TopicPartition, logs: dict[int, Log]) -> None:
-        """Check that the log still shows the last sequence of every producer that the replica
-        knows: compaction must keep it.
-        """
+        """Check that compaction keeps the last sequence of each producer known to the replica."""
         for node_id, log in logs.items():
             told = last_sequences(await _read_all(log, log.log_end_offset))
             for producer_id, state in log.producers._states.items():
@@ -578,7 +570,7 @@ def same_images(left: MetadataImage, right: MetadataImage) -> bool:
 
 
 def _content(image: MetadataImage) -> tuple[object, ...]:
-    """Return the content of an image, without the product's own ways to encode or compare images."""
+    """Return the content of an image, without using raftlog's own encoding or comparison."""
     topics = {
         name: (topic.topic_id, dict(topic.partitions)) for name, topic in image.topics.items()
     }

@@ -144,8 +144,10 @@ class Client:
         self.coordinators: dict[str, int] = {}  # Ports by group.
 
     async def pause(self, ms_max: int = PAUSE_MS_MAX) -> None:
-        """Wait between requests: at most `ms_max` around a fault, longer when nothing happens, and
-        briefly after the last one.
+        """Wait between requests.
+
+        The wait is at most `ms_max` around a fault, longer when nothing happens, and brief after
+        the last fault.
         """
         if self.tempo is not None and self.tempo.is_over:
             await asyncio.sleep(self.rng.uniform(1, min(ms_max, PAUSE_MS_MAX)) / 1000)
@@ -396,13 +398,12 @@ class Producer(Client):
         outcome, offset = await self._settle(self._batch(values))
         self.acknowledged += outcome == "ok"
         for index, operation in enumerate(operations):
-            told = (
-                {"offset": offset + index}
-                if offset >= 0
-                else {"error": self.error.name}
-                if outcome != "ok"
-                else {}
-            )
+            if offset >= 0:
+                told = {"offset": offset + index}
+            elif outcome != "ok":
+                told = {"error": self.error.name}
+            else:
+                told = {}
             self.recorder.end(operation, outcome, **told)
         if self.idempotent:
             if outcome == "ok":

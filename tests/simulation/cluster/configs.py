@@ -1,5 +1,4 @@
-"""A client that changes the configs of a topic, of one broker and of all brokers, and the checks of
-the result.
+"""A client that changes topic, broker and cluster-wide configs, and the checks of the result.
 
 It changes `flush.ms` to very large values, which have no other effect. Each value is used once.
 """
@@ -29,9 +28,7 @@ Resource = tuple[int, str]
 
 
 class Configurer(Client):
-    """Remembers for each resource the last acknowledged value and all values that may have been
-    written.
-    """
+    """Remembers each resource's last acknowledged value, and all that may have been written."""
 
     def __init__(self, *args: Any, topic: str, node_id: int, port: int) -> None:
         super().__init__(*args)

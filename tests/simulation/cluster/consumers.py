@@ -1,5 +1,6 @@
-"""Members of the consumer protocol (KIP-848): they send heartbeats, follow their assignment, poll
-and commit.
+"""Members of the consumer protocol (KIP-848).
+
+They send heartbeats, follow their assignment, poll and commit.
 """
 
 from __future__ import annotations
@@ -35,8 +36,9 @@ FENCED: Final = frozenset(
 
 
 class ConsumerMember(Client):
-    """A member that owns its assigned partitions until it revokes them, crashes, or its session may
-    have ended.
+    """A member of a consumer group.
+
+    It owns its assigned partitions until it revokes them, crashes, or its session may have ended.
 
     Until then it claims them with the recorder, which reports a partition with two owners. As in
     Kafka, a deposed coordinator may still respond until it learns of the election. Such a response

@@ -1,7 +1,9 @@
-"""Transactions under faults: writers fill the topic `orders`, and other clients copy it to
-`copies`, each batch together with their positions.
+"""Transactions under faults.
 
-At the end the copy must equal the original. Readers see only committed records.
+Writers fill the topic `orders`. Other clients mirror it to the topic `copies`, and commit each
+batch together with their positions.
+
+At the end the mirror must equal the original. Readers see only committed records.
 """
 
 from __future__ import annotations
@@ -79,7 +81,7 @@ class CommittedConsumer(Consumer):
 
 
 class Copier(TransactionalProducer):
-    """Copies what consumers read, in transactions with the new positions of the consumers."""
+    """Mirrors what consumers read, in transactions with the new positions of the consumers."""
 
     async def copy(
         self,
@@ -89,7 +91,7 @@ class Copier(TransactionalProducer):
         generation: int = -1,
         member_id: str = "",
     ) -> str:
-        """Copy once and return the outcome of the transaction.
+        """Mirror once and return the outcome of the transaction.
 
         If it is "fail", the consumers go back to where they were.
         """
@@ -121,9 +123,9 @@ class Copier(TransactionalProducer):
 
 
 class ClassicCopier(Member):
-    """A member of a classic group that copies its partitions.
+    """A member of a classic group that mirrors its partitions.
 
-    Its generation protects the copy from former members (KIP-447).
+    Its generation protects the mirror from former members (KIP-447).
     """
 
     consumer_class = CommittedConsumer
@@ -162,9 +164,9 @@ class ConsumerCopier(ConsumerMember):
 
 
 class LoneCopier(Copier):
-    """Copies one partition without being a member of a group.
+    """Mirrors one partition without being a member of a group.
 
-    Its transactional id protects the copy from other clients with the same id.
+    Its transactional id protects the mirror from other clients with the same id.
     """
 
     def __init__(self, *args: Any, group: str, partition: int, **kwargs: Any) -> None:
@@ -291,7 +293,7 @@ class Copying:
                 )
 
     async def finish(self) -> None:
-        """Wait until everything is copied, and read both topics."""
+        """Wait until everything is mirrored, and read both topics."""
         inspector = Inspector(*self._client("inspector"), groups=self._groups)
         await inspector.wait_until_stable(TABLE, partitions=1)
         await inspector.wait_until_stable(ORDERS)
@@ -310,10 +312,10 @@ class Copying:
 
 
 class Inspector(Client):
-    """Waits until everything is copied and no transaction is open."""
+    """Waits until everything is mirrored and no transaction is open."""
 
     def __init__(self, *args: Any, groups: dict[int, str]) -> None:
-        """`groups` are those that copy each partition."""
+        """`groups` are those that mirror each partition."""
         super().__init__(*args)
         self._args = args
         self._groups = groups

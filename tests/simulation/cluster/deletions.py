@@ -1,5 +1,4 @@
-"""A topic whose first records are deleted all the time (DeleteRecords), and the checks of its log
-start offsets.
+"""A topic under constant DeleteRecords requests, and the checks of its log start offsets.
 
 The checks follow what Kafka promises in KIP-107:
 
@@ -247,9 +246,7 @@ class LogStarts:
         return [line.split() for line in lines]
 
     async def check_end(self, offset: int) -> None:
-        """Wait until all replicas start exactly at `offset`, where the last deletion was
-        acknowledged.
-        """
+        """Wait until all replicas start exactly at `offset`, the last acknowledged deletion."""
         deadline_s = self._cluster.loop.time() + FOLLOWED_S_MAX
         while True:
             self.look()
@@ -267,9 +264,7 @@ class LogStarts:
 
 
 class Deleter(Client):
-    """Deletes records up to the high watermark or below, and sometimes asks for more than may be
-    deleted.
-    """
+    """Deletes records up to the high watermark or below, and sometimes asks for too much."""
 
     def __init__(self, *args: Any, starts: LogStarts) -> None:
         super().__init__(*args)

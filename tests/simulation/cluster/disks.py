@@ -43,11 +43,9 @@ class Mounts(MemoryFiles):
             self._set_name(prefix + path, None)
         for path, content in disk.files.items():
             inode = _Inode()
-            inode.content, inode.durable, inode.modified_ms = (
-                bytearray(content),
-                bytearray(content),
-                disk.modified_ms[path],
-            )
+            inode.content = bytearray(content)
+            inode.durable = bytearray(content)
+            inode.modified_ms = disk.modified_ms[path]
             self._set_name(prefix + path, inode)
         self._directories = {path for path in self._directories if not path.startswith(prefix)}
         self._directories |= {mount, *(prefix + path for path in disk.directories)}
@@ -67,8 +65,9 @@ def _ignoring_case(method: Callable[..., Any], *, paths: int = 1) -> Callable[..
 
 
 class CaselessMounts(Mounts):
-    """As on macOS and Windows, a directory keeps the spelling that it was created with, and is
-    found under any other.
+    """Ignores case, as macOS and Windows do.
+
+    A directory keeps the spelling that it was created with, and is found under any other.
     """
 
     def __init__(self, **options: Any) -> None:

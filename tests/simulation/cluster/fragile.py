@@ -51,8 +51,7 @@ class DiskFault:
 
 @dataclass(slots=True)
 class CrashPoint:
-    """Kills the node before the `countdown`-th operation for which `counts(operation, path)` is
-    true.
+    """Kills the node before the `countdown`-th operation that `counts(operation, path)` accepts.
 
     Sets `crashed` then.
     """
@@ -81,8 +80,9 @@ def writes_of_metadata(operation: str, path: str) -> bool:
 
 
 def swaps() -> Callable[[str, str], bool]:
-    """Return a filter for the file operations that replace old segments with compacted ones, from
-    the next replacement on.
+    """Return a filter for the file operations that replace old segments with compacted ones.
+
+    It matches from the next replacement on.
     """
     swapping: list[str] = []
 
@@ -187,8 +187,7 @@ class FragileCluster(SimulatedCluster):
         )
 
     def is_expendable(self, node_id: int) -> bool:
-        """True if the committed records of this node are also on other nodes that run, in each
-        partition.
+        """True if other running nodes have this node's committed records, in each partition.
 
         With `min.insync.replicas` of at least 2 this may be an eligible leader replica: the ISR can
         have shrunk to this node. With 1 the node may have committed records alone.
@@ -310,9 +309,13 @@ class FragileCluster(SimulatedCluster):
         With `power_loss` the disk also loses unsynced data, and peers are not notified.
         """
         if node_id in self._starting:
-            node = self._crash(
-                node_id, lost=of_all if power_loss else of_metadata if forgets_metadata else None
-            )
+            if power_loss:
+                lost = of_all
+            elif forgets_metadata:
+                lost = of_metadata
+            else:
+                lost = None
+            node = self._crash(node_id, lost=lost)
             if node is not None:
                 await node.kill()
 

@@ -1,5 +1,6 @@
-"""Offset commits and fetches, and a small member of a classic group that joins, assigns partitions,
-polls and commits.
+"""Offset commits and fetches, and a small member of a classic group.
+
+The member joins, assigns partitions, polls and commits.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ NOT_COMMITTED: Final = frozenset(
 
 
 def offsets_partition(group: str) -> int:
-    """Return the partition of the offsets topic for the group, by Java's hash of an ASCII string."""
+    """Return the group's partition of the offsets topic, by Java's hash of an ASCII string."""
     value = 0
     for letter in group:
         value = (31 * value + ord(letter)) % 2**32
@@ -110,10 +111,10 @@ async def commit_offsets(
             f"{client.process} committed in generation {generation} of {group} after generation "
             f"{newest_generation} had started"
         )
-    client.recorder.end(
-        operation,
-        "ok" if codes == {ErrorCode.none} else "fail" if codes <= NOT_COMMITTED else "info",
-    )
+    if codes == {ErrorCode.none}:
+        client.recorder.end(operation, "ok")
+    else:
+        client.recorder.end(operation, "fail" if codes <= NOT_COMMITTED else "info")
     return code
 
 

@@ -1,6 +1,4 @@
-"""Records what simulated clients did and saw, in the format that `raftlog.chaos.checking.histories`
-checks.
-"""
+"""Records what simulated clients did and saw, for `raftlog.chaos.checking.histories` to check."""
 
 from __future__ import annotations
 
@@ -99,8 +97,9 @@ class Recorder:
     def owner_committed(
         self, group: str, process: str, partitions: list[str], *, asked_s: float
     ) -> None:
-        """Check an accepted commit: no other member may have owned these partitions when the commit
-        was sent.
+        """Check an accepted commit.
+
+        No other member may have owned these partitions when the commit was sent.
         """
         for partition in partitions:
             other = self._claims.get((group, partition))

@@ -75,7 +75,7 @@ def is_quorum_stuck(cluster: FragileCluster) -> bool:
 
 
 async def check_resignation(cluster: FragileCluster, node_id: int, *, within_s: float) -> None:
-    """Wait until a node whose syncs wait has left each ISR that it shares, or report that it stays."""
+    """Wait until a node with a hung disk has left each shared ISR, or report that it stays."""
     try:
         async with asyncio.timeout(within_s):
             while cluster.disks[node_id].waits() and shared_partitions(cluster, node_id):

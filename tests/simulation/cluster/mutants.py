@@ -69,7 +69,7 @@ from tests.simulation.cluster import (
     transaction_mutants,  # noqa: F401 - registers its own bugs
     windows_mutants,  # noqa: F401 - registers its own bugs
 )
-from tests.simulation.cluster.archive import mutants as tiering_mutants  # noqa: F401 - registers its own bugs
+from tests.simulation.cluster.archive import mutants as archive_mutants  # noqa: F401 - registers its own bugs
 from tests.simulation.cluster.archive import run as archive_run
 from tests.simulation.cluster.damage import mutants as damage_mutants  # noqa: F401 - registers its own bugs
 from tests.simulation.cluster.flush_mark_runs import WrongMark, run_marks
@@ -152,40 +152,31 @@ def hunt(
 
 
 def _run(planted: Mutant, seed: int, faults_until_s: float) -> Outcome:
-    if planted.needs_tiering:
+    if planted.needs_archive:
         return archive_run.simulate(seed, faults_until_s=faults_until_s, damage=False)
     if planted.own_run is not None:
         return planted.own_run(seed)
     if planted.needs_machines:
         return run_machines(seed)
     drawn = plan(seed, until_s=faults_until_s, windows=planted.needs_windows)
-    drawn = (
-        isolated_in_turn(drawn)
-        if planted.needs_isolation
-        else powerless_in_turn(drawn)
-        if planted.needs_power_losses
-        else drawn
-    )
-    drawn = (
-        killed_at_swaps(drawn)
-        if planted.needs_swaps
-        else all_powerless(drawn)
-        if planted.needs_durability
-        else drawn
-    )
+    if planted.needs_isolation:
+        drawn = isolated_in_turn(drawn)
+    elif planted.needs_power_losses:
+        drawn = powerless_in_turn(drawn)
+    if planted.needs_swaps:
+        drawn = killed_at_swaps(drawn)
+    elif planted.needs_durability:
+        drawn = all_powerless(drawn)
     drawn = last_copies_cut_off(drawn) if planted.needs_last_copies else drawn
     drawn = with_disks(drawn) if planted.needs_disks and not drawn.disks else drawn
-    transactions, permissions = (
-        drawn.transactions or planted.needs_transactions,
-        drawn.permissions or planted.needs_permissions,
-    )
-    run = (
-        run_sharing
-        if planted.needs_sharing
-        else run_unclean
-        if planted.needs_unclean_election
-        else run_plan
-    )
+    transactions = drawn.transactions or planted.needs_transactions
+    permissions = drawn.permissions or planted.needs_permissions
+    if planted.needs_sharing:
+        run = run_sharing
+    elif planted.needs_unclean_election:
+        run = run_unclean
+    else:
+        run = run_plan
     sharing = drawn.sharing or planted.needs_sharing
     return run(
         dataclasses.replace(

@@ -1,5 +1,6 @@
-"""The faults that only raftlog itself must survive: of disks, power, clocks, and at the worst
-moments.
+"""The faults that only raftlog itself must survive.
+
+They hit disks, power and clocks, or come at the worst moments.
 """
 
 from __future__ import annotations
@@ -154,7 +155,7 @@ class Nemesis(nemesis.Nemesis):
             self._start(fault.nodes)
 
     async def _kill_at_a_swap(self, fault: Fault) -> None:
-        """Kill the process while compacted segments replace the old ones, if that happens in time."""
+        """Kill the process while compacted segments replace old ones, if that happens in time."""
         node_id = fault.nodes[0]
         if not self._running(fault) or node_id in self._cluster.disk_faults:
             return
@@ -174,8 +175,9 @@ class Nemesis(nemesis.Nemesis):
         return crashed.done()
 
     async def _crash_after_acknowledging(self, fault: Fault) -> None:
-        """Kill a follower at a write while the active controller can reach no other one, then kill
-        the controller.
+        """Kill a follower at a write, then kill the active controller.
+
+        At that write, the controller can reach no other follower.
 
         The follower must have synced all that it acknowledged. Otherwise the other two voters
         continue without committed entries.
@@ -229,8 +231,10 @@ class Nemesis(nemesis.Nemesis):
         await self._lose_power_by(fault, lambda: self._crash_at_a_swap(fault, lost=of_all))
 
     async def _lose_power_by(self, fault: Fault, lose: Callable[[], Awaitable[bool]]) -> None:
-        """Cut the power of one node once others have all committed records, and no other process is
-        about to end.
+        """Cut the power of one node.
+
+        That happens once other nodes have all committed records, and no other process is about to
+        end.
 
         Replication protects the records of a partition, not fsync. `lose` returns whether the power
         was cut.
@@ -414,16 +418,13 @@ class Nemesis(nemesis.Nemesis):
         await self._set_wrong_clock(fault)
 
     async def _jump_clock(self, fault: Fault) -> None:
-        """Set the wall clock again and again, there and back, so that it happens in the middle of
-        transactions.
+        """Set the wall clock back and forth repeatedly, so that it jumps during transactions.
 
         It ends up set once.
         """
         self._begin(fault)
-        clock, jump_ms = (
-            self._cluster.clocks[fault.nodes[0]],
-            int((fault.measure * 2 - 1) * JUMP_MS_MAX),
-        )
+        clock = self._cluster.clocks[fault.nodes[0]]
+        jump_ms = int((fault.measure * 2 - 1) * JUMP_MS_MAX)
         # Jumps do not add up: brokers refuse records that are more than an hour ahead of them.
         clock.skew_ms = jump_ms
         for _ in range(int(fault.for_s / JUMP_EVERY_S)):

@@ -1,5 +1,6 @@
-"""Runs in which one machine lets its node down: its disk hangs or is slow, it is starved of CPU, or
-it runs out of descriptors.
+"""Runs in which one machine is overloaded.
+
+Its disk hangs or is slow, it is starved of CPU, or it runs out of descriptors.
 
 Nothing else goes wrong meanwhile, so the checks can be exact. Clients write and read as in other
 runs.
@@ -213,9 +214,7 @@ class StarvedRun(OverloadRun):
 
 
 class CutOffLeaderRun(OverloadRun):
-    """Followers that can't reach their leader report that for the doctor, and only as long as it
-    lasts.
-    """
+    """Followers that can't reach their leader report that to the doctor, only while it lasts."""
 
     until_s = 10.0
 

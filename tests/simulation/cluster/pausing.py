@@ -1,5 +1,6 @@
-"""An idempotent producer that works like librdkafka, and that the cluster forgets between its
-series of batches.
+"""An idempotent producer that works like librdkafka, and pauses.
+
+The cluster forgets it between its series of batches.
 
 It has several requests in flight, to the old and the new leader of its partition at the same time
 if the leader changes meanwhile. After an error it waits for all of them and then repeats what is

@@ -41,9 +41,7 @@ FETCH_MS_MAX: Final = 500
 
 
 def as_guest(right: Any, context: Any, *args: Any, **kwargs: Any) -> None:
-    """Make a RequestContext with the user who sent the request: the clients of the simulation do
-    not log in.
-    """
+    """Make a RequestContext with the sender's user, because simulated clients do not log in."""
     right(context, *args, **kwargs)
     if (context.client_id or "").startswith(GUEST):
         context.principal = Principal("User", GUEST)
@@ -57,7 +55,8 @@ class Permissions:
         self._cluster = cluster
         # Periods, by node. The last one may have no end yet.
         self._known: dict[tuple[int, Operation], list[list[float]]] = {}
-        self._next_on_image, cluster.on_image = cluster.on_image, self._image_seen
+        self._next_on_image = cluster.on_image
+        cluster.on_image = self._image_seen
 
     def _image_seen(self, node_id: int, image: MetadataImage) -> None:
         granted = {acl.operation for acl in image.acls.values() if acl.principal == f"User:{GUEST}"}

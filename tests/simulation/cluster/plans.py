@@ -1,6 +1,4 @@
-"""The plan of one simulated run: the shape of the cluster, its faults, and the optional parts of
-the workload.
-"""
+"""The plan of one simulated run: the cluster's shape, its faults, and the optional workloads."""
 
 from __future__ import annotations
 
@@ -76,7 +74,7 @@ class Plan(schedule.Plan):
     voters: int
     drifts: tuple[float, ...]  # How much too fast the nodes' clocks are.
     moves: bool = False  # True if partitions are reassigned.
-    transactions: bool = False  # True if clients write and copy records in transactions.
+    transactions: bool = False  # True if clients write and mirror records in transactions.
     disks: bool = False  # True if each node has two log directories.
     damage: bool = False  # True if stored files are damaged.
     # `log.scrub.interval.ms`. None: the default, with which no run sees a scrub before its end.
@@ -133,8 +131,9 @@ def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -
 
 
 def with_wrong_clock(drawn: Plan) -> Plan:
-    """Return the plan with one node whose clock is far ahead or behind at times, from a start or
-    later.
+    """Return the plan with one node whose clock is far ahead or behind at times.
+
+    The clock is wrong from a start of the node, or is set later.
     """
     rng = random.Random(f"{drawn.seed} wrong times")
     node_id = rng.randint(1, drawn.nodes)
@@ -172,8 +171,9 @@ def with_disks(drawn: Plan) -> Plan:
 
 
 def with_hung_disks(drawn: Plan) -> Plan:
-    """Return the plan with a disk that hangs until its broker resigns, and with another hang that
-    may be short.
+    """Return the plan with two hangs of a disk.
+
+    One lasts until the broker resigns. The other may be short.
     """
     rng = random.Random(f"{drawn.seed} hung disks")
     hangs = []
@@ -210,9 +210,7 @@ def all_powerless(drawn: Plan) -> Plan:
 
 
 def isolated_in_turn(drawn: Plan) -> Plan:
-    """Return a plan in which each node is cut off for longer than the election of other leaders
-    takes.
-    """
+    """Return a plan in which each node is cut off until after other leaders are elected."""
     faults = tuple(
         Fault(3.0 + 12 * turn, "isolate", 9.0, (1 + turn % drawn.nodes,), 0.5)
         for turn in range(2 * drawn.nodes)
@@ -221,9 +219,7 @@ def isolated_in_turn(drawn: Plan) -> Plan:
 
 
 def powerless_in_turn(drawn: Plan) -> Plan:
-    """Return a plan in which each node loses power, and starts again before another controller can
-    fence it.
-    """
+    """Return a plan in which each node loses power, and restarts before it can be fenced."""
     faults = tuple(
         Fault(2.0 + 5 * turn, "power loss", 0.3, (1 + turn % drawn.nodes,), 0.5)
         for turn in range(2 * drawn.nodes)
@@ -232,18 +228,17 @@ def powerless_in_turn(drawn: Plan) -> Plan:
 
 
 def last_copies_cut_off(drawn: Plan) -> Plan:
-    """Return a plan in which a node is back without its last records, when the only node that has
-    them is cut off.
+    """Return a plan in which a node is back without its last records.
+
+    The only node that has these records is cut off at that time.
 
     The ISR has shrunk to these two before. So the node that is back may not lead, although there is
     no other leader.
     """
     faults: list[Fault] = []
     for turn in range(drawn.nodes):
-        at_s, (behind, forgetful, whole) = (
-            3.0 + 18 * turn,
-            (1 + (turn + place) % drawn.nodes for place in range(3)),
-        )
+        at_s = 3.0 + 18 * turn
+        behind, forgetful, whole = (1 + (turn + place) % drawn.nodes for place in range(3))
         faults += (
             Fault(at_s, "isolate", 5.0, (behind,)),
             Fault(at_s + 4.9, "isolate", 6.0, (whole,)),
@@ -267,8 +262,9 @@ def killed_at_swaps(drawn: Plan) -> Plan:
 
 
 class Tempo:
-    """Decides when clients send fast: around the start and end of each fault, where requests in
-    flight matter most.
+    """Decides when clients send fast.
+
+    They do around the start and the end of each fault, where requests in flight matter most.
 
     In between they are slow, which leaves time to simulate more faults. Times are the event loop's,
     in seconds.

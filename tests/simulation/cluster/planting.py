@@ -39,7 +39,7 @@ class Mutant:
     # True if it takes running brokers that lose committed offsets of a group.
     needs_unclean_election: bool = False
     needs_machines: bool = False  # True if it takes machines with several brokers.
-    needs_tiering: bool = False  # True if it takes a run of `archive/run.py`.
+    needs_archive: bool = False  # True if it takes a run of `archive/run.py`.
     needs_flush_marks: bool = False  # True if it takes the single log of `flush_mark_runs.py`.
     # If it takes a scripted run: returns its outcome for a seed.
     own_run: Callable[[int], Any] | None = None
@@ -53,7 +53,7 @@ MUTANTS: Final[dict[str, Mutant]] = {}
 def mutant(
     breaks: str, **needs: Any
 ) -> Callable[[Callable[[], contextlib.AbstractContextManager[Any]]], Planted]:
-    """`needs` are fields of `Mutant`."""
+    """Return a decorator that registers a planted bug. `needs` are fields of `Mutant`."""
 
     def register(planted: Planted) -> Planted:
         name = planted.__name__.replace("_", "-")
@@ -66,7 +66,7 @@ def mutant(
 def around(
     owner: Any, name: str, wrong: Callable[..., Any]
 ) -> contextlib.AbstractContextManager[Any]:
-    """Replace `owner.name` by a call of `wrong(right, *arguments)`, where `right` is the original."""
+    """Replace `owner.name` by `wrong(right, *arguments)`, where `right` is the original."""
     right = getattr(owner, name)
 
     def replaced(*args: Any, **kwargs: Any) -> Any:

@@ -39,7 +39,7 @@ class AlterPartitionProbe:
 
     async def _probe(self, port: int) -> None:
         image = self._cluster.newest
-        led = [
+        with_leader = [
             (topic.topic_id, number, partition)
             for _, topic in sorted(image.topics.items())
             for number, partition in sorted(topic.partitions.items())
@@ -47,9 +47,9 @@ class AlterPartitionProbe:
             and partition.partition_epoch > 0
             and all(member in image.brokers for member in partition.isr)
         ]
-        if not led:
+        if not with_leader:
             return
-        topic_id, number, partition = self._rng.choice(led)
+        topic_id, number, partition = self._rng.choice(with_leader)
         stale = self._rng.choice(("partition epoch", "leader epoch", "broker epoch"))
         followers = [member for member in partition.isr if member != partition.leader]
         if (stale == "leader epoch" and partition.leader_epoch == 0) or (

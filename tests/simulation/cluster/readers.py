@@ -1,5 +1,6 @@
-"""Consumers that read from followers, and one for a topic with its own compression type and
-LogAppendTime.
+"""Consumers that read from followers, and one that reads converted batches.
+
+The topic of the latter has its own compression type and LogAppendTime.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ NO_REPLICA: Final = -1
 
 
 class RackAwareConsumer(Consumer):
-    """Sends its rack and reads from the replica that the leader names (KIP-392), until a fetch from
-    it fails.
+    """Sends its rack, and reads from the replica that the leader names (KIP-392).
+
+    It does so until a fetch from that replica fails.
     """
 
     def __init__(self, *args: Any, topic: str, partition: int, rack: str) -> None:
@@ -64,8 +66,9 @@ class RackAwareConsumer(Consumer):
         return self._mark, records
 
     def _check_committed(self, port: int, found: Fields) -> None:
-        """Check that a response ends below the replica's high watermark, and below the highest one
-        of the cluster.
+        """Check that a response ends below the high watermark.
+
+        That holds for the replica's own high watermark, and for the highest one of the cluster.
         """
         ends = [header.end_offset for header, _ in iterate_batches(found.records or b"")]
         mark = self.oracle.mark(self.topic, self.partition)

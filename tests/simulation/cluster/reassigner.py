@@ -1,5 +1,4 @@
-"""A client that reassigns partitions, changes the targets and cancels moves while all else
-continues.
+"""A client that reassigns partitions, changes the targets and cancels moves during a run.
 
 At the end it moves each partition to one last target, which must be reached once all faults are
 healed.

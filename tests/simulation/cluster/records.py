@@ -74,8 +74,9 @@ def committed_in(
 
 
 def committed_of(batches: bytes) -> list[Seen]:
-    """Return the records of whole batches, without those of aborted transactions, whose markers
-    must be there, and without the markers.
+    """Return the records of whole batches, without aborted transactions and without markers.
+
+    The batches must include the markers of the aborted transactions.
     """
     aborted = list[tuple[int, int]]()
     started = dict[int, int]()
@@ -107,10 +108,8 @@ def last_sequences(batches: bytes) -> dict[int, tuple[int, int]]:
     found = dict[int, tuple[int, int]]()
     while position + HEADER_BYTES <= len(batches):
         header = batches[position : position + HEADER_BYTES]
-        delta, producer_id = (
-            int.from_bytes(header[23:27], "big"),
-            int.from_bytes(header[43:51], "big", signed=True),
-        )
+        delta = int.from_bytes(header[23:27], "big")
+        producer_id = int.from_bytes(header[43:51], "big", signed=True)
         if producer_id >= 0 and not header[22] & CONTROL:
             sequence = int.from_bytes(header[53:57], "big", signed=True)
             found[producer_id] = (

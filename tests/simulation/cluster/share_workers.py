@@ -1,5 +1,6 @@
-"""Workers of a share group: they take jobs, and accept, release, reject or forget them, also while
-brokers fail.
+"""Workers of a share group.
+
+They take jobs, and accept, release, reject or forget them, also while brokers fail.
 
 `Ledger` checks what they saw, without any code of the product: no job is with two workers at the
 same time, none comes again when it is finished, and in the end all are finished.
@@ -369,9 +370,7 @@ class Sharing:
         self._ledger = Ledger()
 
     async def prepare(self, admin: Admin) -> None:
-        """Create the topic, and have the group begin with its first record, as a group coordinator
-        does.
-        """
+        """Create the topic, and start the group at its first record, like a group coordinator."""
         topic_id = await admin.create_topic(
             TOPIC, partitions=PARTITIONS, replicas=3, configs=CONFIGS
         )

@@ -145,8 +145,9 @@ def explain(shrunk: Shrunk) -> str:
 
 @contextlib.contextmanager
 def _collecting_rarely() -> Iterator[None]:
-    """Collect garbage less often, and once at the end: asyncio reports an error that nobody has
-    seen only when its task is freed.
+    """Collect garbage less often, and once at the end.
+
+    asyncio reports an unretrieved error only when its task is freed.
     """
     before = gc.get_threshold()
     gc.set_threshold(OBJECTS_PER_COLLECTION)
@@ -282,10 +283,8 @@ class Run:
         churn = TopicChurn(*self._client("churn"))
         await admin.create_topic(TRIMMED, partitions=1, replicas=3, configs=TRIMMED_CONFIGS)
         await admin.create_topic(RARE, partitions=RARE_PARTITIONS, replicas=3, configs=RARE_CONFIGS)
-        deleter, eraser = (
-            Deleter(*self._client("deleter"), starts=self._starts),
-            OffsetEraser(*self._client("eraser"), topic=TOPIC),
-        )
+        deleter = Deleter(*self._client("deleter"), starts=self._starts)
+        eraser = OffsetEraser(*self._client("eraser"), topic=TOPIC)
         watching = [loop.create_task(watch.run()), loop.create_task(self._starts.run())]
         watching.append(
             loop.create_task(ClockWatch(cluster, self._plan, watch.problems.append).run())
@@ -451,8 +450,10 @@ class Run:
         return work + [member.run(until_s=until_s) for member in (*members, *others)]
 
     def _data_path(self, until_s: float) -> list[Coroutine[Any, Any, None]]:
-        """Return clients that read from followers, and those of the topic with its own compression
-        type and LogAppendTime.
+        """Return the clients of `readers.py`.
+
+        Some read from followers. The others use the topic with its own compression type and
+        LogAppendTime.
         """
         work = [
             self._rack_aware_consumer(partition).run(until_s=until_s)

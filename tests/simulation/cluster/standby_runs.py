@@ -1,6 +1,4 @@
-"""A run in which an unclean election takes committed offsets of a group from two brokers that keep
-running.
-"""
+"""A run in which an unclean election takes a group's committed offsets from two running brokers."""
 
 from __future__ import annotations
 
@@ -58,7 +56,7 @@ class UncleanRun(Run):
         watch.problems += await standbys.wait_until_warm(cluster)
 
     async def _commit(self, node_id: int, group_id: str, numbers: range) -> None:
-        """Commit an offset for each of these partitions of some topic, each in a batch of its own."""
+        """Commit an offset for each of these partitions of some topic, each in its own batch."""
         for number in numbers:
             request = CommitRequest(
                 member_id="",

@@ -1,5 +1,6 @@
-"""Checks the state that followers keep for coordinators: it equals a new replay of their own log,
-up to its high watermark.
+"""Checks the state that followers keep for coordinators.
+
+It must equal a new replay of the follower's own log, up to its high watermark.
 
 The log is read with aiokafka. Only the tenants' codecs and shards are raftlog's.
 """

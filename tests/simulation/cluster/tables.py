@@ -1,5 +1,6 @@
-"""A compacted topic: a writer that updates and deletes keys, and readers that build the table from
-the start of the log.
+"""A compacted topic with its clients.
+
+A writer updates and deletes keys, and readers build the table from the start of the log.
 
 These operations are not part of the check for lost writes, because compaction removes records.
 Instead, a read from start to end must return the last acknowledged write of each key, or a later
@@ -46,8 +47,9 @@ class Ledger:
     def problems(
         self, acknowledged: dict[bytes, tuple[int, bytes | None]], records: list[Seen]
     ) -> list[str]:
-        """Return what is wrong with a read that started when the last acknowledged writes were
-        `acknowledged`.
+        """Return what is wrong with a read.
+
+        `acknowledged` has the last acknowledged writes at the time when the read started.
         """
         last = {record.key: record for record in records}
         found = []
@@ -78,9 +80,7 @@ class Ledger:
 
 
 class TableWriter(Producer):
-    """One idempotent producer that sends one batch at a time, so that the writes to each key are
-    ordered.
-    """
+    """An idempotent producer that sends one batch at a time, so each key's writes are ordered."""
 
     def __init__(self, *args: Any, ledger: Ledger) -> None:
         super().__init__(*args, topic=TOPIC, partition=0, acks=-1, idempotent=True)

@@ -18,9 +18,7 @@ CHECKER: Final = "aborted early"
 
 @contextlib.contextmanager
 def watching(report: Callable[[str], None]) -> Iterator[None]:
-    """Report each transaction whose coordinator says that it took too long, but that began less
-    than TIMEOUT_MS ago.
-    """
+    """Report each transaction that is timed out less than TIMEOUT_MS after it began."""
     loop = asyncio.get_running_loop()
     began_s: dict[str, float] = {}
 

@@ -1,6 +1,4 @@
-"""A client that creates and deletes a topic with the same name again and again, and writes to it
-meanwhile.
-"""
+"""A client that repeatedly creates and deletes one topic, and writes to it meanwhile."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Planted bugs in transactions: of the coordinator, of the leaders' logs, and of the groups'
-offsets.
-"""
+"""Planted bugs in transactions: in the coordinator, the leaders' logs and the groups' offsets."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""A transactional producer, as the Java client behaves, with the old protocol or with transactions
-of version 2 (KIP-890).
+"""A transactional producer that behaves like the Java client.
+
+It uses the old protocol, or transactions of version 2 (KIP-890).
 """
 
 from __future__ import annotations

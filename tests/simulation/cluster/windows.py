@@ -46,13 +46,11 @@ def _problem_of(path: str, spell: Callable[[str], str]) -> str | None:
         return "the syntax of the name is incorrect"
     if spelled.startswith(windows_paths.LITERAL):
         return None
-    return (
-        "the path is too long"
-        if len(spelled) > PATH_CHARACTERS_MAX
-        else "it names a device"
-        if any(map(DEVICE.fullmatch, names))
-        else None
-    )
+    if len(spelled) > PATH_CHARACTERS_MAX:
+        return "the path is too long"
+    if any(map(DEVICE.fullmatch, names)):
+        return "it names a device"
+    return None
 
 
 class _WindowsFile(MemoryFile):

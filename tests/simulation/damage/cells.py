@@ -89,7 +89,8 @@ def damage(files: MemoryFiles, directory: str, cell: Cell, older: Disk) -> range
         return whole
     changed, positions = _changed(content, cell.damage, older.get(path, b""))
     inode = files._names[path]
-    inode.content, inode.durable = bytearray(changed), bytearray(changed)
+    inode.content = bytearray(changed)
+    inode.durable = bytearray(changed)
     return positions
 
 
@@ -103,7 +104,12 @@ def _changed(content: bytearray, kind: str, older: bytes) -> tuple[bytes, range]
             if kind == "cut between batches"
             else []
         )
-        end = starts[len(starts) // 2] if starts else size * 2 // 3 if kind == "cut" else 0
+        if starts:
+            end = starts[len(starts) // 2]
+        elif kind == "cut":
+            end = size * 2 // 3
+        else:
+            end = 0
         return content[:end], range(end, size)
     if kind == "zeroed block":
         block = range(size // 3, min(size // 3 + 512, size))

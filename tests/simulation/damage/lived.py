@@ -1,5 +1,7 @@
-"""A cluster that has lived: it has closed segments, aborted transactions, compacted keys, deleted
-records and several leader epochs.
+"""A cluster with a history.
+
+It has closed segments, aborted transactions, compacted keys, deleted records and several leader
+epochs.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ SETTINGS: Final = {
     "log.scrub.interval.ms": "0",
     "leader.imbalance.check.interval.seconds": "1",
 }
-CLEANING: Final = {
+COMPACTING: Final = {
     **SETTINGS,
     "log.cleaner.enable": "true",
     "log.cleaner.min.cleanable.ratio": "0.01",
@@ -102,7 +104,7 @@ class Cluster(SimulatedCluster):
         return self.broker(node_id).replicas.partitions.by_name[name].log
 
     def is_in_sync(self) -> bool:
-        """True if each replica of both topics has all records, and knows that they are committed."""
+        """True if each replica of both topics has all records, and knows they are committed."""
         for name in (PLAIN, COMPACTED):
             replicas = [
                 self.broker(node_id).replicas.partitions.by_name.get(name)
@@ -270,7 +272,7 @@ def lived(nodes: int) -> Lived:
 
 
 async def _live(nodes: int) -> Lived:
-    cluster = Cluster(nodes, CLEANING)
+    cluster = Cluster(nodes, COMPACTING)
     await cluster.start_all()
     await cluster.create_topics()
     older_disks = {}

@@ -62,8 +62,7 @@ class ChangingVoters(History):
         super()._heal()
 
     def run_directed(self) -> ChangingVoters:
-        """Grow from one voter to five and shrink back to another one, without faults but under
-        load.
+        """Grow from one voter to five and shrink to another one, under load but without faults.
 
         The new voters have empty disks.
         """

@@ -109,17 +109,13 @@ class Checker:
             )
 
     def acknowledge(self, value: bytes, end_offset: int, voter_sets: Iterable[VoterSet]) -> None:
-        """Check that an acknowledged record is on the disks of a majority of one of these voter
-        sets.
-        """
+        """Check that a majority of one of these voter sets has an acknowledged record on disk."""
         self.acknowledged[value] = end_offset
         self.acknowledged_s[value] = self._world.now_s
         self.check_copies(end_offset, voter_sets)
 
     def check_copies(self, end_offset: int, voter_sets: Iterable[VoterSet]) -> None:
-        """Check that the log is on the disks of a majority of one of these voter sets, up to this
-        offset.
-        """
+        """Check that a majority of one of these voter sets has the log on disk up to the offset."""
         if not any(self._has_majority(voters, end_offset) for voters in voter_sets):
             raise InvariantViolated(
                 f"the entry before offset {end_offset} was acknowledged without a majority "
@@ -199,16 +195,12 @@ class Checker:
             )
 
     def reopened(self, node: Any, voter: Any) -> None:
-        """Check that a node still has what it had on disk, unless it knows that it has lost its
-        log.
-        """
+        """Check that a node still has what it had on disk, unless it knows that its log is lost."""
         if node.journal is None or node.is_returning:
             return
-        synced_offset, end_offset, snapshot = (
-            node.journal._synced_offset,
-            voter.journal.end_offset,
-            voter.snapshots.latest,
-        )
+        synced_offset = node.journal._synced_offset
+        end_offset = voter.journal.end_offset
+        snapshot = voter.snapshots.latest
         has_new_snapshot = (
             snapshot is not None and node.journal.term_at(snapshot.index) != snapshot.id.epoch
         )

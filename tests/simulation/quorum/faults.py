@@ -85,8 +85,9 @@ def draw_conditions(rng: random.Random, voters: int | None) -> Conditions:
 
 
 def slow_link(rng: random.Random) -> Conditions:
-    """Return the conditions of `histories.run_slow_link`: no faults, and entries of up to a second
-    on the slow link.
+    """Return the conditions of `histories.run_slow_link`.
+
+    There are no faults, and an entry takes up to a second on the slow link.
     """
     voters = rng.choice((3, 3, 5))
     calm = dict.fromkeys(

@@ -1,5 +1,4 @@
-"""Runs of a simulated quorum: with all faults, behind a slow link, and with a leader that is
-replaced.
+"""Runs of a simulated quorum: with all faults, behind a slow link, and with a replaced leader.
 
 A run that fails raises `InvariantViolated` with the seed that repeats it.
 """
@@ -58,8 +57,7 @@ class History(World):
         return self
 
     def run_slow_link(self) -> History:
-        """Let voter 1 come back behind a slow link, while it lacks entries that the others have
-        deleted.
+        """Let voter 1 return behind a slow link, without entries that the others have deleted.
 
         The others must keep their leader, and voter 1 must get the snapshot and all entries after
         it.

@@ -1,6 +1,4 @@
-"""Planted bugs that the simulation must catch: a guard that is switched off, or wrong code in place
-of the right one.
-"""
+"""Planted bugs that the simulation must catch: a disabled guard, or code that is replaced."""
 
 from __future__ import annotations
 
@@ -53,9 +51,7 @@ def transfers_kept() -> Iterator[None]:
 
 @contextlib.contextmanager
 def loss_noted_in_memory_first() -> Iterator[None]:
-    """After a failed write, a voter tells the others that it has lost its log, and forgets it in a
-    restart.
-    """
+    """After a failed write, a voter reports that its log is lost, and forgets that at a restart."""
 
     def note_loss(self: Handshake) -> None:
         if not self._identity.has_lost_log:
@@ -95,8 +91,9 @@ def page_cache_trusted() -> Iterator[None]:
 
 @contextlib.contextmanager
 def majorities_apart() -> Iterator[None]:
-    """The voters change although the last change is not committed, so two majorities need not share
-    a voter.
+    """The voters change although the last change is not committed.
+
+    So two majorities need not share a voter.
     """
     never = property(lambda self: False, lambda self, value: None)
     with (

@@ -1,6 +1,4 @@
-"""The simulated network between the voters: latency, lost and repeated frames, slow and blocked
-links.
-"""
+"""The voters' simulated network: latency, lost and repeated frames, slow and blocked links."""
 
 from __future__ import annotations
 

@@ -221,9 +221,8 @@ async def sweep(role: str, *, is_running: bool, step: int) -> None:
         found = await cluster.nodes[node_id].scrub_metadata()
         assert all(damage.is_repaired for damage in found), cell
         assert found or not must_be_found or (not is_running and is_recovered), cell
-        assert (
-            not reported(cluster, node_id) and not await cluster.nodes[node_id].scrub_metadata()
-        ), cell
+        assert not reported(cluster, node_id), cell
+        assert not await cluster.nodes[node_id].scrub_metadata(), cell
         assert topics_of(cluster.nodes[node_id].image) == expected, cell
         values.append(b"%d" % number)
         await cluster.write("orders", values[-1])
@@ -234,7 +233,9 @@ async def sweep(role: str, *, is_running: bool, step: int) -> None:
     assert await cluster.read("orders") == values
 
 
-@pytest.mark.parametrize("step", [SAMPLE_STEP, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "step", [SAMPLE_STEP, pytest.param(1, marks=pytest.mark.long)], ids=["sample", "all"]
+)
 @pytest.mark.parametrize("state", ["running", "stopped"])
 @pytest.mark.parametrize("role", ["leader", "follower", "single", "recovered", "broker"])
 def test_each_file_with_each_kind_of_damage(role: str, state: str, step: int) -> None:

@@ -1,6 +1,4 @@
-"""The recovery of a quorum whose majority has lost its disks, in whole clusters under the virtual
-clock.
-"""
+"""The recovery of a quorum whose majority has lost its disks, in simulated clusters."""
 
 from __future__ import annotations
 
@@ -38,8 +36,10 @@ async def started(*, nodes: int = 3, voters: int = 3, seed: int = 1) -> Operated
 
 
 async def check_is_whole(cluster: OperatedCluster, *values: bytes) -> None:
-    """All voters vote again, all replicas are in sync, and "orders" has these values and takes
-    another one.
+    """Check that the cluster has recovered.
+
+    All voters vote again, and all replicas are in sync. The topic "orders" has these values, and
+    accepts another one.
     """
     await cluster.until(
         lambda: all(
@@ -62,7 +62,14 @@ def names_in(
     return cluster.disks[node_id].list(f"/node-{node_id}{directory}")
 
 
-@pytest.mark.parametrize(("survivor", "are_empty_ones_running"), [(1, True), (2, False), (3, True)])
+@pytest.mark.parametrize(
+    ("survivor", "are_empty_ones_running"),
+    [
+        pytest.param(1, True, id="node 1 survives, others run"),
+        pytest.param(2, False, id="node 2 survives, others stopped"),
+        pytest.param(3, True, id="node 3 survives, others run"),
+    ],
+)
 def test_two_of_three_disks_are_lost(survivor: int, are_empty_ones_running: bool) -> None:
     async def main() -> None:
         cluster = await started()
@@ -178,7 +185,7 @@ def test_a_broker_has_seen_more_than_the_survivor() -> None:
     virtual_time.run(main())
 
 
-@pytest.mark.parametrize("survivor", [1, 3])
+@pytest.mark.parametrize("survivor", [1, 3], ids=["node 1 survives", "node 3 survives"])
 def test_former_voters_return_together_with_longer_logs(survivor: int) -> None:
     async def main() -> None:
         cluster = await started()
@@ -290,7 +297,7 @@ def test_a_recovery_is_interrupted_by_a_power_loss_at_each_step() -> None:
     virtual_time.run(main())
 
 
-def test_copies_of_all_nodes_from_one_moment_are_restored() -> None:
+def test_clones_of_all_nodes_from_one_moment_are_restored() -> None:
     async def main() -> None:
         cluster = await started(nodes=4)
         for node_id in reversed(cluster.node_ids):

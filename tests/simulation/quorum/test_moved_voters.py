@@ -27,7 +27,9 @@ def stored_ports(cluster: OperatedCluster, node_id: int) -> list[int]:
     return [voter.addresses[0].port for voter in cluster.voters_of(node_id).members]
 
 
-@pytest.mark.parametrize("has_bootstrap_servers", [False, True])
+@pytest.mark.parametrize(
+    "has_bootstrap_servers", [False, True], ids=["no bootstrap servers", "bootstrap servers"]
+)
 def test_a_cluster_with_a_snapshot_gets_ready_on_other_ports(has_bootstrap_servers: bool) -> None:
     async def main() -> None:
         cluster = await started(nodes=4, metadata_log_max_record_bytes_between_snapshots="600")

@@ -286,7 +286,7 @@ class World:
             self.wiped_s = self.now_s
 
     def may_lose(self, node: Node) -> bool:
-        """True if this node may lose its disk: at most a minority may lack theirs, or one of two."""
+        """True if this node may lose its disk. At most a minority may, or one node of two."""
         return sum(other.is_returning or other.is_damaged for other in self.nodes.values()) < max(
             (len(self.nodes) - 1) // 2, 1
         )

@@ -1,5 +1,6 @@
-"""Lets the restore survey a simulated store, and checks the logs that it would make against the
-committed batches.
+"""Checks what a restore would make of a simulated store.
+
+The restore surveys the store, and its logs are compared with the committed batches.
 """
 
 from __future__ import annotations
@@ -121,10 +122,8 @@ def differences(
     """Say how a backup differs from the logs, whose leaders begin at `starts`."""
     yield from backup.losses
     for name, start in starts.items():
-        found, expected = (
-            backup.logs.get(name),
-            [batch for batch in committed[name] if batch.end > start],
-        )
+        found = backup.logs.get(name)
+        expected = [batch for batch in committed[name] if batch.end > start]
         end = committed[name][-1].end if committed[name] else 0
         if found is None:
             yield f"a restore lacks {name}"

@@ -21,7 +21,7 @@ from raftlog.storage.log.tiered import TieredLog
 from tests.simulation.cluster.planting import around, mutant
 
 
-@mutant("a local segment is deleted when its upload has started", needs_tiering=True)
+@mutant("a local segment is deleted when its upload has started", needs_archive=True)
 def deleted_before_the_copy_is_finished() -> Any:
     def wrong(
         right: Any,
@@ -34,7 +34,7 @@ def deleted_before_the_copy_is_finished() -> Any:
     return around(RemotePartition, "add", wrong)
 
 
-@mutant("a write counts although the store has dropped or cut it", needs_tiering=True)
+@mutant("a write counts although the store has dropped or cut it", needs_archive=True)
 def acknowledged_write_trusted() -> Any:
     async def wrong(self: Archive, key: str, size_bytes: int) -> None:
         return
@@ -42,7 +42,7 @@ def acknowledged_write_trusted() -> Any:
     return mock.patch.object(Archive, "_require_size", wrong)
 
 
-@mutant("records that are in both tiers count twice for retention.bytes", needs_tiering=True)
+@mutant("records that are in both tiers count twice for retention.bytes", needs_archive=True)
 def segments_counted_twice() -> Any:
     def wrong(right: Any, parts: Any, config: Any, *, local_bytes: int, now_ms: int) -> Any:
         return right(
@@ -52,7 +52,7 @@ def segments_counted_twice() -> Any:
     return around(removals, "start_after_retention", wrong)
 
 
-@mutant("the records of a missing object count as deleted", needs_tiering=True)
+@mutant("the records of a missing object count as deleted", needs_archive=True)
 def missing_object_taken_for_deleted() -> Any:
     async def wrong(
         right: Any, self: ArchivedLogs, partition: Any, offset: int, **limits: Any
@@ -65,7 +65,7 @@ def missing_object_taken_for_deleted() -> Any:
     return around(ArchivedLogs, "read", wrong)
 
 
-@mutant("only the aborted transactions of the segment that is read are known", needs_tiering=True)
+@mutant("only the aborted transactions of the segment that is read are known", needs_archive=True)
 def aborted_only_from_one_segment() -> Any:
     async def wrong(self: SegmentObjects, source: Any) -> None:
         return
@@ -75,7 +75,7 @@ def aborted_only_from_one_segment() -> Any:
 
 @mutant(
     "a replica that continues after the archive's records does not know their producers",
-    needs_tiering=True,
+    needs_archive=True,
 )
 def follower_without_producers() -> Any:
     def wrong(
@@ -90,7 +90,7 @@ def follower_without_producers() -> Any:
 
 @mutant(
     "a replica that continues after the archive's records does not know their leader epochs",
-    needs_tiering=True,
+    needs_archive=True,
 )
 def follower_without_epochs() -> Any:
     def wrong(
@@ -101,7 +101,7 @@ def follower_without_epochs() -> Any:
     return around(TieredLog, "continue_at", wrong)
 
 
-@mutant("the objects of unfinished uploads are never deleted", needs_tiering=True)
+@mutant("the objects of unfinished uploads are never deleted", needs_archive=True)
 def unfinished_uploads_stay() -> Any:
     def wrong(right: Any, self: Removals, tier: Any, remote: RemotePartition, *among: Any) -> Any:
         return [
@@ -114,7 +114,7 @@ def unfinished_uploads_stay() -> Any:
 
 
 @mutant(
-    "a new leader continues a copy without the last piece of its predecessor", needs_tiering=True
+    "a new leader continues a backup without the last piece of its predecessor", needs_archive=True
 )
 def copy_continued_with_a_gap() -> Any:
     def wrong(
@@ -125,7 +125,7 @@ def copy_continued_with_a_gap() -> Any:
     return around(PartitionBackup, "_adopt", wrong)
 
 
-@mutant("brokers do not tell a restore which records were deleted", needs_tiering=True)
+@mutant("brokers do not tell a restore which records were deleted", needs_archive=True)
 def deletions_not_reported() -> Any:
     return around(
         cuts, "Cut", lambda right, *args, **fields: replace(right(*args, **fields), start_offset=0)

@@ -129,7 +129,7 @@ async def _feed(scene: Scene, pipeline: Pipeline) -> None:
 async def _process(
     scene: Scene, stage: Stage, *, is_old: bool = False, finishes: bool = False
 ) -> None:
-    """Copy records, commit, and then perhaps purge.
+    """Mirror records, commit, and then perhaps purge.
 
     With `finishes`, return at the end of the source.
     """

@@ -1,6 +1,4 @@
-"""Restores a simulated store into a simulated cluster of one node, with the steps of
-`raftlog restore`.
-"""
+"""Restores a simulated store into a simulated node, with the steps of `raftlog restore`."""
 
 from __future__ import annotations
 

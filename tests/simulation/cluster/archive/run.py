@@ -152,8 +152,9 @@ class Trimmer(Client):
 
 
 class Switcher(Client):
-    """Switches the tiering of SWITCHED on and off, so that its copy and its remote segments take
-    over from each other.
+    """Switches tiered storage on and off for the topic SWITCHED.
+
+    Its backup and its remote segments then take over from each other.
     """
 
     async def run(self, *, until_s: float) -> None:
@@ -187,10 +188,8 @@ class TieredRun(Run):
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
-        admin, tiers = (
-            Admin(*self._client("admin")),
-            TierWatch(cluster, RETENTION_BYTES, untiered=BACKED_UP),
-        )
+        admin = Admin(*self._client("admin"))
+        tiers = TierWatch(cluster, RETENTION_BYTES, untiered=BACKED_UP)
         for topic, size_bytes in RETENTION_BYTES.items():
             configs = (PLAIN if topic in (COPIED, SWITCHED) else configs_of(self._plan)) | {
                 "min.insync.replicas": "2",

@@ -51,7 +51,10 @@ class _Steady(random.Random):
 
 
 class Scene(Client):
-    """`written` has the offset and the value of each record that `write` has sent to partition 0."""
+    """A cluster that a test drives step by step.
+
+    `written` has the offset and the value of each record that `write` has sent to partition 0.
+    """
 
     def __init__(self, cluster: FragileCluster) -> None:
         self._args = (

@@ -1,5 +1,6 @@
-"""An operator switches the tiering of one topic at random, while leaders change and appends to
-`__remote_log_metadata` fail or are late.
+"""An operator switches tiered storage on and off for one topic, at random.
+
+Meanwhile leaders change, and appends to `__remote_log_metadata` fail or are late.
 
 At each moment a replica begins no later than the operator has asked for, and a restore is whole,
 right, and ends no earlier than before.
@@ -68,7 +69,7 @@ class Switching:
         self._context = contextvars.copy_context()  # That of the test, whose tasks no kill ends.
         self._failed = asyncio.Event()
         self._is_off = False
-        self._off_s = 0.0  # When tiering was last switched off.
+        self._off_s = 0.0  # When tiered storage was last switched off.
         self._local_starts = dict.fromkeys(REPLICAS, 0)
         self._start_max = 0  # The operator has given up the records below it.
         self._restored_end = 0
@@ -119,7 +120,8 @@ class Switching:
         self.story.append(f"{scene.cluster.loop.time():.1f} {step}")
         if step in MODES:
             if step == "off":
-                self._is_off, self._off_s = True, scene.cluster.loop.time()
+                self._is_off = True
+                self._off_s = scene.cluster.loop.time()
             await scene.configure(**MODES[step])
             await scene.until(
                 lambda: all(scene.log(each).config == scene.log().config for each in REPLICAS)
@@ -150,7 +152,7 @@ class Switching:
             )
 
     async def _flip(self) -> None:
-        """Switch tiering off, and on again when an append has just failed.
+        """Switch tiered storage off, and on again when an append has just failed.
 
         Then the leader may change while no upload works.
         """
@@ -191,8 +193,10 @@ class Switching:
     # --- The checks ---
 
     async def _watch(self, playing: asyncio.Task[None]) -> None:
-        """Only a deletion, a head or a state can make a restore worse, so the survey is left out
-        while they stay the same.
+        """Check what a restore would give, until `playing` ends.
+
+        Only a deletion, a head or a state can make a restore worse, so the survey is skipped while
+        they stay the same.
         """
         before: set[str] = set()
         while not playing.done():
@@ -235,12 +239,12 @@ class Switching:
             for batch in log.batches
             for record in seen_in(batch.content)[0]
         }
-        # A gap in the segments then counts, although the copy has all.
+        # A gap in the segments then counts, although the backup has all records.
         is_unreported = scene.cluster.loop.time() < self._off_s + REPORTED_S
         assert not backup.losses or is_unreported, backup.losses
-        assert log.start <= self._start_max and self._restored_end <= max(
-            log.end, self._start_max
-        ), f"a restore gives only {log[:2]}"
+        problem = f"a restore gives only {log[:2]}"
+        assert log.start <= self._start_max, problem
+        assert self._restored_end <= max(log.end, self._start_max), problem
         # After the moment, and perhaps before their upload.
         deleted = range(log.moment_end or 0, self._start_max)
         assert list(records) == [

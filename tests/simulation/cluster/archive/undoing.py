@@ -80,10 +80,8 @@ async def _write(program: Program, topic: str, rng: random.Random) -> None:
 
 
 async def _make_mistake(program: Program, topic: str, rng: random.Random) -> None:
-    scene, kind = (
-        program.scene,
-        rng.choice(("purge", "purge", "retention", "delete", "tiering", "none")),
-    )
+    scene = program.scene
+    kind = rng.choice(("purge", "purge", "retention", "delete", "tiering", "none"))
     if kind == "delete":
         await program.delete(topic)
         await program.create(topic, TOPICS[topic])

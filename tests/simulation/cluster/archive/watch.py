@@ -1,5 +1,4 @@
-"""Checks the two tiers against a copy of all committed batches, which it takes from the replicas'
-logs.
+"""Checks both tiers against all committed batches, which it collects from the replicas' logs.
 
 Shares no code with tiered storage.
 """
@@ -188,9 +187,7 @@ class TierWatch:
             )
 
     def _archived(self, name: TopicPartition) -> set[Batch]:
-        """Return the batches of the segments whose copy is committed, and whose objects are all
-        there.
-        """
+        """Return the batches of the segments with a committed upload and no missing object."""
         segments = segments_in(self._cluster.store.objects, *name)
         whole = (
             objects
@@ -215,9 +212,7 @@ class TierWatch:
                 )
 
     def check_fetched(self, name: TopicPartition, offset: int, content: bytes) -> None:
-        """A fetch returns the committed batches from its offset on, byte for byte and without a
-        gap.
-        """
+        """A fetch returns the committed batches from its offset on, unchanged and without a gap."""
         self.look()
         fetched = list(batches_in(content))
         expected = [batch for batch in self.committed[name] if batch.end > offset]
@@ -283,8 +278,10 @@ class TierWatch:
     # --- the end ----------------------------------------------------------------------------------
 
     async def check_end(self) -> None:
-        """All records reach the archive, all else leaves it, and each replica knows the epochs and
-        producers of both tiers.
+        """Check the final state of both tiers.
+
+        All records reach the archive, and everything else leaves it. Each replica knows the epochs
+        and producers of both tiers.
         """
         deadline_s = self._cluster.loop.time() + SETTLED_S_MAX
         while (unsettled := dict(self._unsettled())) and self._cluster.loop.time() < deadline_s:  # noqa: ASYNC110 - no single event tells
@@ -321,19 +318,20 @@ class TierWatch:
                     )
 
     async def check_backup(self) -> None:
-        """Once the archive has caught up, a restore gives the committed batches of each partition
-        from its leader's start on.
+        """Check a restore once the archive has caught up.
+
+        It must give the committed batches of each partition, from its leader's start offset on.
         """
         cluster = self._cluster
         deadline_s = cluster.loop.time() + SETTLED_S_MAX
         while True:
             self.look()
-            led = (
+            leaders = (
                 each
                 for each in self._replicas()
                 if each[1] != METADATA and cluster.newest.partition(each[1]).leader == each[0]
             )
-            starts = {name: log.earliest_offset for _, name, log, _ in led}
+            starts = {name: log.earliest_offset for _, name, log, _ in leaders}
             try:
                 backup = await self._read_backup()
                 problem = next(differences(backup, self.committed, starts), None)
@@ -347,7 +345,7 @@ class TierWatch:
             await asyncio.sleep(BACKUP_EVERY_S)
 
     def check_acknowledged(self, operations: Iterable[Operation]) -> None:
-        """Each acknowledged record is in the copy, with which all fetches were compared."""
+        """Each acknowledged record is among the batches that all fetches were compared with."""
         stored = {
             (str(name), *record)
             for name, batches in self.committed.items()

@@ -4,8 +4,8 @@ plans.py     when it strikes. Start here
 wounds.py    what it strikes: never the last copy of a committed record
 harms.py     what it does to a file
 stored.py    reads the files of a disk, without raftlog's code
-consent.py   the election that the operator has to ask for
+consent.py   the unclean election that the operator has to ask for
 watch.py     the checks
-scenes.py    scripted runs, for what chance would meet too rarely
+scenes.py    scripted runs, for what random runs would meet too rarely
 mutants.py   a planted bug for each rule of the repair
 """

@@ -1,8 +1,8 @@
 """The only decision that damage leaves to the operator in these runs.
 
 If all replicas have crashed and one of them has lost the end of its log, no log is proven complete.
-The controller then waits for consent to elect the most complete one. That must lose no record.
-So the consent holds only while every replica can take part in the election.
+The controller then waits for the operator to ask for an unclean election of the most complete one.
+That must lose no record, so the request holds only while every replica can take part.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ UNCLEAN: Final = 1
 
 @contextlib.contextmanager
 def consenting(cluster: FragileCluster, wounds: Wounds, admin: Admin) -> Iterator[None]:
-    """Let an operator consent to unclean elections while the context lasts."""
+    """Let an operator ask for unclean elections while the context lasts."""
     with around(recovery, "_elect_one", _elect_among_all):
         task = cluster.loop.create_task(_give_consent(cluster, wounds, admin))
         try:
@@ -47,7 +47,7 @@ def _elect_among_all(
     kind: int,
     *rest: Any,
 ) -> tuple[ErrorCode, str | None]:
-    """Withdraw the consent if the controller would pass over a replica.
+    """Withdraw the request if the controller would pass over a replica.
 
     The operator can't check this earlier: a fault may fence a broker while the request travels.
     """
@@ -60,8 +60,9 @@ def _elect_among_all(
 
 
 async def _give_consent(cluster: FragileCluster, wounds: Wounds, admin: Admin) -> None:
-    """Ask for an election in each damaged partition that stays without a leader although all its
-    replicas are back.
+    """Ask for unclean elections.
+
+    They are for damaged partitions that stay without a leader although all their replicas are back.
     """
     before: list[TopicPartition] = []
     while True:

@@ -172,7 +172,7 @@ def compacted_log_repaired_by_range() -> Any:
     return mock.patch.object(LogRepair, "_needs_whole_copy", False)
 
 
-@mutant("a compacted log from an old copy of a disk is kept", own_run=scenes.OldCopy.of_seed)
+@mutant("a compacted log from a stale clone of a disk is kept", own_run=scenes.OldCopy.of_seed)
 def old_compacted_log_trusted() -> Any:
     return mock.patch.object(lost_segments.LostSegments, "doubt_old_copy", lambda self: None)
 

@@ -203,7 +203,7 @@ class Scene(Run):
 
 
 class FalseOffset(Scene):
-    """A follower catches up, and the last batch of one of the leader's segments has a wrong offset."""
+    """A follower catches up, and the last batch of a leader's segment has a wrong offset."""
 
     async def _play(self) -> None:
         await self._cluster.stop(THIRD)
@@ -279,8 +279,9 @@ class RestartWithoutCopy(Scene):
 
 
 class DivergedSource(Scene):
-    """After an unclean election, a damaged replica reaches only one that still has the records of
-    the old leader.
+    """A damaged replica can reach only a diverged one.
+
+    After an unclean election, that replica still has the records of the old leader.
     """
 
     settings = (
@@ -356,8 +357,9 @@ class NoCopyLeft(Scene):
 
 
 class DamageBeforeACrash(Scene):
-    """The only replica has a wrong length, and a wrong epoch, among records that were on disk long
-    before it crashed.
+    """The only replica has a wrong length and a wrong epoch in old records.
+
+    These records were on disk long before the node crashed.
     """
 
     replicas = (FIRST,)
@@ -421,9 +423,7 @@ class LostEpochStart(Scene):
 
 
 class BadBlocksAtAStart(Scene):
-    """After a crash, no segment of a follower can be read completely, and neither can its time
-    indexes.
-    """
+    """After a crash, none of a follower's segments or time indexes can be read completely."""
 
     async def _play(self) -> None:
         await self._write()
@@ -441,9 +441,7 @@ class BadBlocksAtAStart(Scene):
 
 
 class LostStartBeforeACheckpoint(Scene):
-    """The preferred leader is killed, and loses a first segment that its checkpoints do not count
-    yet.
-    """
+    """The preferred leader is killed, and loses a first segment not yet in its checkpoints."""
 
     async def _play(self) -> None:
         await asyncio.sleep(1)  # The checkpoints now have the empty log.
@@ -611,8 +609,9 @@ class DeletedKeyScene(Scene):
 
 
 class DamagedTombstone(DeletedKeyScene):
-    """A replica that has not compacted yet loses a tombstone, which the others have removed with
-    the value.
+    """A replica loses a tombstone before it has compacted its log.
+
+    The other replicas have removed the tombstone together with the value.
     """
 
     async def _play(self) -> None:
@@ -630,8 +629,9 @@ class DamagedTombstone(DeletedKeyScene):
 
 
 class OldCopy(DeletedKeyScene):
-    """A replica returns from a copy of its disk that is older than a tombstone, which the others
-    have removed.
+    """A replica returns from a stale clone of its disk.
+
+    The clone is older than a tombstone, which the other replicas have removed.
     """
 
     async def _play(self) -> None:

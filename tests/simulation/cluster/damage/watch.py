@@ -1,6 +1,4 @@
-"""Checks that damage does not spread, that it is healed in the end, and that no node reports damage
-that is not there.
-"""
+"""Checks that damage does not spread, is healed in the end, and is never reported falsely."""
 
 from __future__ import annotations
 
@@ -115,7 +113,7 @@ class DamageWatch:
                 self._report(checker, f"a batch of {wound.path} with a {wound.harm} is {use}")
 
     def _is_genuine(self, forgery: bytes, wound: Wound) -> bool:
-        """True if a client has sent the same batch again, and a leader gave it the flipped value."""
+        """True if a client sent the same batch again, and a leader gave it the flipped value."""
         if wound.harm.field not in LEADER_FIELDS:
             return False
         return any(forgery in written for written in self._leader_writes)
@@ -152,9 +150,7 @@ class DamageWatch:
     # --- the end ----------------------------------------------------------------------------------
 
     async def scrub(self) -> None:
-        """Let all nodes of a whole cluster check their files, and check the files when the repairs
-        are over.
-        """
+        """Let all nodes of a whole cluster check their files, and check them after the repairs."""
         services = {
             node_id: node.broker.repairs
             for node_id, node in self._cluster.nodes.items()

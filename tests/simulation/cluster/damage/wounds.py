@@ -73,7 +73,7 @@ class Wounds:
     def __init__(self, cluster: FragileCluster, kinds: Counter[str]) -> None:
         self.all: list[Wound] = []
         self.forgeries: dict[bytes, Wound] = {}
-        # Replicas that a scene has taken from an old copy.
+        # Replicas that a scene has taken from a stale clone.
         self.outdated: set[tuple[int, TopicPartition]] = set()
         self.given_up: set[TopicPartition] = set()  # Partitions whose loss a scene has accepted.
         self.before_harm: list[Callable[[], object]] = []
@@ -106,9 +106,7 @@ class Wounds:
         return any(wound.path == path and self.is_in_place(wound) for wound in self.all)
 
     def is_damaged(self, directory: str) -> bool:
-        """True if the directory of a partition has a damaged segment, or its node knows that
-        records are missing.
-        """
+        """True if a partition has a damaged segment, or its node knows that records are missing."""
         wounds = [
             wound for wound in self.all if wound.batches and wound.path.startswith(f"{directory}/")
         ]
@@ -133,9 +131,7 @@ class Wounds:
         return "compact" in self._cluster.newest.topic_configs(name.topic).get("cleanup.policy", "")
 
     def can_mislead(self, name: TopicPartition, node_id: int) -> bool:
-        """True if a plain fetch from this replica may have wrong offsets or gaps that no client can
-        notice.
-        """
+        """True if a plain fetch from this replica may have undetectable wrong offsets or gaps."""
         changed = [
             wound
             for wound in self.of(name, node_id)

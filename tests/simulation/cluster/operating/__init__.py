@@ -1,5 +1,4 @@
-"""Runs with an operator, who swaps disks, replaces machines and repeats commands while the other
-faults go on.
+"""Runs with an operator, who swaps disks, replaces machines and repeats commands during faults.
 
 run.py       one run: begin here
 plans.py     the events of a run, drawn from its seed

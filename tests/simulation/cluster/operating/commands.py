@@ -38,8 +38,9 @@ class Command(NamedTuple):
 
 
 class Commands(Visitor):
-    """Tells the checker what each command may remove before it is sent: a request without a
-    response may still be carried out.
+    """Sends commands, and first tells the checker what each one may remove.
+
+    A request without a response may still be carried out.
     """
 
     def __init__(self, cluster: Machines, plan: OperatorPlan, name: str) -> None:
@@ -59,10 +60,8 @@ class Commands(Visitor):
                     lambda: self.reassign(place, target), lambda: self.reassign(place, None)
                 )
             case "move between disks":
-                host, (there, back) = (
-                    self.cluster.machine_of(rng.choice(places[place].replicas)),
-                    rng.sample(MOUNTS, 2),
-                )
+                host = self.cluster.machine_of(rng.choice(places[place].replicas))
+                there, back = rng.sample(MOUNTS, 2)
                 return Command(
                     lambda: self.move(place, host, there),
                     lambda: self.move(place, host, back),
@@ -169,9 +168,7 @@ class Commands(Visitor):
         )
 
     async def consent(self) -> None:
-        """Ask for unclean elections in the partitions without a leader, whichever replicas are
-        away.
-        """
+        """Ask for unclean elections in all leaderless partitions, whichever replicas are away."""
         leaderless = [place for place, state in self.cluster.places().items() if state.leader < 0]
         self.cluster.losses.consents.update(leaderless)
         await self.elect(leaderless, UNCLEAN)

@@ -1,8 +1,10 @@
-"""What operators and machines do to a cluster: disks that are missing, swapped or restored,
-machines that die, hang or exist twice.
+"""What operators and machines do to a cluster.
+
+Disks are missing, swapped or restored. Machines die, hang or exist twice.
 
 The operator may destroy any records, but not the metadata: at most one controller is without its
-log at a time, and no old copy of a controller's metadata log is put back, which the manual forbids.
+log at a time, and no stale clone of a controller's metadata log is put back, which the manual
+forbids.
 """
 
 from __future__ import annotations
@@ -88,7 +90,9 @@ class Operator(Nemesis):
         self._acts["power loss"] = self._lose_all_power
 
     async def _with_rng(self, event: Event, fault: Fault) -> None:
-        """Each event has its own random source, so that it stays the same when a failing run is
+        """Carries out the events of a plan.
+
+        Each event has its own random source, so that it stays the same when a failing run is
         reduced.
         """
         await event(fault, random.Random(f"{self._plan.seed} {fault.kind} {fault.at_s}"))
@@ -314,9 +318,7 @@ class Operator(Nemesis):
         await asyncio.sleep(seconds)
 
     async def _restore_disk(self, fault: Fault, rng: random.Random) -> None:
-        """Copies of disks, taken from the stopped or the running node, are put back some seconds
-        later.
-        """
+        """Clone the disks of a stopped or running node, and put the clones back seconds later."""
         cluster = self._cluster
         machine = fault.nodes[0]
         if not self._is_free(machine):
@@ -342,10 +344,9 @@ class Operator(Nemesis):
             cluster.losses.deceived.update(self._hosted_by(machine) if is_running else ())
 
     async def _exchange_disks(self, fault: Fault, rng: random.Random) -> None:
-        """Two disks are at each other's mount points for one start: those of one machine, or of
-        two.
-        """
-        cluster, (machine, other) = self._cluster, fault.nodes
+        """Swap the mount points of two disks for one start, on one machine or between two."""
+        cluster = self._cluster
+        machine, other = fault.nodes
         is_own = rng.random() < 0.5 and self._may_lose_all(machine)
         ends = (
             [(machine, mount) for mount in MOUNTS]

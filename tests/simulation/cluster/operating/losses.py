@@ -57,7 +57,7 @@ class Losses:
         self._harmed: set[bytes] = set()
         # The operator has asked for an unclean election while replicas may have been away.
         self.consents: set[Place] = set()
-        # A copy of a running node's disk has stood in for it. No node can tell that from a crash.
+        # A clone of a running node's disk has replaced it. No node can tell that from a crash.
         self.deceived: set[Place] = set()
         # A twin has registered in the place of these nodes. Elections could not see their real
         # disks then.

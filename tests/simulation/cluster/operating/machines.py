@@ -1,5 +1,4 @@
-"""A simulated cluster whose nodes run on machines that can be replaced, and whose disks can be
-taken out.
+"""A simulated cluster whose machines can be replaced, and whose disks can be taken out.
 
 What the base classes call a node id is the number of a machine here. Machine 3 is the first one of
 node 3, and 13 and 23 are later ones.
@@ -103,7 +102,7 @@ class Machines(FragileCluster):
         return next((machine for machine, ports in self._ports.items() if ports[0] == port), None)
 
     def places(self, image: MetadataImage | None = None) -> dict[Place, Partition]:
-        """Return the partitions of this image or the newest one, without those of internal topics."""
+        """Return the partitions of this image or the newest one, except internal topics."""
         topics = [
             topic
             for name, topic in sorted((image or self.newest).topics.items())
@@ -168,7 +167,7 @@ class Machines(FragileCluster):
         )
 
     def has_its_vote(self, machine: int) -> bool:
-        """False while a controller is not ready, or still copies a metadata log that it has lost."""
+        """False while a controller is not ready, or still fetches a lost metadata log."""
         if not self.is_ready(machine):
             return False
         controller = self.nodes[machine].controller
@@ -192,7 +191,7 @@ class Machines(FragileCluster):
     # --- what the operator does -------------------------------------------------------------------
 
     def add_machine(self, node_id: int) -> int:
-        """Return a new machine with empty disks and an address of its own, prepared for this node."""
+        """Return a new machine for this node, with empty disks and its own address."""
         machine = max(known for known in self.disks if node_of(known) == node_id) + GENERATION
         self.clocks[machine] = VirtualClock(self.loop)
         self._life_count[machine] = 0
@@ -269,11 +268,9 @@ class Machines(FragileCluster):
         self.note(
             f"the operator copies the metadata log in {mount} of machine {machine} to {MOUNTS[0]}"
         )
-        files, source, target = (
-            self.disks[machine],
-            f"{mount}/{METADATA_LOG}",
-            f"{MOUNTS[0]}/{METADATA_LOG}",
-        )
+        files = self.disks[machine]
+        source = f"{mount}/{METADATA_LOG}"
+        target = f"{MOUNTS[0]}/{METADATA_LOG}"
         files.make_directory(target)
         for name in files.list(source):
             files.replace(f"{target}/{name}", files.read(f"{source}/{name}"))
@@ -291,9 +288,7 @@ class Machines(FragileCluster):
 
     @contextlib.contextmanager
     def losing_power(self, machine: int, *, operations: int) -> Iterator[None]:
-        """Cut the power of a machine on which no node runs, if the body gets to its n-th file
-        operation.
-        """
+        """Cut the power of a machine without a running node at the body's n-th file operation."""
         files = self.disks[machine]
         counted = count(1)
 

@@ -143,7 +143,7 @@ def truncated_without_setting_aside() -> Any:
 
 
 @mutant(
-    "the most complete log is elected without proof or consent",
+    "the most complete log is elected without proof or the operator's request",
     scene=partial(
         only, "only a stale replica is left", nodes=5, voters=3, min_isr=1, consents=False
     ),

@@ -1,6 +1,4 @@
-"""The plan of a run with an operator: the operator's events, mixed with the faults of the other
-runs.
-"""
+"""The plan of a run with an operator: the operator's events, mixed with the usual faults."""
 
 from __future__ import annotations
 

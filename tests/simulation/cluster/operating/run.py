@@ -1,5 +1,6 @@
-"""Simulates one cluster with an operator: events and faults, then the repairs that a careful
-operator makes, then the checks.
+"""Simulates one cluster with an operator.
+
+Events and faults come first, then the repairs that a careful operator makes, then the checks.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from tests.simulation.cluster.operating.traffic import Reader, Writer
 from tests.simulation.cluster.plans import DURABLE, FAULTS_UNTIL_S
 from tests.simulation.cluster.simulate import RECOVERY_S_MAX, Outcome
 
-# The cluster gets this long to elect leaders without consent, and a replaced process to stop.
+# The cluster gets this long for clean leader elections, and a replaced process to stop.
 BY_ITSELF_S_MAX: Final = 30.0
 CONSENT_EVERY_S: Final = 5.0
 REMOTE_ONLY: Final = "replicas with records only in the archive"
@@ -79,7 +80,7 @@ class Run:
         self._writers: dict[Place, asyncio.Task[None]] = {}
         self._read: dict[Place, list[Stored]] = {}
         self._are_elections_clean = True
-        # Replicas that restarted as members of the ISR. Their disk may be an old copy.
+        # Replicas that restarted as members of the ISR. Their disk may be a stale clone.
         self._unproven: set[tuple[Place, int]] = set()
         self._with_removed_replica: set[Place] = set()
         # The winners of the operator's unclean elections, until a follower has caught up.
@@ -261,9 +262,7 @@ class Run:
         return "; ".join(down + lacking)
 
     def _image_seen(self, machine: int, image: MetadataImage) -> None:
-        """Compare the images of the nodes, follow the elections, and start a writer for each new
-        partition.
-        """
+        """Compare the nodes' images, follow elections, and start a writer per new partition."""
         cluster = self._cluster
         if not same_images(self._images.setdefault(image.offset, image), image):
             cluster.failures.append(

@@ -1,4 +1,4 @@
-"""The clients of a run with an operator: one writer for each partition, and the reader at the end."""
+"""The clients of a run with an operator: a writer for each partition, and the final reader."""
 
 from __future__ import annotations
 
@@ -122,10 +122,8 @@ class Reader(Visitor):
                 await self.pause()
 
     async def _read(self, place: Place, port: int) -> list[Stored]:
-        position, end = (
-            await self._offset_at(place, port, EARLIEST),
-            await self._offset_at(place, port, LATEST),
-        )
+        position = await self._offset_at(place, port, EARLIEST)
+        end = await self._offset_at(place, port, LATEST)
         records: list[Stored] = []
         while position < end:
             asked = {
