@@ -113,7 +113,7 @@ class Consumer:
         answer = answer if isinstance(answer, SessionResponse) else await answer
         if answer.session_id:
             self.session_id = answer.session_id
-            self.epoch = self.epoch + 1
+            self.epoch += 1
             self.sent = dict(offsets)
         return {
             target.partition: found

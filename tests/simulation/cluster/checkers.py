@@ -284,7 +284,7 @@ class Watch:
         )
         self._processes = processes
         if changed or not is_same:
-            for name, partition in self._led():
+            for name, partition in self._leader_partitions():
                 if name in changed or not is_same:
                     self._check_isr(name, partition)
 
@@ -340,7 +340,7 @@ class Watch:
             )
         self._marks[node_id, name] = (node, log, mark)
 
-    def _led(self) -> list[tuple[TopicPartition, Partition]]:
+    def _leader_partitions(self) -> list[tuple[TopicPartition, Partition]]:
         """Return the partitions of the newest image whose leaders are running."""
         image, partitions = self._partitions
         if image is not self._latest:

@@ -212,7 +212,7 @@ class Copying:
         self._ledger = ledger
         self._rng = rng
         self._groups = dict.fromkeys(range(PARTITIONS), "copiers")
-        self._copying: list[asyncio.Task[None]] = []
+        self._mirroring: list[asyncio.Task[None]] = []
 
     async def run(self, *, until_s: float) -> None:
         """Write until the end of the faults. The copiers go on until `finish`."""
@@ -222,7 +222,7 @@ class Copying:
                 topic, partitions=PARTITIONS, replicas=3, configs={"min.insync.replicas": "2"}
             )
         loop = asyncio.get_running_loop()
-        self._copying = [
+        self._mirroring = [
             loop.create_task(copier.run(until_s=math.inf)) for copier in self._copiers()
         ]
         # Two of the writers share a transactional id, so that each fences the other.
@@ -297,8 +297,8 @@ class Copying:
         inspector = Inspector(*self._client("inspector"), groups=self._groups)
         await inspector.wait_until_stable(TABLE, partitions=1)
         await inspector.wait_until_stable(ORDERS)
-        await inspector.wait_until_copied()
-        for task in self._copying:
+        await inspector.wait_until_mirrored()
+        for task in self._mirroring:
             task.cancel()
         await inspector.wait_until_stable(COPIES)
         places = [
@@ -320,7 +320,7 @@ class Inspector(Client):
         self._args = args
         self._groups = groups
 
-    async def wait_until_copied(self) -> None:
+    async def wait_until_mirrored(self) -> None:
         for partition, group in self._groups.items():
             while True:
                 found = await fetch_offsets(self, group, [(ORDERS, partition)])

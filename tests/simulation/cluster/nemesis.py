@@ -177,7 +177,7 @@ class Nemesis(nemesis.Nemesis):
     async def _crash_after_acknowledging(self, fault: Fault) -> None:
         """Kill a follower at a write, then kill the active controller.
 
-        At that write, the controller can reach no other follower.
+        Until then, the controller can reach no other follower.
 
         The follower must have synced all that it acknowledged. Otherwise the other two voters
         continue without committed entries.
