@@ -60,13 +60,12 @@ def pytest_configure(config: pytest.Config) -> None:
         "print_blob": True,
         "database": None,
     }
-    examples = (
-        EXAMPLES_SOAK
-        if SEED
-        else EXAMPLES_SHORT
-        if "not long" in config.option.markexpr
-        else EXAMPLES_LONG
-    )
+    if SEED:
+        examples = EXAMPLES_SOAK
+    elif "not long" in config.option.markexpr:
+        examples = EXAMPLES_SHORT
+    else:
+        examples = EXAMPLES_LONG
     settings.register_profile("raftlog", max_examples=examples, derandomize=not SEED, **common)
     settings.load_profile("raftlog")
     if not SEED:
@@ -177,10 +176,8 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any]) -> Generator[None, 
 def no_lasting_clients(request: pytest.FixtureRequest) -> Iterator[None]:
     """End the registries and the clients that a file leaves behind.
 
-    They keep connecting to the ports of its clusters.
-
-    They could create topics in the next cluster on such a port, also in that of another worker. A
-    producer ends when it is collected.
+    They keep connecting to the ports of its clusters, and could create topics in the next cluster
+    on such a port, also in that of another worker. A producer ends when it is collected.
     """
     with stopping_registries():
         yield
@@ -248,9 +245,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
     def place(item: pytest.Item) -> tuple[int, int]:
         name = item.path.name
-        return LONGEST.index(name) if name in LONGEST else len(LONGEST), crc32(
-            item.nodeid.partition("::")[0].encode()
-        )
+        rank = LONGEST.index(name) if name in LONGEST else len(LONGEST)
+        return rank, crc32(item.nodeid.partition("::")[0].encode())
 
     if hasattr(config, "workerinput"):
         items.sort(key=place)

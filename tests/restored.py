@@ -17,10 +17,8 @@ from tests.waiting import PATIENT
 
 @contextlib.contextmanager
 def in_kit(directory: Path) -> Iterator[Cluster]:
-    homes, settings = (
-        sorted(directory.glob("node-*")),
-        read_properties(directory / "node-1" / "server.properties"),
-    )
+    homes = sorted(directory.glob("node-*"))
+    settings = read_properties(directory / "node-1" / "server.properties")
     cluster_id = read_properties(homes[0] / "data" / "meta.properties")["cluster.id"]
     (directory / "kit").mkdir()
     for home in homes:

@@ -21,11 +21,11 @@ def seeds(*numbers: int, short: int, long: int | None = None) -> list[object]:
     """
 
     def marks(place: int) -> list[pytest.MarkDecorator]:
-        return (
-            []
-            if place < short
-            else [pytest.mark.long if long is None or place < long else pytest.mark.soak]
-        )
+        if place < short:
+            return []
+        if long is None or place < long:
+            return [pytest.mark.long]
+        return [pytest.mark.soak]
 
     return [
         pytest.param(SEED + seed, marks=marks(place)) for place, seed in enumerate(range(*numbers))

@@ -83,11 +83,9 @@ class AgedCluster:
         The yielded function waits for stages, each in a thread, and notes when they are reached.
         """
         print(f"{name} …", file=sys.stderr, flush=True)
-        holds, used_s, started_s = (
-            Holds(self.cluster),
-            {pid: cpu_s(pid) for pid in self._pids()},
-            time.monotonic(),
-        )
+        holds = Holds(self.cluster)
+        used_s = {pid: cpu_s(pid) for pid in self._pids()}
+        started_s = time.monotonic()
 
         def add(what: str, unit: str, samples: Sequence[float] = ()) -> Measure:
             return self.measures.setdefault(

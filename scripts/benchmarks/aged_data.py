@@ -148,10 +148,8 @@ def copy_data(source: LocalCluster, target: LocalCluster, *, segments_max: int) 
     Closed segments are hard links.
     """
     for node in source.nodes.values():
-        data, copy = (
-            node.directory / DATA_DIRECTORY,
-            target.nodes[node.node_id].directory / DATA_DIRECTORY,
-        )
+        data = node.directory / DATA_DIRECTORY
+        copy = target.nodes[node.node_id].directory / DATA_DIRECTORY
         shutil.rmtree(copy)
         shutil.copytree(data, copy, ignore=shutil.ignore_patterns(f"{TOPIC}-*"))
         for partition in data.glob(f"{TOPIC}-*"):

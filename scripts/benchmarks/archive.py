@@ -49,10 +49,8 @@ def measure(plan: Plan) -> bool:
     """
     has_failed = False
     for part in dict.fromkeys(PARTS[name] for name in plan.parts):
-        name, began_s = (
-            " and ".join(name for name in plan.parts if PARTS[name] is part),
-            time.monotonic(),
-        )
+        name = " and ".join(name for name in plan.parts if PARTS[name] is part)
+        began_s = time.monotonic()
         try:
             part(plan)
             print(

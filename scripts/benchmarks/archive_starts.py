@@ -56,10 +56,8 @@ def start_and_memory(plan: Plan) -> None:
         _starts(plan, cluster, "with an empty archive", runs=plan.runs)
         _add_segments(cluster, plan.segment_count)
         name = f"with {plan.segment_count:,} remote segments"
-        own, shared = (
-            cluster.nodes[1].directory / DATA_DIRECTORY / SNAPSHOT_FILE,
-            place / "archive" / SNAPSHOT_KEY,
-        )
+        own = cluster.nodes[1].directory / DATA_DIRECTORY / SNAPSHOT_FILE
+        shared = place / "archive" / SNAPSHOT_KEY
         _starts(
             plan, cluster, f"{name}, if all their snapshots are lost", runs=1, lost=(own, shared)
         )
@@ -119,10 +117,8 @@ def _add_segments(cluster: LocalCluster, count: int) -> None:
 
     def values() -> Iterator[bytes]:
         for number in range(count):
-            name, start_offset = (
-                ArchiveName(TOPIC, topic_id, number % PARTITIONS),
-                number // PARTITIONS * SEGMENT_RECORDS,
-            )
+            name = ArchiveName(TOPIC, topic_id, number % PARTITIONS)
+            start_offset = number // PARTITIONS * SEGMENT_RECORDS
             segment = RemoteSegment(
                 os.urandom(16),
                 start_offset,

@@ -52,7 +52,10 @@ EMPTY_FETCHES_MAX: Final = 40  # In a row. Each may wait for half a second.
 MAXIMAL_RATE_S: Final = 1.0
 LATENCY_S: Final = 4.0
 IN_FLIGHT: Final = 5  # The default of Java's producer.
-PLAIN, TIERED, COPIED = LOADS = ("plain", "tiered", "copied")
+PLAIN = "plain"
+TIERED = "tiered"
+COPIED = "copied"
+LOADS = (PLAIN, TIERED, COPIED)
 # The control does the least that any upload to a directory does, and as often as a node looks for
 # work.
 COPIER: Final = """
@@ -138,11 +141,9 @@ def _upload(plan: Plan, store: str, cluster: LocalCluster) -> dict[int, str]:
         run: f"tiered{run}"
         for run in range(0 if isinstance(cluster, WatchedCluster) else -JVM_WARM_UP_RUNS, plan.runs)
     }
-    batch, segment_bytes, (pid,) = (
-        steps.batch_of(BATCH_RECORDS),
-        min(SEGMENT_BYTES, plan.traffic_bytes // 2),
-        pids_of(cluster),
-    )
+    batch = steps.batch_of(BATCH_RECORDS)
+    segment_bytes = min(SEGMENT_BYTES, plan.traffic_bytes // 2)
+    (pid,) = pids_of(cluster)
     for run, topic in topics.items():
         steps.fill(
             cluster,
@@ -182,10 +183,8 @@ def _read(plan: Plan, store: str, cluster: LocalCluster, topics: Mapping[int, st
         (f"one consumer reads from {store}", "MiB/s", "> 200"),
         ("  by the node's CPU time", "MiB per CPU s", ""),
     )
-    ends, (pid,) = (
-        {topic: steps.trim(cluster, topic) for topic in topics.values()},
-        pids_of(cluster),
-    )
+    ends = {topic: steps.trim(cluster, topic) for topic in topics.values()}
+    (pid,) = pids_of(cluster)
     for run, topic in topics.items():
         holds = Holds(cluster)
         before_s = cpu_s(pid)
@@ -381,10 +380,8 @@ def _under_load(
         _loaded_topic(cluster, kind, run) as target,
         ThreadPoolExecutor(1 + len(producers)) as threads,
     ):
-        holds, shape = (
-            Holds(cluster),
-            {"in_flight": IN_FLIGHT, "records": BATCH_RECORDS, "record_bytes": RECORD_BYTES},
-        )
+        holds = Holds(cluster)
+        shape = {"in_flight": IN_FLIGHT, "records": BATCH_RECORDS, "record_bytes": RECORD_BYTES}
         load = threads.submit(
             partial(drive, [target], seconds=LATENCY_S, requests_per_s=rate_per_s, **shape)
         )

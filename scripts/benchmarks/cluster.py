@@ -150,7 +150,8 @@ def raftlog_up(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     )
     try:
-        assert process.stdout is not None and process.stderr is not None
+        assert process.stdout is not None
+        assert process.stderr is not None
         for line in process.stdout:
             event = json.loads(line)
             if event["event"] == "ready":
@@ -501,11 +502,8 @@ def measure_and_print(
     try:
         measure(measures)
     except (ClientError, *errors) as error:
-        print(
-            f"bench: {name}: "
-            f"{str(error) or ('a step took too long' if isinstance(error, TimeoutError) else repr(error))}",
-            file=sys.stderr,
-        )
+        fallback = "a step took too long" if isinstance(error, TimeoutError) else repr(error)
+        print(f"bench: {name}: {str(error) or fallback}", file=sys.stderr)
         return 1
     finally:
         print_measures(measures, as_json=as_json)

@@ -230,10 +230,8 @@ def cold_reading(runs: int, kinds: Sequence[type[LocalCluster]]) -> list[list[Me
     try:
         with shared_clusters(kinds) as clusters, ExitStack() as stack, worker_pool(1) as pool:
             pool.submit(int).result()  # Its process is forked before librdkafka has threads.
-            needed_bytes, free_bytes = (
-                len(clusters) * count * len(batch) + SPARE_BYTES,
-                shutil.disk_usage(clusters[0].directory).free,
-            )
+            needed_bytes = len(clusters) * count * len(batch) + SPARE_BYTES
+            free_bytes = shutil.disk_usage(clusters[0].directory).free
             if free_bytes < needed_bytes:
                 raise ClientError(
                     f"it needs {needed_bytes // 10**6} MB, "

@@ -168,10 +168,8 @@ class Trial:
 
     async def _start_real_broker(self) -> None:
         """Start a broker that has no replicas, so that it only needs the metadata."""
-        fleet, node = (
-            self._fleet,
-            Node(BROKER_ID, free_ports(1)[0], self._cluster.directory / "broker"),
-        )
+        fleet = self._fleet
+        node = Node(BROKER_ID, free_ports(1)[0], self._cluster.directory / "broker")
         settings = node_settings(
             node_id=BROKER_ID,
             voters=self._voters,

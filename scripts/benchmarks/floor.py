@@ -34,7 +34,8 @@ class Appender(asyncio.BufferedProtocol):
 
     def __init__(self, descriptor: int, response: bytes) -> None:
         self._descriptor = descriptor
-        self._length, self._rest = len(response).to_bytes(4, "big"), response[4:]
+        self._length = len(response).to_bytes(4, "big")
+        self._rest = response[4:]
         self._buffer = bytearray(64 * 1024)
         self._view = memoryview(self._buffer)
         self._pending_bytes = self._request_bytes = 0

@@ -298,10 +298,8 @@ def growth(runs: int) -> list[Measure]:
         )
     )
     latency = Measure("a broker is emptied: change of the producers' p99", "%", "< 20 %")
-    rate, p99 = (
-        Measure("  throughput before: half of the maximum", "records/s"),
-        Measure("  p99 of an acknowledgement before", "ms"),
-    )
+    rate = Measure("  throughput before: half of the maximum", "records/s")
+    p99 = Measure("  p99 of an acknowledgement before", "ms")
     with tempfile.TemporaryDirectory(prefix="raftlog-growth-") as place:
         settings = {
             **SETTINGS,
@@ -346,10 +344,8 @@ def growth(runs: int) -> list[Measure]:
 @contextmanager
 def fourth_broker(cluster: LocalCluster) -> Iterator[None]:
     """Add a broker to three nodes of any kind, and remove it at the end of the block."""
-    first, node = (
-        cluster.nodes[1],
-        Node(ADDED, free_ports(1)[0], cluster.directory / f"node-{ADDED}"),
-    )
+    first = cluster.nodes[1]
+    node = Node(ADDED, free_ports(1)[0], cluster.directory / f"node-{ADDED}")
     own = {
         "node.id": str(ADDED),
         "process.roles": "broker",

@@ -32,7 +32,9 @@ class Watch(loop_watch.LoopWatch):
         self._ticked_s = time.thread_time()
         self._loop.call_later(loop_watch.TICK_S, self._turned)
 
-loop_watch.LoopWatch, loop_watch.TICK_S, loop_watch.WARNING_S = Watch, {TICK_MS / 1000}, {LOGGED_MS_MIN / 1000}
+loop_watch.LoopWatch = Watch
+loop_watch.TICK_S = {TICK_MS / 1000}
+loop_watch.WARNING_S = {LOGGED_MS_MIN / 1000}
 runpy.run_module("raftlog_cli", run_name="__main__")
 """
 _HELD: Final = re.compile(rb"the event loop was held for (\d+) ms(?:, mostly by (.*?)\. Clients)?")

@@ -182,10 +182,8 @@ def joins(runs: int, count: int = CONSUMERS) -> Iterator[Measure]:
                 "ms",
                 TARGET,
             )
-            took, cpu = (
-                Measure("  until all have their partition", "s"),
-                Measure("  CPU time of the node", "s"),
-            )
+            took = Measure("  until all have their partition", "s")
+            cpu = Measure("  CPU time of the node", "s")
             for run in range(runs):
                 holds = Holds(cluster)
                 started_s = time.monotonic()

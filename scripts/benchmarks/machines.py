@@ -52,14 +52,14 @@ class Machines:
 
     def __init__(self, home: Path, brokers: int) -> None:
         ports = free_ports(len(MACHINES) * (brokers + 1))
-        controllers, clients = (
-            ports[:: brokers + 1],
-            [f"{HOST}:{port}" for port in ports[1 :: brokers + 1]],
-        )
+        controllers = ports[:: brokers + 1]
+        clients = [f"{HOST}:{port}" for port in ports[1 :: brokers + 1]]
         voters = ",".join(
             f"{number}@{HOST}:{port}" for number, port in zip(MACHINES, controllers, strict=True)
         )
-        self.home, self.brokers, self.servers = home, brokers, ",".join(clients)
+        self.home = home
+        self.brokers = brokers
+        self.servers = ",".join(clients)
         self.services: dict[int, Process] = {}
         common: dict[str, Any] = {
             "voters": voters,
@@ -265,10 +265,8 @@ def lose_machine(machines: Machines, topic: str, *, has_controller: bool) -> tup
     with machines.admin() as admin:
         admin.create_topic(topic, partitions=PARTITIONS, replication_factor=3)
         active = admin.describe_quorum().leader or 0
-    victim, writer = (
-        active if has_controller else active % len(MACHINES) + 1,
-        Writer(machines.servers, topic),
-    )
+    victim = active if has_controller else active % len(MACHINES) + 1
+    writer = Writer(machines.servers, topic)
     writer.start()
     try:
         wait_until(lambda: writer.all_after(0), what="the first writes", timeout_s=TIMEOUT_S)

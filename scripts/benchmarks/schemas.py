@@ -140,10 +140,8 @@ def measure(kind: str, what: str, size: int) -> dict[str, float]:
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     start_s = time.process_time()
     register(kind, versions)
-    cpu_s, grown = (
-        time.process_time() - start_s,
-        resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - peak,
-    )
+    cpu_s = time.process_time() - start_s
+    grown = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - peak
     return {
         "size": size,
         "cpu_ms": round(cpu_s * 1000),

@@ -123,10 +123,9 @@ def _add_secure_listener(cluster: LocalCluster) -> None:
     (cluster.directory / AUTHORITY_FILE).write_text(authority.certificate)
     (node.directory / CERTIFICATE_FILE).write_text(authority.issue("node", (HOST,)))
     prefix = f"listener.name.{SECURE_LISTENER.lower()}"
+    listeners = read_properties(node.config)["listeners"]
     settings = {
-        "listeners": (
-            f"{read_properties(node.config)['listeners']},{SECURE_LISTENER}://{HOST}:{free_ports(1)[0]}"
-        ),
+        "listeners": f"{listeners},{SECURE_LISTENER}://{HOST}:{free_ports(1)[0]}",
         "listener.security.protocol.map": (
             f"PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,{SECURE_LISTENER}:SASL_SSL"
         ),

@@ -137,10 +137,8 @@ def read_in_loop(servers: str, url: str, topic: str, count: int, is_to_arrow: bo
     from confluent_kafka.schema_registry.avro import AvroDeserializer
     from confluent_kafka.serialization import SerializationContext
 
-    avro, context = (
-        AvroDeserializer(SchemaRegistryClient({"url": url})),
-        SerializationContext(topic, "value"),
-    )
+    avro = AvroDeserializer(SchemaRegistryClient({"url": url}))
+    context = SerializationContext(topic, "value")
     deserialize: Callable[[bytes], Any] = (
         json.loads if topic == "JSON" else lambda value: avro(value, context)
     )
@@ -161,12 +159,11 @@ def read_in_loop(servers: str, url: str, topic: str, count: int, is_to_arrow: bo
 
     def row_of(message: Any) -> Any:
         row = deserialize(message.value())
-        row["_partition"], row["_offset"], row["_timestamp"] = (
-            message.partition(),
-            message.offset(),
-            message.timestamp()[1],
-        )
-        row["_key"], row["_headers"] = message.key(), message.headers()
+        row["_partition"] = message.partition()
+        row["_offset"] = message.offset()
+        row["_timestamp"] = message.timestamp()[1]
+        row["_key"] = message.key()
+        row["_headers"] = message.headers()
         return row
 
     consumer = Consumer(

@@ -28,13 +28,11 @@ IDS: Final = 100_000
 # code.
 INIT_ERROR_AT: Final = 13
 
-FIND_COORDINATOR, INIT_PRODUCER_ID, ADD_PARTITIONS, END_TXN, DESCRIBE_TRANSACTIONS = (
-    10,
-    22,
-    24,
-    26,
-    65,
-)
+FIND_COORDINATOR = 10
+INIT_PRODUCER_ID = 22
+ADD_PARTITIONS = 24
+END_TXN = 26
+DESCRIBE_TRANSACTIONS = 65
 TRANSACTION_KEY: Final = 1
 CONCURRENT_TRANSACTIONS: Final = 51
 
@@ -59,7 +57,8 @@ class Producers:
             "linger.ms": 5,
             "log_level": 2,
         }
-        self._free, self._flushing = Producer(settings), Producer(settings)
+        self._free = Producer(settings)
+        self._flushing = Producer(settings)
         self._committing = Producer({**settings, "transactional.id": "waiting"})
         self._committing.init_transactions(SAMPLE_TIMEOUT_S)
 

@@ -76,8 +76,8 @@ def name_of(outcome: Outcome) -> str:
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/simulate",
-        description="Simulate whole clusters under a virtual clock: real nodes with simulated clock, "
-        "random source, network and disk, "
+        description="Simulate whole clusters under a virtual clock: "
+        "real nodes with simulated clock, random source, network and disk, "
         "with clients, faults and checks. Each seed has two runs: one with all kinds of clients, "
         "and one with an operator who swaps disks, "
         "replaces machines and repeats commands. Exit status 1 if a check failed. "
@@ -159,13 +159,12 @@ def run_seeds(arguments: argparse.Namespace) -> int:
         if arguments.trace:
             print("\n".join(outcome.trace), flush=True)
         if outcome.problems and arguments.shrink:
-            run = (
-                operating.run_plan
-                if isinstance(outcome.plan, OperatorPlan)
-                else archive_run.run_plan
-                if arguments.tiered
-                else run_plan
-            )
+            if isinstance(outcome.plan, OperatorPlan):
+                run = operating.run_plan
+            elif arguments.tiered:
+                run = archive_run.run_plan
+            else:
+                run = run_plan
             print(explain(shrink(outcome, run)), flush=True)
     print(totals.describe())
     return 1 if totals.failed else 0

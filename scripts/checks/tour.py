@@ -52,7 +52,12 @@ PRESS_CTRL_C: Final = """
 import ctypes, sys
 kernel = ctypes.windll.kernel32
 kernel.FreeConsole()
-sys.exit(not (kernel.AttachConsole(int(sys.argv[1])) and kernel.SetConsoleCtrlHandler(None, True) and kernel.GenerateConsoleCtrlEvent(0, 0)))
+is_pressed = (
+    kernel.AttachConsole(int(sys.argv[1]))
+    and kernel.SetConsoleCtrlHandler(None, True)
+    and kernel.GenerateConsoleCtrlEvent(0, 0)
+)
+sys.exit(not is_pressed)
 """
 
 
@@ -88,10 +93,8 @@ class Running:
 
     def line_with(self, text: str) -> str:
         def found() -> str | None:
-            has_ended, output = (
-                self.process.poll() is not None,
-                self._output.read_text("utf-8", "replace"),
-            )
+            has_ended = self.process.poll() is not None
+            output = self._output.read_text("utf-8", "replace")
             line = next((line for line in output.split("\n")[:-1] if text in line), None)
             assert line is not None or not has_ended, output
             return line
@@ -126,7 +129,8 @@ class Tour:
         done = subprocess.run(
             self.command(*arguments), input=text, capture_output=True, timeout=WAIT_S
         )
-        assert done.returncode in statuses and b"Traceback" not in done.stderr, done
+        assert done.returncode in statuses, done
+        assert b"Traceback" not in done.stderr, done
         return done.stdout if 0 in statuses else done.stderr
 
     def ask(self, *arguments: object, **options: Any) -> bytes:
@@ -253,7 +257,8 @@ class Tour:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         ) as consumer:
-            assert consumer.stdout is not None and consumer.stderr is not None
+            assert consumer.stdout is not None
+            assert consumer.stderr is not None
             assert consumer.stdout.readline() == b"a line of text\n"
             consumer.stdout.close()
             assert (consumer.stderr.read(), consumer.wait(WAIT_S)) == (b"", 0)
@@ -292,7 +297,8 @@ class Tour:
                 ("--scenario", "packet-loss", "--network", "namespaces"),
             ):
                 error = self.run("chaos", "run", *options, statuses=(1, 2))
-                assert len(error.splitlines()) == 1 and b"Linux" in error, error
+                assert len(error.splitlines()) == 1, error
+                assert b"Linux" in error, error
         arguments = (
             "chaos",
             "run",

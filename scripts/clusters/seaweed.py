@@ -37,7 +37,8 @@ class Seaweed:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.key_id, self.secret = f"id{secrets.token_hex(8)}", secrets.token_hex(20)
+        self.key_id = f"id{secrets.token_hex(8)}"
+        self.secret = secrets.token_hex(20)
         self.ports = dict(
             zip(
                 (f"{server}.port{kind}" for server in SERVERS for kind in ("", ".grpc")),

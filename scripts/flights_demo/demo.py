@@ -62,12 +62,10 @@ SLICES_BEFORE = 10
 SLICES_AFTER = 50
 HEIGHTS: Final = " ▁▂▃▄▅▆▇█"
 # Shares of the stream.
-KILL_LEADER_AT, RESTART_LEADER_AT, KILL_CONTROLLER_AT, RESTART_CONTROLLER_AT = (
-    0.20,
-    0.35,
-    0.55,
-    0.70,
-)
+KILL_LEADER_AT = 0.20
+RESTART_LEADER_AT = 0.35
+KILL_CONTROLLER_AT = 0.55
+RESTART_CONTROLLER_AT = 0.70
 
 
 @dataclass(slots=True)
@@ -306,7 +304,8 @@ class Member(threading.Thread):
                         )
                     )
                 if len(self.read) > before or self._group.has_read_all(self):
-                    heard_s, before = time.monotonic(), len(self.read)
+                    heard_s = time.monotonic()
+                    before = len(self.read)
                 elif time.monotonic() - heard_s > READ_SILENCE_S_MAX:
                     raise ClientError(
                         f"{self.name} received no records for {READ_SILENCE_S_MAX:.0f} s"

@@ -18,8 +18,8 @@ from typing import Final, NamedTuple
 FLIGHTS: Final = 336_776
 NUMBERS: Final = frozenset(
     {
-        "year", "month", "day", "dep_time", "sched_dep_time", "dep_delay", "arr_time", "sched_arr_time", "arr_delay",
-        "flight", "air_time", "distance", "hour", "minute",
+        "year", "month", "day", "dep_time", "sched_dep_time", "dep_delay", "arr_time",
+        "sched_arr_time", "arr_delay", "flight", "air_time", "distance", "hour", "minute",
     }
 )  # fmt: skip
 
@@ -55,13 +55,12 @@ def events(count: int | None = None) -> Iterator[Event]:
     for number, row in enumerate(itertools.islice(rows, count)):
         fields: dict[str, object] = {"event": number}
         for name, is_number, text in zip(names, are_numbers, row, strict=True):
-            fields[name] = (
-                None
-                if text in ("", "NA")
-                else (float(text) if "." in text else int(text))
-                if is_number
-                else text
-            )
+            if text in ("", "NA"):
+                fields[name] = None
+            elif is_number:
+                fields[name] = float(text) if "." in text else int(text)
+            else:
+                fields[name] = text
         yield Event(number, row[carrier].encode(), encode(fields).encode())
 
 

@@ -44,7 +44,10 @@ class Row(NamedTuple):
 
     @property
     def ratio_text(self) -> str:
-        return "" if self.ratio is None else f"{self.ratio:.{2 if self.ratio < 10 else 0}f}"
+        if self.ratio is None:
+            return ""
+        decimals = 2 if self.ratio < 10 else 0
+        return f"{self.ratio:.{decimals}f}"
 
 
 def make_row(what: str, *, ours: str, theirs: str) -> Row:

@@ -33,5 +33,6 @@ def between(text: str, name: str, content: str) -> str:
     """Return a page with new content between `<!-- name -->` and `<!-- /name -->`."""
     before, begin, rest = text.partition(f"<!-- {name} -->\n")
     _, end, after = rest.partition(f"<!-- /{name} -->")
-    assert begin and end, f"no marker {name}"
+    assert begin, f"no marker {name}"
+    assert end, f"no marker {name}"
     return f"{before}{begin}{content}{end}{after}"

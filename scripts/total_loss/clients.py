@@ -129,10 +129,8 @@ class Clients:
 
         The others abort some of their transactions.
         """
-        rng, producer = (
-            Random(),
-            Producer({**self._config, "transactional.id": name, "retry.backoff.ms": 20}),
-        )
+        rng = Random()
+        producer = Producer({**self._config, "transactional.id": name, "retry.backoff.ms": 20})
         consumer = Consumer({**self._config, "group.id": name, "enable.auto.commit": False})
         consumer.assign([TopicPartition(EVENTS, 0, 0)] if name == COPIER else [])
         producer.init_transactions()
@@ -144,10 +142,8 @@ class Clients:
             ]
             if name == COPIER and not read:
                 continue
-            places, offset = (
-                rng.sample(OF_TRANSACTIONS, rng.randint(1, 3)),
-                read[-1] + 1 if read else None,
-            )
+            places = rng.sample(OF_TRANSACTIONS, rng.randint(1, 3))
+            offset = read[-1] + 1 if read else None
             value = f"{name} {number}"
             is_committed = name == COPIER or rng.random() < 0.7
             self._note(

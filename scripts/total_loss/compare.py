@@ -89,12 +89,10 @@ class Comparison:
         self._events: dict[str, list[Event]] = defaultdict(list)
         for event in history:
             self._events[event["kind"]].append(event)
-        self._listed, self._safe_ms, self._servers, self._registry_url = (
-            listed,
-            safe_ms,
-            servers,
-            registry_url,
-        )
+        self._listed = listed
+        self._safe_ms = safe_ms
+        self._servers = servers
+        self._registry_url = registry_url
         partitions = [(topic, number) for topic in TOPICS for number in range(PARTITION_COUNT)]
         self._records, self._ends = read_all(servers, partitions, "read_uncommitted")
         self._visible, self._stable_ends = read_all(servers, OF_TRANSACTIONS, "read_committed")
@@ -191,13 +189,12 @@ class Comparison:
             if event["offset"] is not None and event["offset"] <= input_end:
                 parts.append(copied_offset >= event["offset"])
             is_torn = any(parts) and not all(parts)
-            self.counts[
-                "transactions torn"
-                if is_torn
-                else "transactions whole"
-                if all(parts)
-                else "transactions absent"
-            ] += 1
+            if is_torn:
+                self.counts["transactions torn"] += 1
+            elif all(parts):
+                self.counts["transactions whole"] += 1
+            else:
+                self.counts["transactions absent"] += 1
             own = (one for one in self._listed if one["transactional_id"] in (event["id"], None))
             is_listed = any(
                 one["first_ms"] <= end_ms and event["ms"] <= one["last_ms"] for one in own

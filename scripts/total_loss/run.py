@@ -66,10 +66,8 @@ class Run:
             options.base_port or free_ports(3 * max(options.nodes, options.restored_nodes) + 1)[0]
         )
         self.registry_port = self.port + 3 * max(options.nodes, options.restored_nodes)
-        self.servers, self.registry_url = (
-            f"{HOST}:{self.port}",
-            f"http://{HOST}:{self.registry_port}",
-        )
+        self.servers = f"{HOST}:{self.port}"
+        self.registry_url = f"http://{HOST}:{self.registry_port}"
         self.archive = directory / "archive"
 
     @contextmanager
@@ -176,10 +174,8 @@ class Run:
         """Return True if the archive says that it has all that was written before a time."""
         store = open_url(str(self.archive))
         try:
-            image, positions = (
-                (await read_state(store, notice=print)).image,
-                await read_progress(store, notice=print),
-            )
+            image = (await read_state(store, notice=print)).image
+            positions = await read_progress(store, notice=print)
             moments = await list_moments(store)
         finally:
             await store.close()

@@ -127,7 +127,8 @@ class CommandLine:
     def errors(self, *arguments: str, status: int = 1) -> list[str]:
         """Run a command that fails, and return its error lines without `raftlog: `."""
         lines = self._run(arguments, status)[1].splitlines()
-        assert lines and all(line.startswith("raftlog: ") for line in lines), lines
+        assert lines, lines
+        assert all(line.startswith("raftlog: ") for line in lines), lines
         return [line.removeprefix("raftlog: ") for line in lines]
 
     def _run(self, arguments: tuple[str, ...], status: int) -> tuple[str, str]:

@@ -25,10 +25,8 @@ FILES = {name: content for content, name, _ in BLOCKS}
 OUTPUTS = {name: output for _, name, output in BLOCKS if output}
 
 # It needs an older confluent-kafka than the others. scripts/test creates this environment.
-QUIX, QUIX_PYTHON = (
-    "test_quix_streams.py",
-    Path(os.environ.get("VIRTUAL_ENV", sys.prefix), "streams", "bin", "python"),
-)
+QUIX = "test_quix_streams.py"
+QUIX_PYTHON = Path(os.environ.get("VIRTUAL_ENV", sys.prefix), "streams", "bin", "python")
 
 pytestmark = pytest.mark.long
 

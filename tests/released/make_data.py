@@ -48,12 +48,20 @@ def records(count: int, text: str, *, keys: int = 0) -> list[dict[str, Any]]:
 
     With a number of `keys`, the last ones include a tombstone.
     """
+
+    def key(number: int) -> str | None:
+        if keys:
+            return f"k{number % keys}"
+        return None if number % 10 == 0 else f"{text}{number}"
+
+    def value(number: int) -> str | None:
+        is_tombstone = keys and number % keys == 3 and number > count - keys
+        return None if is_tombstone else f"{text} {number} " + "abc" * (number % 15)
+
     return [
         {
-            "key": f"k{number % keys}" if keys else None if number % 10 == 0 else f"{text}{number}",
-            "value": None
-            if keys and number % keys == 3 and number > count - keys
-            else f"{text} {number} " + "abc" * (number % 15),
+            "key": key(number),
+            "value": value(number),
             "timestamp": FIRST_TIME_MS + number * 7,
             "headers": HEADERS if number % 3 == 0 else None,
         }

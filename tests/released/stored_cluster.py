@@ -166,7 +166,8 @@ class StoredCluster:
                 **record,
                 on_delivery=lambda error, _: failed.append(error) if error else None,
             )
-        assert producer.flush(TIMEOUT_S) == 0 and not failed, failed
+        assert producer.flush(TIMEOUT_S) == 0, failed
+        assert not failed, failed
         return producer
 
     def logs(self, isolation: str) -> dict[str, dict[str, Any]]:

@@ -44,12 +44,10 @@ ABSENT_DIRECTORIES = ("/proc/", "/dev/shm/", "/sys/")
 F_GETPATH = 50
 F_FULLFSYNC = 51
 
-real_fcntl, real_flock, real_readlink, real_access = (
-    fcntl.fcntl,
-    fcntl.flock,
-    os.readlink,
-    os.access,
-)
+real_fcntl = fcntl.fcntl
+real_flock = fcntl.flock
+real_readlink = os.readlink
+real_access = os.access
 
 
 def is_absent(path: object) -> bool:

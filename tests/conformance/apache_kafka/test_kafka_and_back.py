@@ -99,9 +99,8 @@ def running(
                 )
         deadline_s = time.monotonic() + START_TIMEOUT_S
         while not is_whole(cluster):
-            assert time.monotonic() < deadline_s and all(node.poll() is None for node in nodes), (
-                f"see {directory}/node-*/moved.log"
-            )
+            assert time.monotonic() < deadline_s, f"see {directory}/node-*/moved.log"
+            assert all(node.poll() is None for node in nodes), f"see {directory}/node-*/moved.log"
             time.sleep(1)
         yield
     finally:

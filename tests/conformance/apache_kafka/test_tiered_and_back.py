@@ -117,10 +117,8 @@ class Shop:
     def __init__(self, place: Path, settings: Mapping[str, str]) -> None:
         self.node = place / "cluster" / "node-1"
         self.archive = place / "bucket" / "shop"
-        self.config, self.login = (
-            self.node / "server.properties",
-            place / "cluster" / "security" / "admin.properties",
-        )
+        self.config = self.node / "server.properties"
+        self.login = place / "cluster" / "security" / "admin.properties"
         self.archive.mkdir(parents=True)
         self.transaction_count = 0
         with StoredCluster(place / "cluster", "--nodes", "1", "--secure") as self.cluster:

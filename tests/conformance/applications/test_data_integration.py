@@ -101,10 +101,8 @@ class Database:
 
     def __init__(self, directory: Path) -> None:
         (self.port,) = free_ports(1)
-        self.directory, self.address = (
-            directory,
-            f"postgresql://postgres@{HOST}:{self.port}/postgres",
-        )
+        self.directory = directory
+        self.address = f"postgresql://postgres@{HOST}:{self.port}/postgres"
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:

@@ -177,7 +177,9 @@ def expect(command: str, shown: list[str], output: Callable[[], str], *, timeout
 
     def pattern(line: str) -> str:
         words = r"\s+".join(re.escape(word).replace("…", ".*") for word in line.split())
-        return rf"^\s*{re.sub('[0-9]+', '[0-9]+', words) if command.startswith(VARYING_NUMBERS) else words}\s*$"
+        if command.startswith(VARYING_NUMBERS):
+            words = re.sub("[0-9]+", "[0-9]+", words)
+        return rf"^\s*{words}\s*$"
 
     def has_all_lines() -> bool:
         printed = output()

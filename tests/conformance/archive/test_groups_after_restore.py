@@ -28,10 +28,8 @@ def members(servers: str) -> tuple[Consumer, ShareConsumer]:
         "auto.offset.reset": "earliest",
         "enable.auto.commit": False,
     }
-    reader, worker = (
-        Consumer({**config, **reading, "group.id": "readers"}),
-        ShareConsumer({**config, "group.id": "workers"}),
-    )
+    reader = Consumer({**config, **reading, "group.id": "readers"})
+    worker = ShareConsumer({**config, "group.id": "workers"})
     for member in (reader, worker):
         member.subscribe(["jobs"])
     return reader, worker

@@ -396,11 +396,9 @@ def test_a_gap_is_refused_before_the_takeover_and_both_sides_of_it_are_kept(
 ) -> None:
     _, second, third = sorted(archive.glob("orders-*/0/*.log"))[:3]
     second.unlink()
-    before, new, hole = (
-        content_of(archive),
-        tmp_path / "new",
-        range(int(second.name[:20]), int(third.name[:20])),
-    )
+    before = content_of(archive)
+    new = tmp_path / "new"
+    hole = range(int(second.name[:20]), int(third.name[:20]))
     error = restore(archive, "--dir", new, status=1)
     assert f"orders-0: the archive lacks the offsets {hole[0]} to {hole[-1]}" in error
     assert second.name in error
@@ -606,10 +604,8 @@ def test_strings_of_a_state_become_no_paths_and_no_other_settings(
     assert "elsewhere" not in config.read_text()
     assert "broker.rack" not in read_properties(config)
     assert claim not in first_records_in(tmp_path / "new")
-    topic_id, replicas = (
-        UUID(int=1000),
-        {"replicas": (1,), "isr": (1,), "leader": 1, "leader_epoch": 0, "partition_epoch": 0},
-    )
+    topic_id = UUID(int=1000)
+    replicas = {"replicas": (1,), "isr": (1,), "leader": 1, "leader_epoch": 0, "partition_epoch": 0}
     rewrite_state(
         archive,
         r.TopicRecord(name="../../../x", topic_id=topic_id),
@@ -957,10 +953,8 @@ def log_in(folder: Path, user: str, password: str | None = None) -> Admin:
     """Without a password, use the user's own file."""
     path = folder / f"{user}.properties"
     if password is not None:
-        passwords, text = (
-            read_properties(folder / "passwords.properties"),
-            (folder / "admin.properties").read_text(),
-        )
+        passwords = read_properties(folder / "passwords.properties")
+        text = (folder / "admin.properties").read_text()
         (path := folder / "other.properties").write_text(
             text.replace(passwords["admin"], password).replace('"admin"', f'"{user}"')
         )
@@ -968,12 +962,10 @@ def log_in(folder: Path, user: str, password: str | None = None) -> Admin:
 
 
 def test_a_secure_cluster_comes_back_closed_with_its_users(tmp_path: Path) -> None:
-    archive, old, new, port = (
-        tmp_path / "archive",
-        tmp_path / "old",
-        tmp_path / "new",
-        free_ports(3)[0],
-    )
+    archive = tmp_path / "archive"
+    old = tmp_path / "old"
+    new = tmp_path / "new"
+    port = free_ports(3)[0]
     with up(
         old,
         "--secure",

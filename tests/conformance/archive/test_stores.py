@@ -368,10 +368,8 @@ def test_a_tiered_cluster_on_s3(
 
 @pytest.mark.long
 def test_a_cluster_is_restored_from_s3(server: Seaweed, tmp_path: Path) -> None:
-    settings, values = (
-        server.settings(f"shop-{uuid4().hex}"),
-        [b"%04d" % number for number in range(50)],
-    )
+    settings = server.settings(f"shop-{uuid4().hex}")
+    values = [b"%04d" % number for number in range(50)]
     arguments = [
         settings["archive.url"],
         "--dir",

@@ -14,12 +14,10 @@ from raftlog.protocol.acls import CLUSTER_NAME, Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch
 
-TOPIC, GROUP, CLUSTER, TRANSACTION = (
-    ResourceType.TOPIC,
-    ResourceType.GROUP,
-    ResourceType.CLUSTER,
-    ResourceType.TRANSACTIONAL_ID,
-)
+TOPIC = ResourceType.TOPIC
+GROUP = ResourceType.GROUP
+CLUSTER = ResourceType.CLUSTER
+TRANSACTION = ResourceType.TRANSACTIONAL_ID
 O = Operation  # noqa: E741
 
 

@@ -33,7 +33,8 @@ SETTINGS: Final = {
     "super.users": "User:ANONYMOUS;User:admin",
     "controller.listener.names": "CONTROLLER,CONTROLLERSASL",
     "listener.security.protocol.map": (
-        "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,CLIENTSASL:SASL_PLAINTEXT,CONTROLLERSASL:SASL_PLAINTEXT"
+        "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,"
+        "CLIENTSASL:SASL_PLAINTEXT,CONTROLLERSASL:SASL_PLAINTEXT"
     ),
     "sasl.enabled.mechanisms": "PLAIN",
     "transaction.state.log.replication.factor": "1",

@@ -246,7 +246,8 @@ def test_moves_can_be_stopped_continued_and_taken_back(cli: CommandLine) -> None
     ) as process:
         assert isinstance(cli.cluster, Cluster)
         cli.cluster.wait_until(lambda: moving() or process.poll() is not None)
-        assert throttles() and moving() <= 2, "each broker gets one partition at a time"
+        assert throttles(), "each broker gets one partition at a time"
+        assert moving() <= 2, "each broker gets one partition at a time"
         process.send_signal(signal.SIGINT)
         _, errors = process.communicate()
     assert process.returncode == 130

@@ -104,17 +104,15 @@ def machine_of(node_id: int) -> int:
 
 
 def read_all(servers: str, count: int) -> list[int]:
-    consumer, values = (
-        Consumer(
-            {
-                "bootstrap.servers": servers,
-                "group.id": "g",
-                "enable.auto.commit": False,
-                "log_level": 0,
-            }
-        ),
-        [],
+    consumer = Consumer(
+        {
+            "bootstrap.servers": servers,
+            "group.id": "g",
+            "enable.auto.commit": False,
+            "log_level": 0,
+        }
     )
+    values = []
     consumer.assign([TopicPartition("t", number, OFFSET_BEGINNING) for number in range(PARTITIONS)])
 
     def has_all() -> bool:

@@ -72,7 +72,7 @@ syntax = "proto3";
 package shop;
 import "google/protobuf/timestamp.proto";
 message Order { string item = 1; int32 n = 2; google.protobuf.Timestamp at = 3; repeated Part parts = 4; message Part { string name = 1; } }
-"""
+"""  # noqa: E501
 SCHEMAS: Final = {".avsc": json.dumps(AVRO), ".json": json.dumps(JSON), ".proto": PROTOBUF}
 ORDERS: Final = {  # As they are printed: with all fields.
     ".avsc": {
@@ -340,11 +340,9 @@ def test_a_copy_gets_the_partitions_and_the_schemas_of_its_original(
 
 @pytest.mark.long
 def test_a_copy_changes_no_record_silently(cli: CommandLine, registry: str, tmp_path: Path) -> None:
-    topic, client, with_registry = (
-        unique("mixed"),
-        SchemaRegistryClient({"url": registry}),
-        ("--registry", registry),
-    )
+    topic = unique("mixed")
+    client = SchemaRegistryClient({"url": registry})
+    with_registry = ("--registry", registry)
     first = 'syntax = "proto3"; message A { string name = 1; } message B { string title = 1; }'
     schema = written(tmp_path / "first.proto", first)
     file = tmp_path / "lines"
@@ -368,10 +366,8 @@ def test_a_copy_changes_no_record_silently(cli: CommandLine, registry: str, tmp_
     cli.json(
         "produce", topic, "-p", "0", "--key", "plain", "--file", written(file, '{"name": "y"}\n')
     )
-    raw, decoded = (
-        cli("consume", topic, "--json"),
-        output(cli.cluster, "consume", topic, "--json", *with_registry),
-    )
+    raw = cli("consume", topic, "--json")
+    decoded = output(cli.cluster, "consume", topic, "--json", *with_registry)
     output(cli.cluster, "produce", copy, "-J", *with_registry, "--schema", schema, stdin=decoded)
     assert cli("consume", copy, "--format", "%k %v") == cli("consume", topic, "--format", "%k %v")
     assert (

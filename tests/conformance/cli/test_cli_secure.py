@@ -160,10 +160,8 @@ def check_schema_permissions(admin: Path, url: str) -> None:
     """A subject follows the ACLs of its topic, also in the console, until the setting is turned
     off.
     """
-    owner, anna = (
-        f"admin:{read_properties(admin.parent / 'passwords.properties')['admin']}",
-        "anna:another password",
-    )
+    owner = f"admin:{read_properties(admin.parent / 'passwords.properties')['admin']}"
+    anna = "anna:another password"
 
     def ask(login: str, method: str, path: str, **body: Any) -> Any:
         headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}
@@ -377,7 +375,8 @@ def check_console_queries(admin: Path) -> None:
     with stopping_registries(), TestClient(app, base_url="http://localhost") as browser:
         browser.post("/sign-in", data={"user": "anna", "password": "another password"})
         refused = browser.get("/sql?query=from prices")
-        assert refused.status_code == 403 and "987654321" not in refused.text, refused.text
+        assert refused.status_code == 403, refused.text
+        assert "987654321" not in refused.text, refused.text
         assert "not with this login" in browser.get("/topics/prices/summary").text
         cli(admin, "acls", "allow", "anna", "read", "--topic", "prices")
         assert "987654321" in browser.get("/sql?query=from prices").text

@@ -74,7 +74,8 @@ def test_destructive_commands_ask_for_confirmation(
     assert f"deleted topic {topic}" in shown
     assert topic not in output(admin_cluster, "topics", "list")
     status, shown = terminal.run("topics", "delete", topic)
-    assert status == 1 and "[y/N]" not in shown, "there is nothing to delete"
+    assert status == 1, "there is nothing to delete"
+    assert "[y/N]" not in shown, "there is nothing to delete"
 
 
 def test_deleting_records_says_how_many(terminal: Terminal, admin_cluster: Served) -> None:

@@ -193,7 +193,8 @@ def test_pages_of_records(admin_cluster: Served, browser: TestClient, topic: str
         {"before": "x"},
     ):
         answer = browser.get(f"/topics/{topic}", params=wrong)
-        assert answer.status_code in (400, 404) and "message bad" in answer.text, wrong
+        assert answer.status_code in (400, 404), wrong
+        assert "message bad" in answer.text, wrong
 
     ends = re.search(r'data-ends="([^"]+)"', browser.get(f"/topics/{topic}").text)
     assert ends is not None
@@ -377,9 +378,8 @@ def test_a_key_for_those_who_need_one(admin_cluster: Served) -> None:
         assert browser.get("/topics?access=wrong").url.path == "/sign-in"
         assert browser.post("/create-topic", data={"name": "never"}).url.path == "/sign-in"
         opened = browser.get("/topics?search=a&access=secret")
-        assert opened.status_code == 200 and str(opened.url) == f"{BASE}/topics?search=a", (
-            "the key does not stay in the address"
-        )
+        assert opened.status_code == 200, "the key does not stay in the address"
+        assert str(opened.url) == f"{BASE}/topics?search=a", "the key does not stay in the address"
         browser.post("/sign-out")
         assert browser.get("/topics").url.path == "/sign-in"
 

@@ -186,7 +186,8 @@ def test_markup_in_names_stays_text(browser: TestClient, cli: CommandLine) -> No
         "/access/quotas",
     ):
         page = browser.get(path).text
-        assert SHOWN in page and MARKUP not in page, path
+        assert SHOWN in page, path
+        assert MARKUP not in page, path
 
 
 def test_a_cluster_without_an_authorizer() -> None:

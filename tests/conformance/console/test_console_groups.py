@@ -105,7 +105,8 @@ def test_wrong_input_is_refused(browser: TestClient, cli: CommandLine, topic: st
         {"to": "start", "topic": f"{topic}:9"},
     ):
         answer = browser.get(path, params=given)
-        assert answer.status_code == 400 and "message bad" in answer.text, given
+        assert answer.status_code == 400, given
+        assert "message bad" in answer.text, given
     for plan in ("", "[]", "{", '[["a"]]', "[[1,2,[3]]]", "7"):
         assert "message bad" in browser.post(path, data={"plan": plan}).text, plan
     assert {row["committed"] for row in cli.json("groups", "describe", group)["partitions"]} == {20}
@@ -144,7 +145,8 @@ def test_a_group_with_members_and_markup_in_its_names(
         )
     }
     for address, page in pages.items():
-        assert SHOWN in page and MARKUP not in page, address
+        assert SHOWN in page, address
+        assert MARKUP not in page, address
     assert path in pages["/groups"]
     assert (
         '<td class="number">1</td>'

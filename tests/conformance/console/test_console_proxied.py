@@ -35,14 +35,12 @@ def test_every_link_of_every_template_begins_with_the_root() -> None:
 
 
 def test_a_proxy_that_leaves_the_path_in_the_request(admin_cluster: Served) -> None:
-    app, topic = (
-        make_app(
-            Session(admin_cluster.bootstrap_servers, timeout_s=60),
-            key="secret",
-            path="/tools/kafka/",
-        ),
-        unique("proxied"),
+    app = make_app(
+        Session(admin_cluster.bootstrap_servers, timeout_s=60),
+        key="secret",
+        path="/tools/kafka/",
     )
+    topic = unique("proxied")
     with TestClient(app, base_url="http://localhost") as browser:
         assert browser.get("/tools/kafka").url.path == "/tools/kafka/sign-in"
         assert (

@@ -90,10 +90,8 @@ def test_a_record_is_sent_again_with_its_own_schemas(
         {"type": "record", "name": name, "fields": [{"name": "account", "type": "long"}]}
         for name in ("Opened", "Closed")
     ]
-    key, value = (
-        registered(registry, f"{topic}-key", "string"),
-        registered(registry, f"{topic}-value", twins),
-    )
+    key = registered(registry, f"{topic}-key", "string")
+    value = registered(registry, f"{topic}-value", twins)
     registered(registry, f"{topic}-key", ["null", "string"])
     registered(registry, f"{topic}-value", twins[::-1])
     if is_in_header:

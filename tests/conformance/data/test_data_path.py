@@ -357,10 +357,8 @@ def test_timestamps_out_of_bounds_are_refused(cluster: Cluster) -> None:
 
 
 def test_max_message_bytes_of_the_topic(cluster: Cluster) -> None:
-    small, large = (
-        new_topic(cluster, max_message_bytes=1000),
-        new_topic(cluster, max_message_bytes=3_000_000),
-    )
+    small = new_topic(cluster, max_message_bytes=1000)
+    large = new_topic(cluster, max_message_bytes=3_000_000)
     (outcome,) = produce(cluster, small, [{"value": bytes(1000)}])
     assert outcome.code() == confluent_kafka.KafkaError.MSG_SIZE_TOO_LARGE
     (outcome,) = produce(

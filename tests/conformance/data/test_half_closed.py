@@ -27,11 +27,9 @@ def test_a_fetch_gets_records_that_are_not_cached(
     cluster.create_topic("t")
     with Admin(cluster.bootstrap_servers) as admin:
         admin.produce("t", [Record(value=b"cold")])
-    ended, eof_received, read_cold = (
-        threading.Event(),
-        ServerConnection.eof_received,
-        FetchService._read_cold,
-    )
+    ended = threading.Event()
+    eof_received = ServerConnection.eof_received
+    read_cold = FetchService._read_cold
 
     def note_end(connection: ServerConnection) -> bool | None:
         if connection.requests_in_flight and connection.listener_name != "CONTROLLER":

@@ -60,10 +60,8 @@ class Safe(NamedTuple):
 def safe(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Safe]:
     """A node with TLS and SASL on its client listener."""
     directory = tmp_path_factory.mktemp("safe")
-    authority, key = (
-        Authority.create("test"),
-        RSAKey.generate_key(2048, {"kid": "1"}, auto_kid=False),
-    )
+    authority = Authority.create("test")
+    key = RSAKey.generate_key(2048, {"kid": "1"}, auto_kid=False)
     (directory / "ca.pem").write_text(authority.certificate)
     (directory / "node.pem").write_text(authority.issue("node", ("127.0.0.1",)))
     (directory / "keys.json").write_text(json.dumps(KeySet([key]).as_dict(private=False)))
@@ -147,7 +145,8 @@ def test_librdkafka(safe: Safe, mechanism: str) -> None:
     )
     consumer.subscribe([topic])
     record = consumer.poll(TIMEOUT_S)
-    assert record is not None and record.value() == b"tea", record and record.error()
+    assert record is not None
+    assert record.value() == b"tea", record.error()
     consumer.close()
 
 

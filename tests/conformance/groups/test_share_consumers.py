@@ -94,13 +94,12 @@ def test_jobs_are_done_once_and_hopeless_ones_become_dead_letters() -> None:
                     number = int(message.value())
                     assert number not in accepted, f"job {number} came again"
                     said[number] += 1
-                    kind = (
-                        REJECT
-                        if number in REJECTED
-                        else RELEASE
-                        if number == HOPELESS or (number % 10 == 1 and said[number] == 1)
-                        else ACCEPT
-                    )
+                    if number in REJECTED:
+                        kind = REJECT
+                    elif number == HOPELESS or (number % 10 == 1 and said[number] == 1):
+                        kind = RELEASE
+                    else:
+                        kind = ACCEPT
                     worker.acknowledge(message, kind)
                     if kind == ACCEPT:
                         done[message.topic(), message.partition()].add(number)

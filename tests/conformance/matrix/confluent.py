@@ -53,9 +53,14 @@ def refusing(operation: Callable[P, T]) -> Callable[P, T]:
     return told
 
 
+def _library_version() -> str:
+    version = confluent_kafka.version()
+    return version if isinstance(version, str) else str(version[0])
+
+
 class Confluent(Transacting):
     name = "confluent-kafka"
-    version = f"{confluent_kafka.version() if isinstance(confluent_kafka.version(), str) else confluent_kafka.version()[0]}"
+    version = _library_version()
     transactor = ConfluentTransactor
 
     def start(self, bootstrap_servers: str) -> None:

@@ -704,10 +704,8 @@ def not_there(bench: Bench, tool: str, *arguments: str) -> None:
 def dump_log(bench: Bench) -> None:
     """The tool reads a partition's log and indexes: all batches are valid and match the indexes."""
     # Indexes are written when a segment is full, so look at the first of several.
-    tools, topic = (
-        Tools(bench),
-        bench.topic(1, segment_bytes=str(2**20), index_interval_bytes="500"),
-    )
+    tools = Tools(bench)
+    topic = bench.topic(1, segment_bytes=str(2**20), index_interval_bytes="500")
     for first in range(0, 60_000, 2000):
         bench.send(
             topic,

@@ -64,10 +64,8 @@ class Kcat(Client):
         return out
 
     def produce(self, topic: str, records: Sequence[Record], sending: Sending) -> list[str | None]:
-        headers, partitions = (
-            {record.headers for record in records},
-            {record.partition for record in records},
-        )
+        headers = {record.headers for record in records}
+        partitions = {record.partition for record in records}
         if (
             len(headers) > 1
             or len(partitions) > 1

@@ -174,8 +174,9 @@ class ConfluentShareMember(ThreadMember):
 
 REBALANCING: Final = frozenset(
     {
-        "REBALANCE_IN_PROGRESS", "ILLEGAL_GENERATION", "UNKNOWN_MEMBER_ID", "NOT_COORDINATOR", "COORDINATOR_LOAD_IN_PROGRESS",
-        "STALE_MEMBER_EPOCH", "_NO_OFFSET", "_ASSIGNMENT_LOST", "_TIMED_OUT", "_TRANSPORT", "COORDINATOR_NOT_AVAILABLE",
+        "REBALANCE_IN_PROGRESS", "ILLEGAL_GENERATION", "UNKNOWN_MEMBER_ID", "NOT_COORDINATOR",
+        "COORDINATOR_LOAD_IN_PROGRESS", "STALE_MEMBER_EPOCH", "_NO_OFFSET", "_ASSIGNMENT_LOST",
+        "_TIMED_OUT", "_TRANSPORT", "COORDINATOR_NOT_AVAILABLE",
     }
 )  # fmt: skip
 
@@ -238,8 +239,7 @@ class KafkaPythonMember(PurePythonMember):
             while self.goes_on:
                 try:
                     batches = consumer.poll(timeout_ms=500)
-                    # Otherwise it may ignore an assignment that arrives between two polls
-                    # (FINDINGS.md).
+                    # Otherwise it may ignore an assignment that arrives between two polls.
                     if consumer._coordinator.rejoining:
                         consumer._coordinator.request_rejoin()
                     self._has_read(consumer, batches)

@@ -49,10 +49,12 @@ def attempt(check: Callable[[], None]) -> Cell:
     except Skipped:
         raise
     except Failure as failure:
-        shown, why = FAILS, str(failure)
+        shown = FAILS
+        why = str(failure)
     except Exception as error:
         # Any error of the check or the client goes into the table, and the other checks continue.
-        shown, why = FAILS, f"{type(error).__name__}: {error}"
+        shown = FAILS
+        why = f"{type(error).__name__}: {error}"
     return Cell(shown, " ".join(why.split())[:300], time.monotonic() - started_s)
 
 

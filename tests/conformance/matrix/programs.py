@@ -195,7 +195,8 @@ class Program(Client):
             text=True,
             bufsize=1,
         )
-        self._process, self._answers = process, queue.Queue()
+        self._process = process
+        self._answers = queue.Queue()
         threading.Thread(target=self._listen, args=(process, self._answers), daemon=True).start()
 
     @staticmethod
@@ -216,8 +217,10 @@ class Program(Client):
 
 for _verb in (
     "produce", "read", "seek", "pause", "offset_for", "commit", "committed", "copy", "fence",
-    "create_topic", "delete_topic", "add_partitions", "list_topics", "describe_topic", "describe_config", "alter_config", "replace_config",
-    "delete_records", "list_offsets", "list_groups", "describe_group", "delete_group", "group_offsets", "alter_offset", "delete_offset",
+    "create_topic", "delete_topic", "add_partitions", "list_topics", "describe_topic",
+    "describe_config", "alter_config", "replace_config", "delete_records", "list_offsets",
+    "list_groups", "describe_group", "delete_group",
+    "group_offsets", "alter_offset", "delete_offset",
     "describe_cluster", "elect_leader", "reassign", "reassignments", "log_dirs",
 ):  # fmt: skip
     setattr(Program, _verb, asking(_verb))
@@ -378,8 +381,14 @@ def built_with_maven(place: Path, artifacts: Mapping[str, str], sources: Path | 
     for artifact, version in artifacts.items():
         group, name, *classifier = artifact.split(":")
         more = "".join(f"<classifier>{each}</classifier>" for each in classifier)
-        wanted += f"<dependency><groupId>{group}</groupId><artifactId>{name}</artifactId><version>{version}</version>{more}</dependency>"
-    head = "<project><modelVersion>4.0.0</modelVersion><groupId>conformance</groupId><artifactId>conformance</artifactId><version>1</version>"
+        wanted += (
+            f"<dependency><groupId>{group}</groupId><artifactId>{name}</artifactId>"
+            f"<version>{version}</version>{more}</dependency>"
+        )
+    head = (
+        "<project><modelVersion>4.0.0</modelVersion><groupId>conformance</groupId>"
+        "<artifactId>conformance</artifactId><version>1</version>"
+    )
     (place / "pom.xml").write_text(
         f"{head}<dependencies>{wanted}</dependencies></project>", encoding="utf-8"
     )

@@ -125,7 +125,8 @@ class Reference:
                         f"but not up to the end offsets {missing}"
                     )
                 for message in consumer.consume(500, 0.1):
-                    error, partition = message.error(), message.partition()
+                    error = message.error()
+                    partition = message.partition()
                     if error is None:
                         found.append(as_record(message))
                     elif (
@@ -179,8 +180,8 @@ class Reference:
     def _committed(self, group: str) -> dict[Place, Any]:
         """Return what the group has committed. Retry while a new coordinator loads it.
 
-        Uses kafka-python, because librdkafka's admin client can crash while the coordinator is dead
-        (FINDINGS.md).
+        Uses kafka-python, because librdkafka's admin client can crash while the coordinator is
+        dead.
         """
         deadline_s = time.monotonic() + WAIT_S
         while True:

@@ -148,8 +148,8 @@ def survives_the_coordinators(bench: Bench) -> None:
         wait_for(
             partial(has_copied, bench, wanted.group, copied + 1, outcome), "the first transaction"
         )
-        # Not until the copy is complete: librdkafka may wait for the dead coordinator
-        # (FINDINGS.md).
+        # Restart the node before all records are copied: librdkafka may wait for the dead
+        # coordinator.
         with bench.killed(node):
             wait_for(partial(leads_nothing, bench, node, wanted), "new leaders")
         wait_for(

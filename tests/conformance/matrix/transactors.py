@@ -228,7 +228,7 @@ class KafkaPythonTransactor(Transactor):
     def _do(self, operation: Callable[..., object], *arguments: Any) -> None:
         """Call a method of the producer.
 
-        When a coordinator dies, the library can lose a request and wait for ever (FINDINGS.md).
+        When a coordinator dies, the library can lose a request and wait forever.
         """
         outcome: Future[object] = Future()
 

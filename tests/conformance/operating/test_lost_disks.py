@@ -25,7 +25,9 @@ class Operator:
     """Three nodes with two disks each. `orders` is on the second disks."""
 
     def __init__(self, cluster, capfd):
-        self.cluster, self.capfd, self.cli = cluster, capfd, CommandLine(cluster, capfd)
+        self.cluster = cluster
+        self.capfd = capfd
+        self.cli = CommandLine(cluster, capfd)
 
     def disk(self, node_id):
         return self.cluster.nodes[node_id].directory / "b"

@@ -207,12 +207,10 @@ def hold(*arguments: object) -> subprocess.Popen[str]:
 
 class Container:
     def __init__(self, engine: Engine, spec: Spec, volume: Path, number: int) -> None:
-        self.spec, self.volume, self.address, self._engine = (
-            spec,
-            volume,
-            f"{NETWORK}.{number}",
-            engine,
-        )
+        self.spec = spec
+        self.volume = volume
+        self.address = f"{NETWORK}.{number}"
+        self._engine = engine
         (volume / "lost+found").mkdir(parents=True, exist_ok=True)
         self._sandbox = hold(
             "--net",
