@@ -177,7 +177,7 @@ def segments_of(cluster: LocalCluster, topic: str) -> list[Path]:
 
 
 def tier(cluster: LocalCluster, topic: str) -> int:
-    """Turn on tiering, and wait until the closed segments are in the archive.
+    """Turn on tiered storage, and wait until the closed segments are in the archive.
 
     Return their size. Raises ClientError.
     """

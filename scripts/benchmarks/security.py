@@ -109,17 +109,17 @@ def logins(runs: int, kinds: Kinds) -> Comparison:
         with cluster.client(cluster.nodes[1]) as writer:
             before_s = cpu_s(pid)
             started_s = time.monotonic()
-            crowds = [
+            bursts = [
                 pool.submit(log_in, clients[cluster], count // PROCESSES) for _ in range(PROCESSES)
             ]
             longest_s = 0.0
-            while not all(map(Future.done, crowds)):
+            while not all(map(Future.done, bursts)):
                 sent_s = time.monotonic()
                 write(writer, TOPIC, acks=1)
                 longest_s = max(longest_s, time.monotonic() - sent_s)
                 time.sleep(PAUSE_S)
         return [
-            max(each.result() for each in crowds) - started_s,
+            max(each.result() for each in bursts) - started_s,
             1000 * (cpu_s(pid) - before_s) / count,
             1000 * longest_s,
         ]

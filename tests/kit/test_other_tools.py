@@ -71,7 +71,7 @@ def test_a_running_cluster_goes_on(raftlog_shared_cluster):
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("options", [[], ["without uvloop"]])
+@pytest.mark.parametrize("options", [[], ["without uvloop"]], ids=["default", "without-uvloop"])
 def test_greenlets_go_on_while_the_test_waits_for_the_cluster(options: list[str]) -> None:
     pytest.importorskip("gevent", reason="needs gevent")
     subprocess.run([sys.executable, "-c", GREENLETS, *options], check=True, timeout=TIMEOUT_S)

@@ -104,6 +104,7 @@ def test_the_simulation_finds_it_and_shows_the_crash_that_leads_to_it() -> None:
         pytest.param(MORE_RUNS, marks=pytest.mark.long),
         pytest.param(MANY_RUNS, marks=pytest.mark.soak),
     ],
+    ids=["few-runs", "more-runs", "many-runs"],
 )
 def test_the_fixed_example_passes(seeds: range) -> None:
     passed = simulate(

@@ -121,7 +121,7 @@ def test_a_new_controller_does_not_create_the_topics_again(
         assert cluster.snapshot().content.topics.keys() == {"orders", "audit-a"}
 
 
-@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("nodes", [1, 3], ids=["one-node", "three-nodes"])
 def test_a_new_cluster_has_the_same_records_and_offsets(
     source: Cluster, snapshot: Snapshot, nodes: int
 ) -> None:

@@ -75,7 +75,7 @@ def test_a_cluster_takes_the_fast_path_unless_a_fault_may_hit(
     ]
 
 
-@pytest.mark.parametrize("acks", [1, -1])
+@pytest.mark.parametrize("acks", [1, -1], ids=["acks-1", "acks-all"])
 @pytest.mark.parametrize("size_bytes", [700, 40_000], ids=["fast path", "general path"])
 def test_a_durable_topic_acknowledges_the_write_that_begins_a_segment(
     acks: int, size_bytes: int

@@ -23,7 +23,11 @@ USERS_ID = uuid.UUID("ce27993d-2222-4246-a1a3-dbb3205c2349")
 
 @pytest.mark.parametrize(
     ("topic", "offset", "valid_ids"),
-    [("orders", 7, [ORDERS_ID]), ("users", 3, [USERS_ID]), ("unknown", 5, [ORDERS_ID, USERS_ID])],
+    [
+        pytest.param("orders", 7, [ORDERS_ID], id="orders"),
+        pytest.param("users", 3, [USERS_ID], id="users"),
+        pytest.param("unknown", 5, [ORDERS_ID, USERS_ID], id="written-without-a-topic-id"),
+    ],
 )
 def test_an_offset_counts_only_for_its_topic(topic, offset, valid_ids):
     files = checkpoints.OffsetCheckpoints(OsFiles(), str(SAMPLES))

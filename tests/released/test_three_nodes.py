@@ -286,12 +286,22 @@ def test_records_that_were_set_aside_are_restored_once(cluster: Running) -> None
 @pytest.mark.parametrize(
     ("subject", "body", "status", "number"),
     [
-        (":.shop:cart", {"schemaType": "PROTOBUF", "schema": CART}, 200, 3),
-        (":.shop:orders-value", {"schema": '"string"'}, 200, 2),
-        (":.shop:orders-value", {"schema": '"int"'}, 409, 40901),
-        (":.frozen:a", {"schema": '"int"'}, 422, 42205),
-        (":.imported:b", {"schema": '"int"'}, 422, 42205),
-        (":.imported:b", {"schema": '"int"', "id": 99}, 200, 99),
+        pytest.param(
+            ":.shop:cart",
+            {"schemaType": "PROTOBUF", "schema": CART},
+            200,
+            3,
+            id="known-protobuf-schema",
+        ),
+        pytest.param(":.shop:orders-value", {"schema": '"string"'}, 200, 2, id="known-avro-schema"),
+        pytest.param(
+            ":.shop:orders-value", {"schema": '"int"'}, 409, 40901, id="incompatible-schema"
+        ),
+        pytest.param(":.frozen:a", {"schema": '"int"'}, 422, 42205, id="read-only-context"),
+        pytest.param(":.imported:b", {"schema": '"int"'}, 422, 42205, id="import-without-an-id"),
+        pytest.param(
+            ":.imported:b", {"schema": '"int"', "id": 99}, 200, 99, id="import-with-an-id"
+        ),
     ],
 )
 def test_schemas_keep_their_ids_and_rules(

@@ -243,7 +243,9 @@ def test_a_second_restore_does_not_strand_the_first(
     assert warning == ""
 
 
-@pytest.mark.parametrize("is_enough", [True, False])
+@pytest.mark.parametrize(
+    "is_enough", [True, False], ids=["old-topic-is-enough", "needed-records-must-go"]
+)
 def test_a_full_store_gives_up_what_the_newest_moment_needs_only_if_it_must(
     tmp_path: Path, is_enough: bool
 ) -> None:

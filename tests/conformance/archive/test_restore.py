@@ -617,7 +617,7 @@ def test_strings_of_a_state_become_no_paths_and_no_other_settings(
     assert not list(tmp_path.glob("x*"))
 
 
-def test_a_damaged_copy_and_a_missing_last_segment_are_losses(archive: Path) -> None:
+def test_a_damaged_backup_and_a_missing_last_segment_are_losses(archive: Path) -> None:
     for piece in archive.glob("raftlog/copies/prices-*/0/*.log"):
         piece.write_bytes(bytes(piece.stat().st_size))
     max(archive.glob("orders-*/0/*.log")).unlink()
@@ -654,7 +654,7 @@ def test_an_unreadable_object_costs_only_what_it_held(archive: Path, tmp_path: P
     assert ends_of(report)["orders-0"] == ENDS["orders-0"]
 
 
-def test_a_copy_ends_before_its_damaged_last_piece(tmp_path: Path) -> None:
+def test_a_backup_ends_before_its_damaged_last_piece(tmp_path: Path) -> None:
     (archive := tmp_path / "archive").mkdir()
     with (
         mock.patch("raftlog.broker.archive.partition_backup.GRACE_INTERVALS", 10**6),
@@ -691,18 +691,31 @@ def test_a_topic_that_is_newer_than_the_metadata_comes_back(archive: Path, tmp_p
 @pytest.mark.parametrize(
     ("arguments", "status", "text"),
     [
-        (["--topic", "order"], 2, "no topic 'order'"),
-        (["--topic", "gone"], 2, "add --deleted gone"),
-        (["--deleted", "orders"], 2, "no deleted topic 'orders'"),
-        (["--set", "no.such=1"], 1, "unknown setting 'no.such'"),
-        (["--set", "log.dirs=x"], 2, "the same for all nodes"),
-        (["--host", "0.0.0.0"], 2, "add --secure"),
-        (["--at", "-2h"], 2, "needs --read-only or --download"),
-        (["--at", "soon", "--read-only"], 2, "--at: "),
-        (["--at", "2999-01-01", "--read-only"], 2, "is in the future"),
-        (["--at", "2001-01-01", "--read-only"], 2, "no moment before 200"),
-        (["--voters", "north"], 2, "is not ID@HOST:PORT"),
-        (["--security", "nowhere"], 1, "ca.pem"),
+        pytest.param(["--topic", "order"], 2, "no topic 'order'", id="unknown-topic"),
+        pytest.param(["--topic", "gone"], 2, "add --deleted gone", id="deleted-topic-as-live"),
+        pytest.param(
+            ["--deleted", "orders"], 2, "no deleted topic 'orders'", id="live-topic-as-deleted"
+        ),
+        pytest.param(["--set", "no.such=1"], 1, "unknown setting 'no.such'", id="unknown-setting"),
+        pytest.param(
+            ["--set", "log.dirs=x"], 2, "the same for all nodes", id="setting-of-one-node"
+        ),
+        pytest.param(["--host", "0.0.0.0"], 2, "add --secure", id="public-host-without-security"),
+        pytest.param(
+            ["--at", "-2h"], 2, "needs --read-only or --download", id="moment-without-read-only"
+        ),
+        pytest.param(["--at", "soon", "--read-only"], 2, "--at: ", id="malformed-moment"),
+        pytest.param(
+            ["--at", "2999-01-01", "--read-only"], 2, "is in the future", id="moment-in-the-future"
+        ),
+        pytest.param(
+            ["--at", "2001-01-01", "--read-only"],
+            2,
+            "no moment before 200",
+            id="moment-before-the-archive",
+        ),
+        pytest.param(["--voters", "north"], 2, "is not ID@HOST:PORT", id="malformed-voters"),
+        pytest.param(["--security", "nowhere"], 1, "ca.pem", id="missing-security-folder"),
     ],
 )
 def test_wrong_options_change_nothing(
@@ -885,7 +898,7 @@ def test_open_transactions_are_aborted_and_a_group_is_moved_back(tmp_path: Path)
             assert values_of(cluster.bootstrap_servers, topic, 2) == [kept, b"new"]
 
 
-def test_segments_are_followed_by_the_copy_if_uploads_were_switched_off(tmp_path: Path) -> None:
+def test_segments_are_followed_by_the_backup_if_uploads_were_switched_off(tmp_path: Path) -> None:
     """The cluster has no eligible leader replicas, so its partitions get their first leaders in
     another way.
     """

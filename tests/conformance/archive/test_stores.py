@@ -181,14 +181,14 @@ async def test_one_of_several_creators_wins(store: ObjectStore) -> None:
     assert await store.create("owners/1", b"again")
 
 
-@pytest.mark.parametrize("count", [0, 2, 11])
+@pytest.mark.parametrize("count", [0, 2, 11], ids=["no-blocks", "2-blocks", "11-blocks"])
 @on_a_loop
 async def test_an_object_in_parts(store: ObjectStore, count: int) -> None:
     await store.put_parts("large", blocks(count))
     assert bytes(await store.get("large")) == b"".join([block async for block in blocks(count)])
 
 
-@pytest.mark.parametrize("count", [1, 7])
+@pytest.mark.parametrize("count", [1, 7], ids=["after-1-block", "after-7-blocks"])
 @on_a_loop
 async def test_a_failed_or_cancelled_write_leaves_the_old_object(
     store: ObjectStore, count: int

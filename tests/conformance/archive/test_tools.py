@@ -28,7 +28,7 @@ from raftlog.records.reading.reader import Reader
 from raftlog.server.metrics.families import families
 from raftlog.slices import at_once
 from raftlog.testing import Cluster
-from tests.conformance.archive.test_keeper import files
+from tests.conformance.archive.test_archive_coordinator import files
 from tests.in_process import run_here
 from tests.waiting import WAIT_S, eventually
 
@@ -131,7 +131,9 @@ def test_the_tools_know_the_archive_and_its_topic(cluster: Cluster, tmp_path: Pa
     assert list(diagnose_directory(segment.parent.parent, ignore=["disk-space"])) == []
 
 
-def test_tiering_is_switched_off_as_the_manual_says(cluster: Cluster, tmp_path: Path) -> None:
+def test_tiered_storage_is_switched_off_as_the_manual_says(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     def alter(*configs: str) -> None:
         output(
             cluster,

@@ -165,7 +165,7 @@ def all_records(cluster: Cluster, topic: str, count: int) -> list[tuple[Any, ...
 
 
 @pytest.mark.long
-def test_a_copy_through_json_is_exact(cluster: Cluster) -> None:
+def test_a_mirror_through_json_is_exact(cluster: Cluster) -> None:
     random = Random(SEED)
     records = [random_record(random) for _ in range(2000)]
     for topic in ("original", "copy"):
@@ -192,9 +192,13 @@ def test_a_copy_through_json_is_exact(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
-        ({"id": 1}, "unknown field 'id'"),
-        ({"key": "k"}, 'it has no "value"'),
-        ({"value": "v", "partition": "0"}, "'partition' is not an integer"),
+        pytest.param({"id": 1}, "unknown field 'id'", id="unknown-field"),
+        pytest.param({"key": "k"}, 'it has no "value"', id="no-value"),
+        pytest.param(
+            {"value": "v", "partition": "0"},
+            "'partition' is not an integer",
+            id="partition-as-string",
+        ),
     ],
 )
 def test_an_invalid_json_line_is_refused_before_it_is_sent(

@@ -60,7 +60,11 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 @pytest.mark.parametrize(
     ("size", "kept", "is_clean"),
-    [("1MiB", [2, 3, 4], True), ("1MiB", [2, 3, 4], False), ("1GiB", [], False)],
+    [
+        pytest.param("1MiB", [2, 3, 4], True, id="after-a-clean-stop"),
+        pytest.param("1MiB", [2, 3, 4], False, id="after-a-crash"),
+        pytest.param("1GiB", [], False, id="all-segments"),
+    ],
 )
 def test_the_advice_shows_what_it_deletes_and_the_node_starts(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, size: str, kept: list[int], is_clean: bool

@@ -272,7 +272,7 @@ def test_records_that_cannot_be_converted_do_not_end_the_command(
 
 
 @pytest.mark.long
-def test_a_copy_gets_the_partitions_and_the_schemas_of_its_original(
+def test_a_mirror_gets_the_partitions_and_the_schemas_of_its_original(
     cli: CommandLine, registry: str, tmp_path: Path
 ) -> None:
     original = unique("orders")
@@ -339,7 +339,9 @@ def test_a_copy_gets_the_partitions_and_the_schemas_of_its_original(
 
 
 @pytest.mark.long
-def test_a_copy_changes_no_record_silently(cli: CommandLine, registry: str, tmp_path: Path) -> None:
+def test_a_mirror_changes_no_record_silently(
+    cli: CommandLine, registry: str, tmp_path: Path
+) -> None:
     topic = unique("mixed")
     client = SchemaRegistryClient({"url": registry})
     with_registry = ("--registry", registry)

@@ -188,7 +188,7 @@ def directory_with(parent: Path, topic: str, number: int, *batches: bytes) -> st
     return str(path)
 
 
-@pytest.mark.parametrize("is_one_command", [False, True])
+@pytest.mark.parametrize("is_one_command", [False, True], ids=["two-commands", "one-command"])
 def test_in_its_own_compacted_partition_a_later_write_wins_whatever_its_timestamp(
     cli: CommandLine, tmp_path: Path, is_one_command: bool
 ) -> None:
@@ -204,7 +204,9 @@ def test_in_its_own_compacted_partition_a_later_write_wins_whatever_its_timestam
     assert values(cli, topic) == ["a=current", "b=1", "b=2"]
 
 
-@pytest.mark.parametrize("offset", [0, 1, 2])
+@pytest.mark.parametrize(
+    "offset", [0, 1, 2], ids=["first-segment", "middle-segment", "last-segment"]
+)
 def test_a_directory_that_has_lost_a_segment_does_not_count_as_restored(
     cli: CommandLine, tmp_path: Path, offset: int
 ) -> None:

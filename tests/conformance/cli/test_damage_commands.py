@@ -155,7 +155,7 @@ def test_a_scrub_repairs_a_replica_and_all_tools_show_it(site: Site) -> None:
     assert "damaged at byte" in errors
 
 
-def test_readers_pass_lost_offsets_only_after_consent(site: Site) -> None:
+def test_readers_pass_lost_offsets_only_after_the_loss_is_accepted(site: Site) -> None:
     site.fill()
     site.damage(1, 4)
     site.damage(2, 4)
@@ -286,7 +286,7 @@ def test_damage_that_does_not_fit_into_the_report_is_shown_as_one_range(site: Si
     assert site.offsets() == [0, 2, 3, 5, 6, 8, 9, 11]
 
 
-def test_a_compacted_log_without_a_whole_copy_is_kept_and_explained(site: Site) -> None:
+def test_a_compacted_log_without_an_intact_replica_is_kept_and_explained(site: Site) -> None:
     site.fill(**{"cleanup.policy": "compact"})
     site.damage(1, 1)
     site.damage(2, 7)

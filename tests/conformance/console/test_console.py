@@ -220,7 +220,7 @@ def test_pages_of_records(admin_cluster: Served, browser: TestClient, topic: str
     assert rows[1][:4] == ["0", "0", "2023-11-14T22:13:20.000Z", "0"]
 
 
-def test_a_record_is_mended_and_sent_again(browser: TestClient, topic: str) -> None:
+def test_a_record_is_corrected_and_sent_again(browser: TestClient, topic: str) -> None:
     value = f'{{"id":7,"total":{DIGITS}}}'
     first = send(
         browser, topic, key="k", value=value, headers="trace: 1\nretries: base64:AAAAAg==\nempty"

@@ -162,7 +162,7 @@ def test_a_group_with_members_and_markup_in_its_names(
     consumer.close()
 
 
-def test_from_a_record_that_was_mended_to_the_groups_that_have_to_skip_it(
+def test_from_a_corrected_record_to_the_groups_that_have_to_skip_it(
     cli: CommandLine, browser: TestClient
 ) -> None:
     topic = unique("mend")

@@ -82,7 +82,9 @@ def stored(cli: CommandLine, topic: str) -> list[dict[str, Any]]:
     ]
 
 
-@pytest.mark.parametrize("is_in_header", [False, True])
+@pytest.mark.parametrize(
+    "is_in_header", [False, True], ids=["schema-id-in-payload", "schema-id-in-header"]
+)
 def test_a_record_is_sent_again_with_its_own_schemas(
     browser: TestClient, cli: CommandLine, registry: str, topic: str, is_in_header: bool
 ) -> None:

@@ -109,7 +109,11 @@ def test_garbage_between_frames(port: int, watched: LogCheck) -> None:
             )
 
 
-@pytest.mark.parametrize("size", [-1, -(2**31), 2**31 - 1, 100 * 2**20 + 1])
+@pytest.mark.parametrize(
+    "size",
+    [-1, -(2**31), 2**31 - 1, 100 * 2**20 + 1],
+    ids=["negative", "smallest-int32", "largest-int32", "just-over-the-limit"],
+)
 def test_invalid_frame_sizes(port: int, watched: LogCheck, size: int) -> None:
     assert exchange(port, struct.pack(">i", size) + b"x" * 100, half_close=False) == b""
 
@@ -310,7 +314,7 @@ def test_malformed_record_batches(cluster: Cluster, watched: LogCheck) -> None:
     )
 
 
-@pytest.mark.parametrize("version", [0, 1, 2])
+@pytest.mark.parametrize("version", [0, 1, 2], ids=["v0", "v1", "v2"])
 def test_old_produce_versions_close_the_connection(
     cluster: Cluster, watched: LogCheck, version: int
 ) -> None:

@@ -350,15 +350,15 @@ def test_retention_changes_at_once(raftlog_cluster_factory: Callable[..., Cluste
 @pytest.mark.parametrize(
     ("kind", "name", "code"),
     [
-        (TOPIC, "", 17),
-        (TOPIC, "no such", 17),
-        (TOPIC, "none", 3),
-        (BROKER, "2", 42),
-        (BROKER, "x", 42),
-        (BROKER, "-1", 42),
-        (3, "t", 42),
-        (0, "", 42),
-        (-7, "t", 42),
+        pytest.param(TOPIC, "", 17, id="empty-topic-name"),
+        pytest.param(TOPIC, "no such", 17, id="invalid-topic-name"),
+        pytest.param(TOPIC, "none", 3, id="unknown-topic"),
+        pytest.param(BROKER, "2", 42, id="another-broker"),
+        pytest.param(BROKER, "x", 42, id="broker-id-not-a-number"),
+        pytest.param(BROKER, "-1", 42, id="negative-broker-id"),
+        pytest.param(3, "t", 42, id="unsupported-resource-type"),
+        pytest.param(0, "", 42, id="resource-type-zero"),
+        pytest.param(-7, "t", 42, id="negative-resource-type"),
     ],
 )
 def test_invalid_resources_in_describe_configs(
@@ -379,7 +379,11 @@ def test_invalid_resources_in_describe_configs(
     assert results[1].configs
 
 
-@pytest.mark.parametrize("api_key", [ApiKey.ALTER_CONFIGS, ApiKey.INCREMENTAL_ALTER_CONFIGS])
+@pytest.mark.parametrize(
+    "api_key",
+    [ApiKey.ALTER_CONFIGS, ApiKey.INCREMENTAL_ALTER_CONFIGS],
+    ids=["AlterConfigs", "IncrementalAlterConfigs"],
+)
 def test_invalid_changes_are_refused_one_by_one(
     bad_input_cluster: Cluster, api_key: ApiKey
 ) -> None:

@@ -84,8 +84,8 @@ class Spec:
     mount: str
 
 
-def pod(number: int, *, founded_at: str | None) -> Spec:
-    """Return a pod of the StatefulSet. `founded_at` is the content of the ConfigMap."""
+def pod(number: int, *, bootstrapped_at: str | None) -> Spec:
+    """Return a pod of the StatefulSet. `bootstrapped_at` is the content of the ConfigMap."""
     *others, stateful_set = yaml.safe_load_all(KUBERNETES_FILE)
     (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
     name = f"{stateful_set['metadata']['name']}-{number}"
@@ -118,8 +118,8 @@ def pod(number: int, *, founded_at: str | None) -> Spec:
             variables[entry["name"]] = {"metadata.name": name, "metadata.namespace": "shop"}[
                 entry["valueFrom"]["fieldRef"]["fieldPath"]
             ]
-        elif founded_at is not None:
-            variables[entry["name"]] = founded_at
+        elif bootstrapped_at is not None:
+            variables[entry["name"]] = bootstrapped_at
     return Spec(
         name,
         f"{name}.{stateful_set['spec']['serviceName']}.shop.svc",

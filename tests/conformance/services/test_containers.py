@@ -89,7 +89,7 @@ def check_waits(container: Container, reason: str) -> None:
 
 def test_the_life_of_a_stateful_set(engine: Engine) -> None:
     now = hours_ago(0)
-    pods = [engine.start(pod(number, founded_at=now)) for number in range(3)]
+    pods = [engine.start(pod(number, bootstrapped_at=now)) for number in range(3)]
     check_waits(pods[0], "only when all controllers answer that they have no data")
     check_waits(pods[2], "node 0 has not founded the cluster yet")
     until_ready(engine, *pods)
@@ -100,20 +100,21 @@ def test_the_life_of_a_stateful_set(engine: Engine) -> None:
     for number in (2, 1, 0):
         assert pods[number].stop() == 0
         orders.write(pods[number - 1])
-        pods[number] = engine.start(pod(number, founded_at=now))
+        pods[number] = engine.start(pod(number, bootstrapped_at=now))
         pods[number].wait_for_log("starts, with its data in")
         until_ready(engine, pods[number])
 
-    added = engine.start(pod(3, founded_at=now))
+    added = engine.start(pod(3, bootstrapped_at=now))
     until_ready(engine, added)
     assert "node 3 is new in cluster" in added.log
     added.stop()
-    added = engine.start(pod(3, founded_at=now), volume="second-of-3")
+    added = engine.start(pod(3, bootstrapped_at=now), volume="second-of-3")
     check_waits(added, "knows node 3")
     added.stop()
 
-    pods[0].stop(signal.SIGKILL)  # The founder loses its volume while it may still found a cluster.
-    pods[0] = engine.start(pod(0, founded_at=now), volume="second-of-0")
+    # The first node loses its volume while it may still bootstrap a cluster.
+    pods[0].stop(signal.SIGKILL)
+    pods[0] = engine.start(pod(0, bootstrapped_at=now), volume="second-of-0")
     engine.publish(pods[0])
     check_waits(pods[0], "If that is lost, run this here: raftlog disk accept /var/lib/raftlog")
     pods[0].execute("raftlog", "disk", "accept", "/var/lib/raftlog")
@@ -123,7 +124,7 @@ def test_the_life_of_a_stateful_set(engine: Engine) -> None:
     for each in pods:  # No volume is mounted, and the variable is still there.
         each.stop(signal.SIGKILL)
     empty = [
-        engine.start(pod(number, founded_at=hours_ago(2)), volume=f"unmounted-{number}")
+        engine.start(pod(number, bootstrapped_at=hours_ago(2)), volume=f"unmounted-{number}")
         for number in range(3)
     ]
     engine.publish(*empty)
@@ -132,7 +133,7 @@ def test_the_life_of_a_stateful_set(engine: Engine) -> None:
     for each in empty:
         assert each.stop() == 0
     pods = [
-        engine.start(pod(number, founded_at=hours_ago(2)), volume=each.volume.name)
+        engine.start(pod(number, bootstrapped_at=hours_ago(2)), volume=each.volume.name)
         for number, each in enumerate(pods)
     ]
     until_ready(engine, *pods)
@@ -172,7 +173,7 @@ def test_nodes_with_certificates_ask_each_other(engine: Engine) -> None:
     secrets = Protection(engine.directory / "security")
     secrets.issue(
         certificate := engine.directory / "node.pem",
-        [pod(number, founded_at=None).dns_name for number in range(4)],
+        [pod(number, bootstrapped_at=None).dns_name for number in range(4)],
     )
     login = f'{PLAIN_MODULE} required username="node" password="secret" user_node="secret";'
     settings = secrets.node_settings(certificate) | dict.fromkeys(
@@ -185,7 +186,7 @@ def test_nodes_with_certificates_ask_each_other(engine: Engine) -> None:
     }
 
     def start(number: int, volume: str | None = None) -> Container:
-        spec = pod(number, founded_at=hours_ago(0))
+        spec = pod(number, bootstrapped_at=hours_ago(0))
         variables = {
             name: text.replace("PLAINTEXT:", "SASL_SSL:") for name, text in spec.variables.items()
         }

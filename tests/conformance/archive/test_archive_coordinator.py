@@ -185,7 +185,7 @@ def test_after_a_takeover_the_old_cluster_serves_but_leaves_the_archive_alone(pl
         assert files(place, "orders-*/*/*") == before
 
 
-def test_directories_whose_copy_has_used_the_archive_are_refused(
+def test_directories_whose_clone_has_used_the_archive_are_refused(
     place: Path, tmp_path: Path
 ) -> None:
     with cluster_for(place, tmp_path / "original") as original:
@@ -218,7 +218,7 @@ def test_an_empty_mount_point_is_an_outage_until_the_operator_begins_a_new_archi
         refusal(cluster, "is missing or empty")
 
     def begins_anew() -> set[Path]:
-        """A keeper that has lost its controller for a moment ignores the request."""
+        """Ask again: an archive coordinator without a controller ignores the claim override."""
         set_for_all(cluster, "archive.claim", "new")
         time.sleep(0.5)
         return files(place, "raftlog/owners/*")
