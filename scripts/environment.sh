@@ -1,7 +1,9 @@
 # Sourced by the scripts: creates and activates a virtual environment with the pinned packages.
-# VENV_DIRECTORY sets its place. (The name does not start with RAFTLOG_, because nodes read such variables as settings.)
+# VENV_DIRECTORY sets its place. (The name does not start with RAFTLOG_, because nodes read such
+# variables as settings.)
 
-# The scripts start hundreds of nodes. Without compiled modules on disk each start takes half a second more CPU time.
+# The scripts start hundreds of nodes. Without compiled modules on disk each start takes half a
+# second more CPU time.
 unset PYTHONDONTWRITEBYTECODE
 
 find_python() {  # prints a Python that is new enough and has venv, or says what is missing
@@ -15,7 +17,8 @@ find_python() {  # prints a Python that is new enough and has venv, or says what
     without_venv="${without_venv:-$python}"
   done
   if [[ "$without_venv" ]]; then
-    echo "$without_venv has no venv. Install it first: on Debian and Ubuntu with apt install python3-venv" >&2
+    echo "$without_venv has no venv. Install it first:" \
+      "on Debian and Ubuntu with apt install python3-venv" >&2
   else
     echo "raftlog needs Python 3.11 or newer. Set the variable PYTHON if it is not on the PATH" >&2
   fi
@@ -28,26 +31,33 @@ show_progress() {  # shows the last line of its input, if standard error is a te
   if [[ -t 2 ]]; then printf '\r\033[K' >&2; fi
 }
 
-prepare_environment() {  # prepare_environment EXTRA...: install raftlog with these extras (all, test, check) if needed
+# prepare_environment EXTRA...: install raftlog with these extras (all, test, check) if needed.
+prepare_environment() {
   local directory stamps python output
   directory="${VENV_DIRECTORY:-.venv}"
   stamps=("${@/#/$directory/.raftlog-$(cksum <pyproject.toml | tr -d ' ')-}")
   if ! ls "${stamps[@]}" >/dev/null 2>&1; then
     if [[ ! -x "$directory/bin/pip" ]]; then  # Also after an interrupted start.
       python=$(find_python) || return
-      output=$("$python" -m venv "$directory" 2>&1) || { echo "$output" >&2; return 1; }  # Ctrl-C ends this script here, without a traceback.
+      # Ctrl-C ends this script here, without a traceback.
+      output=$("$python" -m venv "$directory" 2>&1) || { echo "$output" >&2; return 1; }
     fi
     echo "installing raftlog and its packages for $* into $directory; this takes a minute" >&2
-    (set -o pipefail && "$directory/bin/python" -m pip install --disable-pip-version-check --progress-bar off --no-compile --prefer-binary --editable ".[$(IFS=,; echo "$*")]" | show_progress) || return
-    # Most modules of the packages are never imported, so compile only what commands need. With PYTHONDONTWRITEBYTECODE, each start would do it.
-    "$directory/bin/python" -m compileall -qq raftlog cli "$directory"/lib/python*/site-packages/{confluent_kafka,kio,pysyncobj,rich,typer} || true
+    (set -o pipefail && "$directory/bin/python" -m pip install --disable-pip-version-check \
+      --progress-bar off --no-compile --prefer-binary --editable ".[$(IFS=,; echo "$*")]" |
+      show_progress) || return
+    # Most modules of the packages are never imported, so compile only what commands need.
+    # With PYTHONDONTWRITEBYTECODE, each start would do it.
+    "$directory/bin/python" -m compileall -qq raftlog cli \
+      "$directory"/lib/python*/site-packages/{confluent_kafka,kio,pysyncobj,rich,typer} || true
     touch "${stamps[@]}"
   fi
   # shellcheck disable=SC1091
   source "$directory/bin/activate"
 }
 
-prepare_streams_environment() {  # installs the stream processors for the tests in a separate environment
+# Install the stream processors for the tests in a separate environment.
+prepare_streams_environment() {
   if ! (VENV_DIRECTORY="${VENV_DIRECTORY:-.venv}/streams" && prepare_environment streams); then
     echo "the stream processors could not be installed: their tests are skipped" >&2
   fi
