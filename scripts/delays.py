@@ -1,9 +1,9 @@
-"""A small stream processor with a public Kafka client: the mean departure delay per carrier and
-scheduled hour.
+"""A small stream processor: the mean departure delay per carrier and scheduled hour.
 
-It reads flights as JSON from one topic and writes each changed mean to another topic with the key
-`carrier-hour`, so that the last record of a key is its current value. It commits offsets only after
-the results are acknowledged.
+It reads flights as JSON from one topic with a public Kafka client. It writes each changed mean to
+another topic with the key `carrier-hour`, so that the last record of a key is its current value. It
+commits offsets only after the results are acknowledged.
+
 Usage: python scripts/delays.py -b 127.0.0.1:9092 [--follow]
 """
 

@@ -1,5 +1,7 @@
-"""Settings for all tests: fixed input, time limits, patient clusters that end with their file, and
-the order for several workers.
+"""Settings for all tests.
+
+They fix the random input, set time limits, give clusters long timeouts, close clusters at the end
+of their file, and order the tests for several workers.
 """
 
 from __future__ import annotations
@@ -119,8 +121,9 @@ FAULTS = re.compile(r"kill|SIGSTOP|\.(pause|cut_off|fill_disk|fail_fsync)\(")
 
 @pytest.fixture(scope="module", autouse=True)
 def patient_clusters(request: pytest.FixtureRequest) -> Iterator[None]:
-    """In a file that never kills, pauses or cuts off a node, each `Cluster` waits long before it
-    takes a node for dead.
+    """Give long failure timeouts to each `Cluster` of a file that injects no faults.
+
+    Such a file never kills, pauses or cuts off a node.
 
     Other files pass PATIENT to the clusters that they leave alone. The tests of the kit use the
     settings that its users get.

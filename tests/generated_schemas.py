@@ -90,8 +90,10 @@ def fraction(rng: Random, *, is_single: bool) -> float:
 
 
 class AvroSchema:
-    """Values are as fastavro takes them, with what is stored for logical types, and with the name
-    of each branch.
+    """A random Avro schema, and values for it.
+
+    Values have the form that fastavro takes, with the stored form of logical types and the name of
+    each branch.
     """
 
     def __init__(self, rng: Random) -> None:

@@ -27,8 +27,9 @@ def fields(value: Any, path: str) -> Iterator[str]:
 
 
 def compare(commands: Collection[str], found: set[str]) -> tuple[set[str], set[str]]:
-    """Return the released fields of these commands that were not found, and the found ones that are
-    not recorded.
+    """Compare the fields of these commands with the released ones.
+
+    Return the released fields that were not found, and the found ones that are not recorded.
     """
     released = set(FIELDS.read_text(encoding="utf-8").splitlines())
     if "RECORD" in os.environ:

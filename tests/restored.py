@@ -1,5 +1,6 @@
-"""Runs the directories that `raftlog restore` has written in the test kit, which is cheaper than
-`raftlog up`.
+"""Runs the directories that `raftlog restore` has written, in the test kit.
+
+That is cheaper than `raftlog up`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""How tests wait.
+"""Helpers that wait for a condition.
 
-They wait for a condition and not for a time, and they give up only long after a busy machine would
-be done.
-
-The variable TEST_PATIENCE is a factor for all these limits, for example 3 on a very slow machine.
+Tests wait for a condition, not for a fixed time, and give up only long after a busy machine would
+be done. The variable TEST_PATIENCE is a factor for all these limits, for example 3 on a very slow
+machine.
 """
 
 from __future__ import annotations
@@ -78,8 +77,9 @@ async def until(condition: Callable[[], Found]) -> Found:
 
 
 def catch_up(cluster: Cluster) -> None:
-    """Wait until every broker knows all changes that one of them knows now, such as a new topic,
-    and has created its replicas.
+    """Wait until all brokers have applied every change that one of them knows now.
+
+    For a new topic, that includes creating its replicas.
 
     It does nothing while a node is down, and it gives up silently: the test may have broken the
     cluster on purpose.

@@ -1,5 +1,6 @@
-"""Measure three nodes on data that looks like a year of use: start, kill -9, leader election and
-stop.
+"""Measure three nodes on data that looks like a year of use.
+
+The phases are the start, a kill -9, a leader election and the stop.
 """
 
 from __future__ import annotations
@@ -151,8 +152,9 @@ class AgedCluster:
             )
 
     def _settle(self) -> None:
-        """Wait, without measuring, until each node is the coordinator of a third of all keys, and
-        has loaded the others.
+        """Wait, without measuring, until the coordinators are balanced.
+
+        Each node is then the coordinator of a third of all keys, and has loaded the others.
         """
         Probe(self.cluster).wait(_is_in_sync, "all replicas in sync")
         self._elect_preferred_leaders()
@@ -181,8 +183,10 @@ class AgedCluster:
             reach(self._available(is_preferred=True))
 
     def run(self, *, repeats_failover: bool) -> None:
-        """A second failover shows the return of leadership after as long a time as raftlog's
-        controller waits.
+        """Measure all phases.
+
+        With `repeats_failover`, a second failover shows how leadership returns after the time that
+        raftlog's controller waits.
         """
         cluster = self.cluster
         with self.phase("start") as reach:

@@ -175,8 +175,9 @@ class History:
         self._end_offsets: dict[TopicPartition, int] = {}
 
     def write_events(self, amounts: Amounts) -> None:
-        """Write the topic `events`: small segments, and in partition 0 one record from each
-        producer.
+        """Write the topic `events`, in small segments.
+
+        Partition 0 has one record from each producer.
         """
         producers = [
             encode([(None, b"v" * 100)], producer_id=producer_id)
@@ -195,8 +196,9 @@ class History:
             self.write(TopicPartition(TOPIC, partition), [anonymous] * amounts.segments)
 
     def write_commits(self, amounts: Amounts) -> None:
-        """Write `__consumer_offsets`: each group once, then its commits repeatedly, one per batch,
-        until the size is reached.
+        """Write `__consumer_offsets`.
+
+        Each group is written once. Its commits follow, one per batch, until the size is reached.
         """
         for partition, group_ids in enumerate(groups_by_partition(amounts.groups)):
             size_bytes = (
@@ -208,8 +210,9 @@ class History:
             )
 
     def write_transactions(self, amounts: Amounts) -> None:
-        """Write `__transaction_state`: each id commits one transaction after the other, until the
-        size is reached.
+        """Write `__transaction_state`.
+
+        Each id commits one transaction after the other, until the size is reached.
         """
         first_producer_id = amounts.producer_ids
         for partition, ids in enumerate(transactional_ids_by_partition(amounts.transactional_ids)):
@@ -346,8 +349,9 @@ def transaction(transactional_id: str, producer_id: int) -> Iterator[Batch]:
 
 
 def commits(group_ids: Sequence[str], *, partitions: int, size_bytes: int) -> Iterator[Batch]:
-    """Return the records of these groups for one partition of `__consumer_offsets`: each group once
-    or more, about `size_bytes` in all.
+    """Return the records of these groups for one partition of `__consumer_offsets`.
+
+    Each group commits at least once. The records have about `size_bytes` in all.
     """
     now_ms = time.time_ns() // 1_000_000
     group = encode_value(GroupValue("consumer", 1, None, None, now_ms, ()))
@@ -367,8 +371,9 @@ def commits(group_ids: Sequence[str], *, partitions: int, size_bytes: int) -> It
 
 
 def write_metadata(cluster: LocalCluster, amounts: Amounts) -> None:
-    """Write `__cluster_metadata-0` of every node: the creation of the cluster, then broker restarts
-    up to the wanted number of records.
+    """Write `__cluster_metadata-0` of every node.
+
+    It has the creation of the cluster, and then broker restarts up to the wanted number of records.
     """
     directories = [
         node.directory / DATA_DIRECTORY / f"{METADATA_TOPIC}-0" for node in cluster.nodes.values()
@@ -407,8 +412,9 @@ def write_metadata(cluster: LocalCluster, amounts: Amounts) -> None:
 
 
 def _add_snapshot(journal: Journal, directory: Path, now_ms: int) -> None:
-    """Leave what a running node leaves at the worst moment: the next snapshot is nearly due, and
-    most of the log before the latest is still there.
+    """Add a snapshot as a running node leaves it at the worst moment.
+
+    The next snapshot is nearly due, and most of the log before the latest one is still there.
     """
     entries = journal.entries[1:]
     sizes = list(accumulate(len(command) for command, _, _ in reversed(entries)))
@@ -511,8 +517,9 @@ def _replicas(partition: int, node_ids: Sequence[int]) -> tuple[int, ...]:
 
 
 def _restarts(partitions: dict[str, int], node_ids: Sequence[int]) -> list[r.MetadataRecord]:
-    """Return the records of one restart of each broker: it leaves all ISRs, rejoins them, and
-    becomes preferred leader again.
+    """Return the records of one restart of each broker.
+
+    The broker leaves all ISRs, rejoins them, and becomes preferred leader again.
     """
     records: list[r.MetadataRecord] = []
     names = [

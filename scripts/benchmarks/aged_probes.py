@@ -1,6 +1,4 @@
-"""Finds out when an aged cluster has reached a state, without taking much processor time from its
-nodes.
-"""
+"""Detects when an aged cluster has reached a state, at little CPU cost to its nodes."""
 
 from __future__ import annotations
 
@@ -102,8 +100,9 @@ class Probe:
         )
 
     def is_available(self, topic: str, keys: Mapping[int, str], *, is_preferred: bool) -> bool:
-        """True if the coordinators have answered for these groups or transactional ids, which are
-        given by their partition.
+        """True if the coordinators have answered for these groups or transactional ids.
+
+        The groups or ids are given by their partition.
 
         With `is_preferred`, only the answers of preferred leaders count.
         """

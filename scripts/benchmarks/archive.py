@@ -1,5 +1,6 @@
-"""Measure what the archive costs: uploads, reads, the producers' latency, memory and start, and
-replacing a broker.
+"""Measure what the archive costs.
+
+The parts are uploads, reads, the producers' latency, memory and start, and replacing a broker.
 """
 
 from __future__ import annotations

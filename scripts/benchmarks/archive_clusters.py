@@ -1,5 +1,6 @@
-"""What the parts of `scripts/bench archive` share: their plan, clusters with an archive, and topics
-that are filled and then tiered.
+"""The shared parts of `scripts/bench archive`.
+
+These are its plan, clusters with an archive, and topics that are filled and then tiered.
 """
 
 from __future__ import annotations

@@ -1,6 +1,4 @@
-"""Measure how an archive changes the start and the memory of a node, and the time that a new
-replica needs.
-"""
+"""Measure a node's start time and memory with an archive, and the time to add a replica."""
 
 from __future__ import annotations
 
@@ -105,8 +103,9 @@ def _starts(
 
 
 def _add_segments(cluster: LocalCluster, count: int) -> None:
-    """Write the records of remote segments into the files of `__remote_log_metadata`, which clients
-    can't write.
+    """Write the records of remote segments into the files of `__remote_log_metadata`.
+
+    Clients can't write to that topic.
 
     They have no objects.
     """

@@ -373,8 +373,10 @@ def _copying(source: Path, place: Path) -> Iterator[None]:
 def _under_load(
     cluster: LocalCluster, producers: Sequence[Producer], kind: str, run: int, rate_per_s: float
 ) -> tuple[list[float], float, float]:
-    """Return the p99 of each producer, the percentage of the load that was uploaded meanwhile, and
-    the longest hold.
+    """Measure the producers under load.
+
+    Return the p99 of each producer, the percentage of the load that was uploaded meanwhile, and the
+    longest hold of the event loop.
     """
     with (
         _loaded_topic(cluster, kind, run) as target,

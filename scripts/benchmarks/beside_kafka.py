@@ -1,7 +1,6 @@
-"""Run the same workloads on raftlog and on Apache Kafka, warm and alternately, and print the
-medians.
+"""Run the same workloads on raftlog and on Apache Kafka, and print the medians.
 
-Needs java and mvn.
+Both systems are warmed up, and then measured alternately. Needs java and mvn.
 """
 
 from __future__ import annotations

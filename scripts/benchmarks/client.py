@@ -1,5 +1,7 @@
-"""Clients for the benchmarks: single writes, many pipelined ones on one connection, and a
-librdkafka producer and consumer.
+"""Clients for the benchmarks.
+
+They send single writes or many pipelined ones on one connection, or use a librdkafka producer and
+consumer.
 """
 
 from __future__ import annotations
@@ -87,8 +89,9 @@ def first_write(cluster: LocalCluster, topic: str, *, acks: int) -> None:
 
 
 def pipelined_writes(node: Node, topic: str, count: int) -> None:
-    """Send `count` produce requests with one small record each to partition 0, acks=1, WINDOW in
-    flight.
+    """Send `count` produce requests to partition 0, with WINDOW of them in flight.
+
+    Each has one small record, and acks=1.
 
     Raises ClientError.
     """

@@ -171,8 +171,10 @@ def small_writes(cluster: LocalCluster) -> int:
 
 
 def produce_cpu(runs: int, kinds: Kinds) -> Comparison:
-    """Broker CPU per produce request: one partition, acks=1, one record of 100 bytes, pipelined on
-    one connection.
+    """Measure the broker's CPU time per produce request.
+
+    The requests are pipelined on one connection to one partition. Each has acks=1 and one record of
+    100 bytes.
     """
 
     def sample(cluster: LocalCluster) -> list[float]:
@@ -190,8 +192,9 @@ def produce_cpu(runs: int, kinds: Kinds) -> Comparison:
 
 
 def authorization(runs: int, kinds: Kinds) -> Comparison:
-    """Broker CPU per produce request for 1,000 ACLs: a node with them and one without an
-    authorizer, in turns.
+    """Measure the broker's CPU time per produce request with 1,000 ACLs.
+
+    A node with the ACLs and a node without an authorizer are measured alternately.
     """
     acl = {
         "resource_type": 2,
@@ -233,8 +236,9 @@ def authorization(runs: int, kinds: Kinds) -> Comparison:
 
 
 def throughput(runs: int, kinds: Kinds) -> Comparison:
-    """One librdkafka producer, 16 KiB batches of 100-byte records, one partition, one replica:
-    rate, and CPU of client and broker.
+    """Measure the rate of one librdkafka producer, and the CPU time of client and broker.
+
+    It writes 16 KiB batches of 100-byte records to one partition with one replica.
     """
 
     def load(cluster: LocalCluster) -> int:
@@ -294,8 +298,9 @@ def warm_with_single_writes(clusters: Sequence[LocalCluster]) -> None:
 
 
 def latency(runs: int, kinds: Kinds) -> Comparison:
-    """Write single records to three replicas with acks=all, each after the previous
-    acknowledgement.
+    """Measure the latency of single writes to three replicas with acks=all.
+
+    Each record is sent after the previous acknowledgement.
     """
     row = Measure("one record, acks=all, three replicas: time to its acknowledgement", "ms")
     with shared_clusters(kinds, nodes=3) as clusters:
@@ -306,8 +311,9 @@ def latency(runs: int, kinds: Kinds) -> Comparison:
 
 
 class SteadyWriter(threading.Thread):
-    """Writes single records to partition 0 of a topic with acks=all, and notes when each was sent
-    and acknowledged.
+    """Writes single records to partition 0 of a topic with acks=all.
+
+    It notes when each record was sent and when it was acknowledged.
     """
 
     def __init__(self, servers: str, topic: str) -> None:
@@ -357,8 +363,9 @@ class SteadyWriter(threading.Thread):
 
 
 def failover(runs: int, kinds: Kinds) -> Comparison:
-    """Kill the leader of a partition: time to the next acknowledged write (acks=all, 3 replicas,
-    min.insync.replicas=2).
+    """Kill the leader of a partition, and measure the time to the next acknowledged write.
+
+    The writes have acks=all, 3 replicas and min.insync.replicas=2.
     """
     topics = (f"failover-{number}" for number in itertools.count())
 
@@ -510,8 +517,15 @@ def measure_and_print(
     return 0
 
 
+def summary_of(function: object) -> str:
+    """Return the first line of a docstring."""
+    return (function.__doc__ or "").partition("\n")[0]
+
+
 def main() -> int:
-    names = "\n".join(f"  {name:16} {function.__doc__}" for name, function in BENCHMARKS.items())
+    names = "\n".join(
+        f"  {name:16} {summary_of(function)}" for name, function in BENCHMARKS.items()
+    )
     parser = argparse.ArgumentParser(
         prog="scripts/bench",
         description=__doc__,

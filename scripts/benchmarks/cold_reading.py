@@ -1,5 +1,6 @@
-"""Measure the latency of producers while a consumer reads old records from the disk as fast as it
-can, and without that consumer.
+"""Measure the latency of producers with and without a consumer that reads from the disk.
+
+The consumer reads old records as fast as it can.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""The steps of a fair comparison: warm each system with the same load, then measure the systems
-alternately.
+"""The steps of a fair comparison.
+
+Warm each system with the same load, and then measure the systems alternately.
 """
 
 from __future__ import annotations
@@ -26,8 +27,9 @@ T = TypeVar("T")
 
 
 class Work(NamedTuple):
-    """How many requests or records a cluster has served, in which time, and with how much CPU time
-    of all its nodes.
+    """The work that a cluster has done.
+
+    It has the number of requests or records, the elapsed time, and the CPU time of all nodes.
     """
 
     units: int
@@ -62,8 +64,9 @@ def repeated(step: Callable[[], T]) -> list[T]:
 
 
 def warm(clusters: Sequence[LocalCluster], load: Callable[[LocalCluster], int]) -> None:
-    """Warm one cluster after the other with a load, which returns the number of its requests or
-    records.
+    """Warm one cluster after the other with a load.
+
+    The load returns the number of its requests or records.
     """
     for cluster in clusters:
         print(f"  {cluster.name}:", end="", file=sys.stderr, flush=True)

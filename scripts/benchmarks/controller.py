@@ -1,5 +1,6 @@
-"""Measure real controllers under hundreds of simulated brokers: memory, creating partitions,
-failover and start.
+"""Measure real controllers under hundreds of simulated brokers.
+
+The results are their memory, and the time for creating partitions, a failover and a start.
 """
 
 from __future__ import annotations
@@ -85,8 +86,9 @@ class Trial:
 
     @contextlib.asynccontextmanager
     async def _step(self, what: str) -> AsyncIterator[None]:
-        """Measure the time of the context, and the CPU time of the controller that is active at its
-        end.
+        """Measure the duration of the context, and the controller's CPU time in it.
+
+        The controller is the one that is active at the end.
         """
         print(f"{what} …", file=sys.stderr, flush=True)
         before_s = {pid: cpu_s(pid) for pid in self._pids().values()}
@@ -101,9 +103,7 @@ class Trial:
             raise ClientError(self._fleet.problems[0])
 
     async def _look(self) -> None:
-        """Add the memory of the controllers, their longest hold, and the wrong fencings since the
-        last look.
-        """
+        """Record the controllers' memory, longest hold and wrong fencings since the last call."""
         pids = self._pids()
         fleet = self._fleet
         holds_ms = [

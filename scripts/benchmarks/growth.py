@@ -65,8 +65,9 @@ TIMEOUT_S: Final = 60.0
 
 
 def load(servers: str, rate_per_s: float, acknowledged: Synchronized[int]) -> None:
-    """Write records with acks=all at this rate, or as fast as possible if it is 0, and count what
-    is acknowledged.
+    """Write records with acks=all at this rate, and count the acknowledged ones.
+
+    A rate of 0 means as fast as possible.
     """
     producer = Producer(
         {
@@ -131,8 +132,10 @@ class Client:
         self._writer = writer
 
     def during(self, action: Callable[[], object]) -> tuple[float, float]:
-        """Acknowledged records per second during the action, and the 99th percentile of the time to
-        an acknowledgement in ms.
+        """Measure the clients during the action.
+
+        Return the acknowledged records per second, and the 99th percentile of the time to an
+        acknowledgement in ms.
         """
         first = len(self._writer.acknowledged)
         rate = self._load.rate_during(action)
@@ -369,9 +372,7 @@ def fourth_broker(cluster: LocalCluster) -> Iterator[None]:
 
 
 def emptied_broker(runs: int, kinds: Kinds) -> Comparison:
-    """Empty one of four brokers, and fill it again, while clients write at half of the maximal
-    rate.
-    """
+    """Empty one of four brokers and fill it again, while clients write at half the maximal rate."""
 
     def warm_to_maximum(cluster: LocalCluster) -> float:
         def load(_: LocalCluster) -> int:

@@ -57,8 +57,9 @@ class Holds:
         }
 
     def longest(self) -> tuple[float, str]:
-        """Return the longest hold of any node in ms, or LOGGED_MS_MIN if all were shorter, and the
-        function that had most of it.
+        """Return the longest hold of any node in ms, and the function that took most of it.
+
+        If all holds were shorter than LOGGED_MS_MIN, return that value.
         """
         texts = [log.read_bytes()[start:] for log, start in self._starts.items() if log.exists()]
         return max(

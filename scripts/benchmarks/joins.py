@@ -1,5 +1,6 @@
-"""Let 1,000 consumers join one group at the same moment, each on its own connection, and measure
-how long that holds the event loop.
+"""Measure how long the event loop is held when 1,000 consumers join one group at once.
+
+Each consumer has its own connection.
 """
 
 from __future__ import annotations

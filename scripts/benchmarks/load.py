@@ -1,7 +1,6 @@
-"""Drive nodes with produce requests from a client in C (load.c), which leaves nearly all CPU time
-to them.
+"""Drive nodes with produce requests from a client in C (load.c).
 
-Needs Linux and a compiler.
+This client leaves nearly all CPU time to the nodes. Needs Linux and a compiler.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ class NoCompiler(ClientError):
 
 
 class Target(NamedTuple):
-    """Where one connection writes: the port of the partition's leader, the topic and the partition."""
+    """Where one connection writes: the leader's port, the topic and the partition."""
 
     port: int
     topic: str

@@ -1,5 +1,7 @@
-"""Measure three machines with real processes: the CPU time with one and with two brokers on each,
-and the loss of a whole machine.
+"""Measure three machines with real processes.
+
+The results are the CPU time with one and with two brokers on each machine, and the effect of losing
+a whole machine.
 """
 
 from __future__ import annotations
@@ -46,9 +48,7 @@ TIMEOUT_S: Final = 60.0
 
 
 class Machines:
-    """Three machines, each prepared like `raftlog quorum init --brokers` and started as one
-    service.
-    """
+    """Three machines, each prepared like `raftlog quorum init --brokers` and run as one service."""
 
     def __init__(self, home: Path, brokers: int) -> None:
         ports = free_ports(len(MACHINES) * (brokers + 1))
@@ -177,8 +177,9 @@ def compare_cpu(clusters: list[Machines], measures: list[Measure], *, runs: int)
 
 
 class Writer(threading.Thread):
-    """Writes numbers to all partitions with acks=all, and notes for each partition when a write was
-    sent and acknowledged.
+    """Writes numbers to all partitions with acks=all.
+
+    For each partition, it notes when a write was sent and when it was acknowledged.
     """
 
     def __init__(self, servers: str, topic: str) -> None:
@@ -216,9 +217,7 @@ class Writer(threading.Thread):
             )
 
     def all_after(self, moment_s: float) -> float | None:
-        """Return when each partition had acknowledged a write that was sent after this moment, or
-        None.
-        """
+        """Return when each partition had acknowledged a write sent after this moment, or None."""
         first = {
             partition: acked_s
             for partition, sent_s, acked_s in reversed(list(self.acknowledged.values()))

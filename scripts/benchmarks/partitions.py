@@ -1,5 +1,6 @@
-"""Three nodes with thousands of partitions: creation, stop, start, kill -9 and the return of a
-node.
+"""Measure three nodes with thousands of partitions.
+
+The phases are creation, stop, start, kill -9 and the return of a node.
 
 The benchmark shares the processors with the nodes. Metadata of 10,000 partitions costs both sides
 0.2 s, so it asks for pages instead.
@@ -45,7 +46,7 @@ ROWS: Final = (
 
 
 def many_partitions(runs: int, *, count: int = MANY_PARTITIONS) -> Iterator[Measure]:
-    """A topic with 1,000 partitions on three nodes: create it, restart the cluster, kill one node."""
+    """Create a topic with 1,000 partitions on three nodes, restart the cluster, and kill a node."""
     measures = {
         key: Measure(f"{count:,} partitions of 3 replicas: {text}", unit, target)
         for key, text, unit, target in ROWS
@@ -68,8 +69,9 @@ def more_partitions(runs: int) -> Iterator[Measure]:
 
 
 def stop_holds_ms(cluster: LocalCluster) -> list[float]:
-    """Return the longest hold of the event loop during the last clean stop, for each node that has
-    logged one.
+    """Return the longest hold of the event loop during the last clean stop.
+
+    The result has a value for each node that has logged a hold.
     """
     found = (
         STOP_HOLD.findall(node.log.read_text(encoding="utf-8")) for node in cluster.nodes.values()

@@ -90,9 +90,7 @@ class CountedBroker:
         ]
 
     def counted(self, action: Callable[[], int]) -> float:
-        """Return the instructions for each request of `action`, which returns the number of
-        requests.
-        """
+        """Return the instructions per request of `action`, which returns its number of requests."""
         self._control("-i", "on")  # Without counting, a broker starts ten times as fast.
         self._control("-z")
         requests = action()

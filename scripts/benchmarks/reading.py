@@ -1,5 +1,6 @@
-"""Measure reading on several clusters in turns: large fetches over one connection, and librdkafka
-consumers that read old records.
+"""Measure reading on several clusters alternately.
+
+The loads are large fetches over one connection, and librdkafka consumers that read old records.
 """
 
 from __future__ import annotations
@@ -191,8 +192,9 @@ def _alternate(
     requests: Sequence[Sequence[bytes]],
     what: str,
 ) -> list[list[Measure]]:
-    """Return two rows for each server, which is given by its port and its processes: its rate, and
-    its CPU time.
+    """Return two rows for each server: its rate and its CPU time.
+
+    A server is given by its port and its processes.
     """
     rows = [
         [Measure(what, "MB/s"), Measure("  the node's CPU time for a MiB", "µs")] for _ in servers
@@ -213,8 +215,10 @@ def _measure_fetches(
     measures: list[list[Measure]],
     compiled: Sequence[type[LocalCluster]],
 ) -> None:
-    """In the rows for compiled nodes and for the floor, these replace the first kind, and the other
-    kinds repeat their samples.
+    """Measure fetches from the clusters, from compiled nodes and from the floor.
+
+    In their own rows, compiled nodes and the floor replace the first kind of cluster. The other
+    kinds repeat their samples there.
     """
     with ExitStack() as stack:
         further = [stack.enter_context(running_cluster(1, kind)) for kind in compiled]

@@ -1,5 +1,6 @@
-"""Measure small produce requests from many connections at the same time: one 100-byte record a
-request.
+"""Measure small produce requests from many connections at the same time.
+
+Each request has one record of 100 bytes.
 
 A client in Python writes to one partition, with acks=all and idempotence. A client in C writes to
 six, with acks=1 and without it.
@@ -157,8 +158,9 @@ class Client(Generic[T]):
 def exchange(
     clients: Sequence[Client[Any]], *, in_flight: int, count: int = 0, seconds: float = 0.0
 ) -> int:
-    """Keep `in_flight` requests open on each connection, until `count` are answered or the time is
-    over.
+    """Keep `in_flight` requests open on each connection.
+
+    Stop when `count` requests are answered or the time is over.
 
     Return the number of responses.
     """

@@ -34,8 +34,9 @@ RATIO_MIN: Final = 0.95  # Compared with another commit, a row below this has fa
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The samples of one workload for each system, raftlog first, and the machine that they are
-    from.
+    """The samples of one workload for each system, and the machine that they are from.
+
+    raftlog is the first system.
     """
 
     machine: str
@@ -108,8 +109,9 @@ def load(path: Path) -> dict[str, Result]:
 
 
 def _check(name: str, result: Result) -> None:
-    """Raise ValueError, TypeError, LookupError or AttributeError unless a table can have this
-    result, and can be read again.
+    """Check that a table can hold this result, and can be read again.
+
+    Otherwise raise ValueError, TypeError, LookupError or AttributeError.
     """
     measures = [measure for rows in result.systems.values() for measure in rows]
     texts = (name, *(text for measure in measures for text in (measure.what, measure.unit)))

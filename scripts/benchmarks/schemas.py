@@ -1,5 +1,4 @@
-"""Measure how the cost of a schema grows: CPU time and memory at a usual size and at ten times
-that.
+"""Measure the CPU time and memory for a schema of a usual size, and for one ten times as large.
 
 Each figure is one registration without a cache, in a new process: the new version and all earlier
 ones are parsed, and compared with BACKWARD_TRANSITIVE. Memory is the growth of the peak resident

@@ -1,5 +1,6 @@
-"""Measure TLS and logins: a producer and a consumer over TLS, and 1,000 clients that log in at the
-same time.
+"""Measure TLS and logins.
+
+The loads are a producer and a consumer over TLS, and 1,000 clients that log in at the same time.
 """
 
 from __future__ import annotations

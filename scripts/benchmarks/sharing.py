@@ -1,5 +1,7 @@
-"""Measure share groups: how fast workers finish records, and how long a record takes from the
-producer until it is accepted.
+"""Measure share groups.
+
+The results are how fast workers finish records, and how long a record takes from the producer until
+it is accepted.
 """
 
 from __future__ import annotations
@@ -46,8 +48,7 @@ ACCEPT: Final = 1
 
 
 class Fetches:
-    """The requests of a worker that does nothing with its records but accept them with its next
-    fetch.
+    """The requests of a worker that only accepts its records, with its next fetch.
 
     A worker costs far less CPU here than in any client library, so that the broker is the limit.
     """

@@ -1,5 +1,4 @@
-"""`scripts/bench sizing`: fit the costs of the sizing formula, and test it on workloads that the
-fit has not seen.
+"""Fit the costs of the sizing formula, and test it on other workloads: `scripts/bench sizing`.
 
 sizing_formula.py has the formula, sizing_load.py measures a workload, sizing_fit.py fits, and
 sizing_page.py makes the tables of the manual.

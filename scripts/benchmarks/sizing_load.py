@@ -112,8 +112,9 @@ def values(size_bytes: int) -> list[bytes]:
 
 
 def compressed_share(size_bytes: int) -> float:
-    """Return the share that is left of a sample of values after zstd, as a user would find it out
-    beforehand.
+    """Return the compressed size of a sample of values, as a share of their size.
+
+    It uses zstd, as a user would to estimate it beforehand.
     """
     sample = b"".join(values(size_bytes)[:200])
     return round(len(zstandard.compress(sample)) / len(sample), 2)
@@ -160,8 +161,9 @@ def produce(load: Workload, client: Mapping[str, Any], topic: str) -> None:
 
 
 def produce_jointly(load: Workload, client: Mapping[str, Any], topic: str) -> None:
-    """Send requests with a batch for each partition of a broker, as the Java client does and
-    librdkafka does not.
+    """Send requests with a batch for each partition of a broker.
+
+    The Java client sends such requests, and librdkafka does not.
     """
     assert load.batches_per_request * load.brokers == load.partitions
     leaders = []
@@ -214,8 +216,9 @@ def consume(load: Workload, client: Mapping[str, Any], topic: str) -> None:
 
 @contextmanager
 def running(cluster: SizingCluster, load: Workload) -> Iterator[str]:
-    """Create a topic on the first `load.brokers` nodes, run the clients in processes of their own,
-    and yield the topic's name.
+    """Create a topic on the first `load.brokers` nodes, run the clients, and yield its name.
+
+    The clients run in their own processes.
     """
     topic = next(cluster.topics)
     assignment = [
@@ -273,9 +276,7 @@ def served(nodes: list[Node], topic: str) -> list[float]:
 
 
 def network_bytes(ports: list[int]) -> int:
-    """Return the bytes that the open connections to these ports have carried, as the kernel counts
-    them.
-    """
+    """Return the kernel's count of the bytes that the open connections to these ports carried."""
     chosen = " or ".join(f"sport = :{port}" for port in ports)
     sockets = subprocess.run(
         ["ss", "-tinH", "state", "established", f"( {chosen} )"],
@@ -303,8 +304,9 @@ def exact_cpu_s(pid: int) -> float:
 
 
 def foreign_cpu_s() -> float:
-    """Return the CPU time that the machine has spent on other programs than this one and its nodes
-    and clients, plus a constant.
+    """Return the CPU time that the machine has spent on other programs, plus a constant.
+
+    This program, its nodes and its clients are not counted.
     """
     own = psutil.Process()
     spent = psutil.cpu_times()

@@ -249,8 +249,9 @@ def examples(costs: Costs) -> str:
 
 
 def answer(load: Workload) -> str:
-    """Return what the page's costs give for a reader's workload, with the assumptions of the
-    examples.
+    """Return the prediction for a reader's workload.
+
+    It uses the page's costs and the assumptions of the examples.
     """
     rows = example(load, costs_of(PAGE.read_text(encoding="utf-8")))
     return "\n".join(f"{name.replace('`', '')}: {value}" for name, value in rows.items())

@@ -1,5 +1,6 @@
-"""Run the 50 small tests in tests/kit/fifty on raftlog's test kit, on Apache Kafka, and on the mock
-cluster of librdkafka, and compare.
+"""Compare the test kit with Apache Kafka and with the mock cluster of librdkafka.
+
+Each of them runs the 50 small tests in tests/kit/fifty.
 
 Each run of a system is one pytest process. Apache Kafka is one process for all tests, and has the
 settings of the test kit. Without java or mvn it is skipped.
@@ -59,8 +60,10 @@ MEMORY_PERIOD_S: Final = 0.1
 
 @dataclass(slots=True)
 class Run:
-    """One run of the tests: how long each took, which of them failed, and the memory, time and CPU
-    time of all processes together.
+    """One run of the tests.
+
+    It has the duration of each test, the tests that failed, and the memory, time and CPU time of
+    all processes together.
     """
 
     durations_s: dict[str, float]
@@ -137,8 +140,9 @@ def measured(system: str, skipped: Collection[str]) -> Run:
 
 
 def rows(runs: dict[str, list[Run]], failed: dict[str, list[str]]) -> list[list[str]]:
-    """Return the lines of the table, with the best run of each system: other programs on the
-    machine can only make a run worse.
+    """Return the lines of the table, with the best run of each system.
+
+    Other programs on the machine can only make a run worse.
     """
     every = set(next(iter(runs.values()))[0].durations_s)
     everywhere = every.difference(*failed.values())

@@ -1,5 +1,6 @@
-"""Measure the reader of tables and the sink with the demo's flights, as JSON and as Avro, on one
-node.
+"""Measure the reader of tables and the sink on one node.
+
+The records are the demo's flights, as JSON and as Avro.
 
 Rates are records per CPU second of the reading process, from the call to the last row; imports are
 not counted. Each measurement has a new process, and the best run counts.

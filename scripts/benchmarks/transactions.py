@@ -1,5 +1,7 @@
-"""Measure transactions: what they cost a producer, how fast they are committed, and how fast a
-coordinator with many ids is ready.
+"""Measure transactions.
+
+The results are what they cost a producer, how fast they are committed, and how fast a coordinator
+with many ids is ready.
 """
 
 from __future__ import annotations
@@ -46,8 +48,10 @@ def transactions(runs: int, kinds: Kinds) -> Comparison:
 
 
 class Producers:
-    """Three librdkafka producers of a cluster: one never waits, one waits for its acknowledgements
-    every 100 ms, and one commits then.
+    """Three librdkafka producers of a cluster.
+
+    The first never waits, the second waits for its acknowledgements every 100 ms, and the third
+    commits every 100 ms.
     """
 
     def __init__(self, cluster: LocalCluster) -> None:
@@ -170,8 +174,9 @@ def commit_many(cluster: LocalCluster) -> list[tuple[float, float]]:
 
 
 def many_ids(runs: int, kinds: Kinds) -> Comparison:
-    """One node with 100,000 transactional ids in one partition: its start, until the coordinator
-    answers.
+    """Measure the start of a node until its coordinator answers.
+
+    The node has 100,000 transactional ids in one partition.
     """
 
     def create_missing(cluster: LocalCluster, missing: list[int]) -> bool:

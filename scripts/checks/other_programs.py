@@ -1,5 +1,4 @@
-"""Download the programs of other projects that some tests need: kcat, Prometheus, Apache Kafka and
-SeaweedFS.
+"""Download the programs that some tests need: kcat, Prometheus, Apache Kafka and SeaweedFS.
 
 Usage: python -m checks.other_programs DIRECTORY. It prints shell commands that make them available
 to the tests, and it says on standard error which it could not get. It needs no root, and it

@@ -36,8 +36,9 @@ RANDOM_LIBRARY: Final = (
 
 
 def fixed_addresses() -> str:
-    """Return the command that starts a program without random addresses, or "" if this machine
-    forbids that.
+    """Return the command that starts a program without address randomization.
+
+    Return "" if this machine forbids that.
 
     Debian's Wine does not reserve the addresses that Windows needs. One process in several thousand
     finds Linux's heap there, and fails to start with WinError 1359.

@@ -1,3 +1,4 @@
-"""Clusters of real processes for scripts and tests: raftlog, another commit of it, Apache Kafka,
-and an S3 server.
+"""Clusters of real processes for scripts and tests.
+
+They run raftlog, another commit of it, Apache Kafka, or an S3 server.
 """

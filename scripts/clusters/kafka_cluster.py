@@ -75,8 +75,9 @@ class KafkaCluster(LocalCluster):
 
 
 class TieredKafkaCluster(KafkaCluster):
-    """A KafkaCluster with Aiven's plugin on the directory in `archive.url`, set up as
-    `raftlog migrate to-kafka` does.
+    """A KafkaCluster with Aiven's plugin on the directory in `archive.url`.
+
+    It is set up as `raftlog migrate to-kafka` does.
 
     Call `fetch` first.
     """

@@ -84,8 +84,9 @@ class Node:
 
 
 class LocalCluster:
-    """Nodes 1 to `count`, each broker and controller. Use it as a context manager, which stops the
-    nodes and removes their data.
+    """A cluster of the nodes 1 to `count`, each of which is broker and controller.
+
+    Use it as a context manager, which stops the nodes and removes their data.
 
     In the values of `settings`, {node} stands for the node's id, and {listeners} for its listeners.
     With `metrics` each node serves its metrics over HTTP.

@@ -1,5 +1,6 @@
-"""A real S3 server on loopback, for tests and benchmarks: SeaweedFS, whose program `weed` must be
-on the PATH.
+"""A real S3 server on loopback, for tests and benchmarks.
+
+It is SeaweedFS, whose program `weed` must be on the PATH.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""`scripts/chaos-restore`: a cluster loses all its machines under load, and is restored from its
-archive.
+"""The program behind `scripts/chaos-restore`.
+
+A cluster loses all its machines under load, and is restored from its archive.
 
 run.py      one run from start to verdict
 clients.py  the load, in a process of its own

@@ -1,6 +1,6 @@
-"""The clients.
+"""The clients that put load on the cluster.
 
-They print what the cluster acknowledged, one event a line, until they are killed or their input
+They print what the cluster acknowledged, one event per line, until they are killed or their input
 ends.
 """
 

@@ -33,8 +33,9 @@ Partition: TypeAlias = tuple[str, int]
 def read_all(
     servers: str, partitions: list[Partition], isolation: str
 ) -> tuple[dict[tuple[str, int, int], tuple[str, str]], dict[Partition, int]]:
-    """Return the keys and values by topic, partition and offset, and where the reading of each
-    partition ended.
+    """Return all records, and where the reading of each partition ended.
+
+    The keys and values are given by topic, partition and offset.
     """
     consumer = Consumer(
         {"bootstrap.servers": servers, "group.id": "check", "enable.auto.commit": False}

@@ -199,8 +199,10 @@ class Run:
         )
 
     def lose_cluster(self) -> tuple[Producer, float]:
-        """Return a producer in the middle of a transaction, and the time before which nothing may
-        be lost.
+        """Run a cluster under load, and destroy it.
+
+        Return a producer in the middle of a transaction, and the time before which nothing may be
+        lost.
         """
         options = self.options
         self.archive.mkdir()

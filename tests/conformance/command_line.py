@@ -61,8 +61,9 @@ def command_for(cluster: Served, *arguments: str) -> list[str]:
 
 @contextlib.contextmanager
 def in_step(cluster: Served) -> Iterator[None]:
-    """Let all brokers learn the changes of the test before a command, and those of the command
-    after it.
+    """Let all brokers catch up before and after a command.
+
+    They learn the changes of the test before it, and those of the command after it.
     """
     if isinstance(cluster, Cluster):
         catch_up(cluster)

@@ -13,9 +13,7 @@ from tests.waiting import PATIENT
 
 @pytest.fixture(scope="module")
 def admin_cluster() -> Iterator[Served]:
-    """Yield a cluster of three nodes in this process, or the existing cluster in
-    CLI_BOOTSTRAP_SERVERS.
-    """
+    """Yield a cluster of three nodes in this process, or the one in CLI_BOOTSTRAP_SERVERS."""
     outside = outside_cluster()
     if outside is not None:
         yield outside

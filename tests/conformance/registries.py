@@ -1,5 +1,7 @@
-"""Schema registries for tests: a small one in this process, and Apicurio Registry, which stores its
-schemas in the cluster.
+"""Schema registries for tests.
+
+One is small and runs in this process. The other is Apicurio Registry, which stores its schemas in
+the cluster.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Tests each feature of the client matrix with the Python clients, and with kcat if it is
-installed, on three real nodes.
+"""Tests each feature of the client matrix on three real nodes.
+
+It uses the Python clients, and kcat if it is installed.
 
 Features that a client does not have are skipped. `scripts/conformance` prints the same features,
 with clients in other languages, as a table.

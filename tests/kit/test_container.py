@@ -1,6 +1,4 @@
-"""A program that uses testcontainers' KafkaContainer works with raftlog's after a change of the
-import.
-"""
+"""A program for testcontainers' KafkaContainer works with raftlog's if its import is changed."""
 
 from __future__ import annotations
 

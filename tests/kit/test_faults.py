@@ -1,4 +1,4 @@
-"""Real clients behave as with a broker that has the same trouble."""
+"""Real clients react to injected faults as they do to the same faults of a real broker."""
 
 from __future__ import annotations
 

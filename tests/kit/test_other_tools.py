@@ -1,5 +1,6 @@
-"""Clusters in test suites that replace Python's threads or sockets, fork, or change the working
-directory.
+"""Clusters in test suites that change their process.
+
+Such suites replace Python's threads or sockets, fork, or change the working directory.
 """
 
 from __future__ import annotations

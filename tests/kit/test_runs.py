@@ -1,4 +1,4 @@
-"""Whole runs of Python: what they print, and that nothing stays behind."""
+"""Whole Python processes that use the test kit: what they print, and that they clean up."""
 
 from __future__ import annotations
 

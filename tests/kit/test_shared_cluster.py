@@ -1,5 +1,6 @@
-"""One cluster for many tests: each test finds it empty, and clients that live as long as the run go
-on working.
+"""One cluster for many tests.
+
+Each test finds it empty, and clients that live for the whole run keep working.
 """
 
 from __future__ import annotations

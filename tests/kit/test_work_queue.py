@@ -1,5 +1,7 @@
-"""Workers of a share group in a test: what they hold, locks that end at once, and acknowledgements
-that fail.
+"""Workers of a share group in a test.
+
+The tests cover the records that they hold, locks that expire at once, and acknowledgements that
+fail.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Make an archive for a release that stores something in a new format: python
-tests/released/make_data.py
+"""Make an archive for a release that stores something in a new format.
+
+Usage: python tests/released/make_data.py
 
 It has one of everything that raftlog stores, among them a transaction that was open when the node
 stopped. Nothing in it expires.

@@ -1,5 +1,6 @@
-"""A cluster that runs on stored data: starts it as its user would, and reads everything that later
-releases must keep.
+"""A cluster that runs on stored data.
+
+It is started as its user would start it. The tests read everything that later releases must keep.
 """
 
 from __future__ import annotations
@@ -126,9 +127,7 @@ class StoredCluster:
         return settings | {name.replace("_", "."): value for name, value in changes.items()}
 
     def run(self, *arguments: object, login: str = "admin", text: str = "") -> str:
-        """Run a command of the command line with the client properties `login`, and return its
-        output.
-        """
+        """Run a `raftlog` command with the client properties `login`, and return its output."""
         config = self.directory / "security" / f"{login}.properties"
         command = [
             *COMMAND,

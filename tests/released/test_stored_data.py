@@ -1,4 +1,4 @@
-"""Each release opens what all earlier ones have stored, whole.
+"""Each release reads everything that earlier releases have stored.
 
 An archive has the data directory of a node with one of everything that raftlog stores, and
 `expected.json`: what was in it. Its name is the commit that wrote it. A new format of our own gets

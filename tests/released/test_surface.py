@@ -1,9 +1,10 @@
-"""What programs are written against: commands, options, settings, and the names and arguments of
-`raftlog` and `raftlog.testing`.
+"""The public interface stays compatible.
 
-Each commit is a release, and what a release offers works in all later ones. `surface.txt` has one
-line for each promise. If this test fails because something is new, add it: PYTHONPATH=scripts
-python tests/released/test_surface.py
+It consists of the commands, options and settings, and the names and arguments of `raftlog` and
+`raftlog.testing`. What one release offers works in all later ones. `surface.txt` has one line for
+each promise. If this test fails because something is new, add it with:
+
+    PYTHONPATH=scripts python tests/released/test_surface.py
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The cluster of 1d87fa5f opens whole, is restored from its archive, and continues its work.
 
 Node 1 is the controller, and nodes 2 and 3 are brokers. They have what that release began to store:
-tiered, copied and deleted topics in an archive, records that were set aside, side files, registry
+tiered, backed-up and deleted topics in an archive, set-aside records, side files, registry
 contexts, and a Delta table of the sink. `expected.json` has what was in it. The tests change the
 cluster, and run in this order.
 """

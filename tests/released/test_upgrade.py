@@ -1,5 +1,6 @@
-"""A cluster of an earlier release is upgraded node by node while clients work, and one node goes
-back.
+"""A cluster of an earlier release is upgraded node by node, and one node is rolled back.
+
+Clients work meanwhile.
 
 `raftlog chaos` starts the nodes with the source of that release, which comes from the git history.
 """

@@ -1,8 +1,9 @@
-"""Makes every Python on Linux that has this directory in PYTHONPATH behave like one on macOS, in
-the ways that matter to raftlog.
+"""Makes Python on Linux behave like Python on macOS, in the ways that matter to raftlog.
 
-It finds only the differences that it knows. It does not show kqueue, APFS, most of BSD's sockets,
-or the wheels of macOS.
+It applies to every process that has this directory in PYTHONPATH.
+
+It imitates only known differences. It does not imitate kqueue, APFS, most of BSD's sockets, or the
+wheels of macOS.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Kafka's `kafka-dump-log` reads the files of a partition: batches, records, index entries and
-producer snapshots.
+"""Kafka's `kafka-dump-log` reads the files of a partition.
+
+These have batches, records, index entries and producer snapshots.
 
 Needs java, and the jars of Kafka 4 in KAFKA_CLASSPATH (`org.apache.kafka:kafka_2.13` and its
 dependencies).
@@ -114,7 +115,7 @@ def write_log(directory: Path) -> int:
 
 
 def dump_log(directory: Path) -> str:
-    """Return the output of kafka-dump-log for all segments, indexes and snapshots in a directory."""
+    """Return what kafka-dump-log prints for the segments, indexes and snapshots in a directory."""
     classpath = os.environ.get("KAFKA_CLASSPATH")
     if shutil.which("java") is None or not classpath:
         pytest.skip("kafka-dump-log needs java and KAFKA_CLASSPATH")

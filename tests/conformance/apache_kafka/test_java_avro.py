@@ -1,4 +1,4 @@
-"""What Avro for Java writes is the same after the codec has decoded and encoded it.
+"""Records that Avro for Java writes stay the same when the codec decodes and encodes them.
 
 Needs a JDK and Maven, which downloads Avro.
 """

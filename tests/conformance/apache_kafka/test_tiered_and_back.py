@@ -202,7 +202,7 @@ class Shop:
         return {found.offset for found in self.admin.find_offsets(ORDERS, at=at).values()}
 
     def ends(self) -> dict[tuple[int, str, int], tuple[int, int, int]]:
-        """Return what ListOffsets says about the tiers: the error, the offset and its leader epoch."""
+        """Return the error, offset and leader epoch that ListOffsets gives for the tiers."""
         host, _, port = self.cluster.bootstrap_servers.rpartition(":")
         found = {}
         asked = {ORDERS: PARTITIONS, WAITING: [0], PLAIN: [0]}
@@ -307,7 +307,7 @@ class Shop:
                     )
 
     def check_indexes(self) -> None:
-        """A new replica would begin with the leader epochs and the producers that Kafka has stored."""
+        """Check that a new replica would begin with Kafka's stored leader epochs and producers."""
         for manifest in self.manifests(of_kafka=True):
             name, segment = manifest.described()
             indexes = Indexes.parse(

@@ -1,5 +1,6 @@
-"""Programs that move data between systems exactly once, while nodes and the programs themselves are
-killed (kill -9).
+"""Programs move data between systems exactly once, in spite of failures.
+
+Nodes and the programs themselves are killed (kill -9) meanwhile.
 
 `scripts/conformance --all` downloads them and runs these tests.
 """

@@ -1,5 +1,6 @@
-"""Runs the demo with a part of the flights: two nodes are killed, and every event must arrive once
-and in order.
+"""The demo runs with a part of the flights.
+
+Two nodes are killed, and every event must arrive once and in order.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""README's commands, in a copy of the source tree and with only the packages that these commands
-install.
+"""README's commands work in a copy of the source tree.
+
+Only the packages that these commands install are available.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Kafka Streams with its own group protocol (KIP-1071), exactly once: words are counted while nodes
-and instances are killed.
+"""Kafka Streams counts words exactly once with its own group protocol (KIP-1071).
 
-One instance has another topology. It is refused, and the others go on.
+Nodes and instances are killed meanwhile. One instance has another topology. It is refused, and the
+others continue.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""The smoke test of Kafka Streams with its own group protocol (KIP-1071), exactly once, while nodes
-and instances are killed.
+"""The smoke test of Kafka Streams, with its own group protocol (KIP-1071).
+
+It processes records exactly once, while nodes and instances are killed.
 
 Its driver sends numbers and checks the application's minima, maxima, sums, counts, differences and
 averages, by window too.

@@ -1,6 +1,4 @@
-"""What the commands, the console and tools that declare topics do with a cluster that has an
-archive.
-"""
+"""The commands, the console and tools that declare topics, on a cluster with an archive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The claim, the states and the deleted topics of an archive in a directory."""
+"""The archive coordinator with a directory as its store: claims, states and deleted topics."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Groups of the newer protocols had members at the loss, and had read past the archived end.
+"""Groups of the newer protocols continue after a restore.
 
-They must get the records written there next.
+When the cluster was lost, they had members and had read past the end of the archive. They must get
+the new records that are written at those offsets.
 """
 
 from __future__ import annotations

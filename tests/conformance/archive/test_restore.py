@@ -1,4 +1,4 @@
-"""A cluster is restored from its archive, and real clients go on."""
+"""A cluster is restored from its archive, and real clients continue."""
 
 from __future__ import annotations
 

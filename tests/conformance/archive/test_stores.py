@@ -1,7 +1,6 @@
-"""The contract of `ObjectStore`, for a directory and for a real S3 server, and a cluster on that
-server.
+"""The contract of `ObjectStore`, for a directory and for a real S3 server.
 
-One file shares the server.
+The tests of a cluster on that server are in this file too, so that all share one server.
 """
 
 from __future__ import annotations

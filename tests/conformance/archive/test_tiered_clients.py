@@ -1,4 +1,4 @@
-"""Real clients notice nothing of tiered storage."""
+"""Tiered storage makes no difference to real clients."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""Which requests an authorizer allows: every API, sent by clients with different permissions to
-raftlog and to Apache Kafka.
+"""Which requests an authorizer allows.
+
+Clients with different permissions send every API to raftlog and to Apache Kafka.
 
 cases.py     the requests, and the permission that each needs
 asking.py    sends them, and keeps what matters of the responses

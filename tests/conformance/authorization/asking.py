@@ -1,5 +1,6 @@
-"""Sends the cases as clients with different permissions, and reduces the responses to what they
-reveal.
+"""Sends the cases as clients with different permissions.
+
+The responses are reduced to what they reveal.
 """
 
 from __future__ import annotations
@@ -75,8 +76,9 @@ def user(case: Case, rights: str) -> str:
 async def answers(
     connect: Connect, *, keys: Iterable[int] | None = None
 ) -> dict[str, dict[str, Any]]:
-    """Create the topics and ACLs of all cases, send each request as three users, and return the
-    answers.
+    """Send each request as three users, and return the answers.
+
+    The topics and ACLs of all cases are created first.
 
     `keys` are the APIs to ask. None: all.
     """
@@ -154,7 +156,7 @@ async def _prepare(admin: PeerConnection, cases: list[Case]) -> dict[str, Names]
 
 
 async def _create_group(admin: PeerConnection, case: Case, names: Names) -> None:
-    """Let the case's group use its topic: a member of the consumer protocol, or a committed offset."""
+    """Let the case's group use its topic, with a consumer-protocol member or a committed offset."""
     if case.api_key == ApiKey.CONSUMER_GROUP_DESCRIBE:
         member = {
             "member_id": "kafka-member",
@@ -244,8 +246,9 @@ async def _answer(connect: Connect, case: Case, names: Names, rights: str) -> An
 
 
 def _revealed(value: Any, topic_id: uuid.UUID) -> Any:
-    """Return the errors, names and permissions in a response, with the lists in order and without
-    what is empty.
+    """Return the errors, names and permissions in a response.
+
+    Lists are sorted, and empty values are omitted.
     """
     if isinstance(value, Fields):
         found = {

@@ -1,4 +1,4 @@
-"""`raftlog disk free`, which `doctor DIR` names, lets a node start again whose disk is full."""
+"""A node with a full disk starts again after `raftlog disk free`, which `doctor DIR` suggests."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""A secure cluster of real processes loses two of three disks, and its operator does what `doctor`
-says.
+"""A secure cluster of real processes loses two of three disks, and recovers.
+
+Its operator follows the advice of `doctor`.
 """
 
 from __future__ import annotations

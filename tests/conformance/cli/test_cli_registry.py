@@ -1,5 +1,6 @@
-"""`raftlog produce` and `raftlog consume` with a schema registry, and programs with
-confluent-kafka's serializers and the same registry.
+"""`raftlog produce` and `raftlog consume` with a schema registry.
+
+Programs with confluent-kafka's serializers use the same registry.
 
 `scripts/conformance --all` runs this with Apicurio Registry, other runs with our own.
 """
@@ -179,7 +180,7 @@ def test_keys_have_a_schema_if_the_registry_has_one(
 
 
 def serializers(kind: str, client: SchemaRegistryClient) -> tuple[Any, Any, Any]:
-    """Return confluent-kafka's serializer and deserializer, and an order as its programs have it."""
+    """Return confluent-kafka's serializer and deserializer, and an order in the form they use."""
     if kind == ".avsc":
         order = {
             "item": "pot",

@@ -1,5 +1,6 @@
-"""`raftlog up --secure`: a cluster that accepts only TLS with a login, and what it prints for
-clients.
+"""`raftlog up --secure`, and what it prints for clients.
+
+Such a cluster accepts only TLS with a login.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""What an operator sees of damaged files: `cluster scrub`, `topics accept-loss`, `doctor`, the
-metrics and the console.
+"""How damaged files are shown to an operator.
+
+The tests cover `cluster scrub`, `topics accept-loss`, `doctor`, the metrics and the console.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""The console in a real browser: Chromium clicks through every page, while the cluster works and
-while a node is down.
+"""The console in a real browser.
+
+Chromium clicks through every page, while the cluster works and while a node is down.
 """
 
 from __future__ import annotations

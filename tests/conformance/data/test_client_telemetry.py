@@ -1,6 +1,4 @@
-"""Client metrics (KIP-714): librdkafka sends its metrics to the broker once a subscription asks for
-them.
-"""
+"""Client metrics (KIP-714): librdkafka sends its metrics once a subscription asks for them."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""Compacted topics with real clients: updates, tombstones, late readers, committed offsets and
-killed nodes.
+"""Compacted topics with real clients.
+
+The tests cover updates, tombstones, late readers, committed offsets and killed nodes.
 """
 
 from __future__ import annotations

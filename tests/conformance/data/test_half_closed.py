@@ -1,4 +1,4 @@
-"""A client that closes its side of the connection after its request, as netcat and some proxies do."""
+"""A client closes its side of the connection after its request, as netcat and some proxies do."""
 
 from __future__ import annotations
 

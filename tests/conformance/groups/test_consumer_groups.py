@@ -1,5 +1,7 @@
-"""The consumer protocol (KIP-848) with librdkafka: assignment, regular expressions, static members,
-failures, and changes between the protocols.
+"""The consumer protocol (KIP-848) with librdkafka.
+
+The tests cover assignment, regular expressions, static members, failures, and changes between the
+protocols.
 """
 
 from __future__ import annotations

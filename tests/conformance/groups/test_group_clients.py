@@ -1,5 +1,6 @@
-"""Consumer groups of three client libraries survive a killed coordinator and a restart of the only
-node.
+"""Consumer groups of three client libraries survive the loss of their coordinator.
+
+The coordinator is killed, or the only node is restarted.
 
 The matrix tests the other features of groups.
 """

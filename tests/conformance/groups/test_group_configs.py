@@ -1,5 +1,6 @@
-"""Admin clients and the command line change the configs of one group (KIP-848), and its members
-follow them.
+"""The configs of one group (KIP-848).
+
+Admin clients and the command line change them, and the members of the group follow them.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""A real share consumer takes jobs: it accepts, releases and rejects them while a broker is killed,
-and dead letters are put aside.
+"""A real share consumer accepts, releases and rejects jobs while a broker is killed.
+
+Jobs that fail become dead letters.
 """
 
 from __future__ import annotations

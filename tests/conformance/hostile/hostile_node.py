@@ -1,5 +1,6 @@
-"""Helpers for tests with hostile requests: a check of the node's log, a normal client that runs
-meanwhile, and raw connections.
+"""Helpers for tests with hostile requests.
+
+They are a check of the node's log, a normal client that runs meanwhile, and raw connections.
 """
 
 from __future__ import annotations
@@ -180,8 +181,9 @@ def frame(content: bytes) -> bytes:
 def send(
     port: int, content: bytes, *, api_key: int | None, half_close: bool = True
 ) -> bytes | None:
-    """Send one frame and return the response, or None if the node closed the connection or would
-    wait for others.
+    """Send one frame and return the response.
+
+    Return None if the node closed the connection or would wait for others.
     """
     if not half_close:
         with (

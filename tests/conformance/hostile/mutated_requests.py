@@ -1,5 +1,6 @@
-"""Changes recorded requests of normal programs: other field values, invalid nulls or counts,
-damaged bytes.
+"""Mutates recorded requests of normal programs.
+
+A mutation is another value of a field, an invalid null or count, or damaged bytes.
 """
 
 from __future__ import annotations
@@ -42,8 +43,9 @@ class Place(NamedTuple):
 
 
 class MutatedRequests:
-    """Creates valid requests of each API and version from the recorded ones, and random mutations
-    of them.
+    """Creates valid requests from the recorded ones, and random mutations of them.
+
+    It covers each API and version.
     """
 
     def __init__(self, rng: Random, recorded: Recorded, *, topic_id: uuid.UUID) -> None:
@@ -64,8 +66,9 @@ class MutatedRequests:
         return frozenset(self._fields)
 
     def valid(self, api_key: int, version: int) -> dict[str, Any]:
-        """Return the fields of a recorded request from the nearest version, as far as this version
-        has them.
+        """Return the fields of a recorded request from the nearest version.
+
+        Fields that this version lacks are omitted.
         """
         rows = self._fields[api_key]
         nearest = min(abs(other - version) for other, _ in rows)

@@ -29,9 +29,7 @@ CLUSTER_SETTINGS: Final = {
 
 
 class Bench(Reference):
-    """What the checks use: the client, the cluster, new names, and the operations of the reference
-    client.
-    """
+    """What the checks use: the client, the cluster, new names, and the reference client."""
 
     def __init__(self, client: Client, cluster: LocalCluster) -> None:
         super().__init__(cluster.bootstrap_servers)

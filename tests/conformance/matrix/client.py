@@ -64,7 +64,7 @@ class Copying:
 
 @dataclass(frozen=True)
 class Shape:
-    """The partitions of a new topic: `count` partitions with three replicas each, or an assignment."""
+    """The partitions of a new topic: `count` of them with three replicas each, or an assignment."""
 
     count: int = 1
     assignment: Sequence[Sequence[int]] = ()

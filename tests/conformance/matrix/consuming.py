@@ -17,8 +17,9 @@ BYTES_OUT: Final = "kafka_server_bytes_out_total"
 
 
 def from_the_beginning(bench: Bench) -> None:
-    """Keys, values, headers, timestamps and offsets are those that were written, and null is not
-    empty.
+    """Keys, values, headers, timestamps and offsets are read as they were written.
+
+    Null stays different from empty.
     """
     topic = bench.topic()
     written = [
@@ -130,8 +131,9 @@ def after_deletion(bench: Bench) -> None:
 
 
 def from_a_follower(bench: Bench) -> None:
-    """KIP-392: a client in the rack of a follower reads from that follower, as the nodes' metrics
-    show.
+    """KIP-392: a client in the rack of a follower reads from that follower.
+
+    The nodes' metrics show it.
     """
     topic = bench.topic(assignment=[[1, 2, 3]])
     bench.send(topic, [Record("k", "x" * 10_000, partition=0) for _ in range(100)])

@@ -14,9 +14,7 @@ EVERYTHING = set(range(PARTITIONS))
 
 
 def share(*members: Member) -> bool:
-    """True if the members own all partitions, each partition has one owner, and each member has a
-    partition.
-    """
+    """True if each partition has exactly one owner, and each member has a partition."""
     held = [partition for member in members for partition in member.partitions]
     return sorted(held) == sorted(EVERYTHING) and all(member.assigned for member in members)
 
@@ -84,7 +82,7 @@ def with_strategy(bench: Bench, strategy: str) -> None:
 
 
 def cooperative(bench: Bench) -> None:
-    """KIP-429: when a second member joins, the first keeps the partitions that it need not revoke."""
+    """KIP-429: when a second member joins, the first keeps the partitions that do not move."""
     shares(bench, strategies=["cooperative-sticky"])
     topic = bench.topic()
     group = bench.name("g")
@@ -174,9 +172,7 @@ def resumes(bench: Bench) -> None:
 
 
 def static_member(bench: Bench) -> None:
-    """A static member that returns before its session ends gets its partitions back without a
-    rebalance.
-    """
+    """A static member that returns within its session keeps its partitions, without a rebalance."""
     topic = bench.topic()
     group = bench.name("g")
     slow = {"session_ms": 30_000}  # Some programs take long to start.

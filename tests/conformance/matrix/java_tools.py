@@ -347,8 +347,9 @@ def resets(bench: Bench) -> None:
 
 
 def streams_groups(bench: Bench) -> None:
-    """Look at an application of Kafka Streams, stop it, reset its offsets, and delete its group
-    with the internal topics.
+    """Inspect, stop, reset and delete the group of a Kafka Streams application.
+
+    Its internal topics are deleted with the group.
     """
     assert isinstance(bench.client, Java)
     # The names are those of clients/WordCounts.java.
@@ -604,8 +605,9 @@ def log_dirs(bench: Bench) -> None:
 
 
 def reassign(bench: Bench) -> None:
-    """Generate and execute a plan with a throttle, list and verify it, which removes the throttle,
-    and cancel another one.
+    """Generate, execute, list and verify a plan with a throttle, and cancel another plan.
+
+    Verifying removes the throttle.
     """
     tools = Tools(bench)
     topic = bench.topic(assignment=[[1, 2]])
@@ -664,9 +666,7 @@ def reassign(bench: Bench) -> None:
 
 
 def transactions(bench: Bench) -> None:
-    """Look at an open transaction, and abort it as an administrator does with one whose producer is
-    gone.
-    """
+    """Inspect an open transaction, and abort it as an administrator would if its producer died."""
     tools = Tools(bench)
     topic = bench.topic(1)
     transactional_id = bench.name("x")

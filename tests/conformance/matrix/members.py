@@ -73,8 +73,9 @@ class ThreadMember(Member):
             raise Failure(f"the member failed with {self.problem()}")
 
     def gives_up(self, places: Any) -> None:
-        """Record revoked partitions at once, because the next assignment may arrive before the poll
-        returns.
+        """Record revoked partitions at once.
+
+        The next assignment may arrive before the poll returns.
         """
         self.holds(self.assigned - {(place.topic, place.partition) for place in places})
 

@@ -1,6 +1,4 @@
-"""The result of a check: it works, it fails with a reason, or the client does not offer the
-feature.
-"""
+"""The result of a check: it works, it fails with a reason, or the client lacks the feature."""
 
 from __future__ import annotations
 

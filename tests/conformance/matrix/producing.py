@@ -85,8 +85,9 @@ def to_a_partition(bench: Bench) -> None:
 
 
 def same_partition_as_java(bench: Bench) -> None:
-    """Keys go to the same partitions as with Java (murmur2), so that programs in several languages
-    agree.
+    """Keys go to the same partitions as with Java (murmur2).
+
+    Programs in different languages rely on that.
     """
     if not bench.client.hashes_like_java:
         raise NotOffered
@@ -140,7 +141,7 @@ def too_large(bench: Bench) -> None:
 
 
 def too_few_replicas(bench: Bench) -> None:
-    """With fewer in-sync replicas than min.insync.replicas, acks=all fails and nothing is stored."""
+    """With an ISR smaller than min.insync.replicas, acks=all fails and nothing is stored."""
     topic = bench.topic(assignment=[[1, 2]], min_insync_replicas="2")
     # A client without this feature fails before a node is killed.
     bench.client.produce(bench.topic(1), [Record("k", "v")], Sending())
@@ -152,8 +153,9 @@ def too_few_replicas(bench: Bench) -> None:
 
 
 def survives_the_leader(bench: Bench) -> None:
-    """Kill the leader (kill -9) while the client sends: all records are acknowledged and stored
-    once, in order.
+    """Kill the leader (kill -9) while the client sends.
+
+    All records must be acknowledged, and stored once and in order.
     """
     topic = bench.topic(1, min_insync_replicas="2")
     records = [Record("k", str(number)) for number in range(FAILOVER_RECORDS)]

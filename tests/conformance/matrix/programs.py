@@ -111,8 +111,9 @@ DECODERS: Final[Mapping[str, Callable[[Any], Any]]] = {
 
 
 def asking(verb: str) -> Callable[..., Any]:
-    """Return a method that sends this operation to the program, with the arguments of the same
-    method in Client.
+    """Return a method that sends this operation to the program.
+
+    It has the arguments of the same method in Client.
     """
     declared = inspect.signature(getattr(Client, verb))
 

@@ -1,5 +1,7 @@
-"""Writes the results as Markdown: a list of all features with their exceptions, and a short table
-with one line per group of features.
+"""Writes the results as Markdown.
+
+It writes a list of all features with their exceptions, and a short table with one line per group of
+features.
 """
 
 from __future__ import annotations

@@ -60,8 +60,9 @@ def copies(bench: Bench) -> None:
 
 
 def aborts(bench: Bench) -> None:
-    """Aborted records are stored but not visible, and the offsets of aborted transactions are not
-    committed.
+    """Aborted records are stored but not visible.
+
+    The offsets of aborted transactions are not committed.
     """
     wanted = copied(bench, aborts=True)
     expect(
@@ -72,9 +73,7 @@ def aborts(bench: Bench) -> None:
 
 
 def reads_committed(bench: Bench) -> None:
-    """A consumer gets no record of an open transaction and none behind it, and never an aborted
-    one.
-    """
+    """A consumer gets no aborted record, and no record in or after an open transaction."""
     topic = bench.topic(assignment=[[1, 2, 3], [1, 2, 3]])
     producer = Producer(
         {
@@ -106,8 +105,9 @@ def reads_committed(bench: Bench) -> None:
 
 
 def fences(bench: Bench) -> None:
-    """A new producer aborts the open transaction of the old one with the same id, which can't
-    commit any more.
+    """A new producer aborts the open transaction of the old one with the same id.
+
+    The old producer can't commit afterwards.
     """
     topic = bench.topic(1)
     # sarama does not name code 90.

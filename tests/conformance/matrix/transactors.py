@@ -1,5 +1,6 @@
-"""Transactional producers of the Python libraries, each with a consumer whose offsets are committed
-in the transactions.
+"""Transactional producers of the Python libraries.
+
+Each has a consumer whose offsets are committed in the transactions.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Nodes with a year's worth of data start, fail over and stop without blocking their event loops
-for long.
+"""Nodes with a year's worth of data start, fail over and stop.
+
+They must not block their event loops for long.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Feature levels with real clients: an old cluster gets the consumer protocol and newer
-transactions, and is downgraded again.
+"""Feature levels with real clients.
+
+An old cluster gets the consumer protocol and newer transactions, and is downgraded again.
 """
 
 from __future__ import annotations

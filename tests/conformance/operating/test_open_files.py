@@ -1,5 +1,6 @@
-"""A real node with a low limit of open files, and a client that leaks connections to all its
-listeners.
+"""A real node with a low limit of open files.
+
+A client leaks connections to all its listeners.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Prometheus itself reads the metrics of a cluster over TLS with a login, and answers the queries
-of the Grafana dashboard.
+"""A real Prometheus reads the metrics of a cluster over TLS with a login.
+
+It then answers the queries of the Grafana dashboard.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Partition reassignment with kafka-python's admin client, while producers and consumers continue."""
+"""Partition reassignment with kafka-python's admin client, while other clients continue."""
 
 from __future__ import annotations
 
@@ -100,7 +100,10 @@ def test_a_partition_moves_while_it_is_written(cluster: Cluster, admin: KafkaAdm
 
 
 def retry(call: Callable[[], Any]) -> Any:
-    """Repeat `call` until it succeeds: kafka-python fails while it still uses a killed controller."""
+    """Repeat `call` until it succeeds.
+
+    kafka-python fails while it still uses a killed controller.
+    """
     for _ in range(TRIES_MAX):
         try:
             return call()

@@ -1,4 +1,4 @@
-"""The benchmark of the controller builds on the parts of a real broker, and must keep up with them."""
+"""The benchmark of the controller still works with the parts of a real broker that it uses."""
 
 from __future__ import annotations
 

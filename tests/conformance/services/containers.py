@@ -1,5 +1,6 @@
-"""Runs the containers of the manual's page `services` without a container engine: as processes in
-Linux namespaces.
+"""Runs the containers of the manual's page `services` as processes in Linux namespaces.
+
+It needs no container engine.
 
 Each container has its own host name, network and volume. Their networks meet at a bridge in a
 further namespace, so nothing of the machine changes. A file in the place of /etc/hosts is their

@@ -1,5 +1,6 @@
-"""The Containerfile, the compose file and the StatefulSet of the manual, with their own commands
-and variables.
+"""The Containerfile, the compose file and the StatefulSet of the manual.
+
+They run with their own commands and variables.
 """
 
 from __future__ import annotations

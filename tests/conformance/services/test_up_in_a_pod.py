@@ -1,5 +1,6 @@
-"""`raftlog up` and the commands among the variables of Kubernetes, in a directory whose path needs
-quotes and escapes.
+"""`raftlog up` and the commands work with the environment variables that Kubernetes sets.
+
+The path of their directory needs quotes and escapes.
 """
 
 from __future__ import annotations

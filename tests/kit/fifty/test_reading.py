@@ -1,4 +1,4 @@
-"""Programs that choose themselves what they read."""
+"""Programs that choose their own partitions and offsets to read."""
 
 from __future__ import annotations
 
