@@ -236,7 +236,8 @@ class ChaosRun:
         return [rack_of(node_id) for node_id in self.cluster.nodes]
 
     def _all_brokers_known(self) -> bool:
-        assert self.watch is not None and self.cluster is not None
+        assert self.watch is not None
+        assert self.cluster is not None
         return self.watch.newest().brokers >= set(self.cluster.nodes)
 
     def _create_topics(self, servers: str) -> None:

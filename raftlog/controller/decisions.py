@@ -264,7 +264,8 @@ class Decisions:
         """Note that the oldest open entry is committed. `image` is the result."""
         # In its epoch only the active controller proposes entries.
         entry = self._in_flight.popleft()
-        assert epoch == self._epoch and len(entry.records) == record_count
+        assert epoch == self._epoch
+        assert len(entry.records) == record_count
         if not self._pending and not self._in_flight:
             self.image = image  # They are equal now. This saves memory.
 

@@ -41,7 +41,8 @@ class EpochCache:
 
     def assign(self, epoch: LeaderEpoch, start_offset: Offset) -> None:
         """Record that `epoch` begins at `start_offset`, and remove entries that contradict it."""
-        assert epoch >= 0 and start_offset >= 0
+        assert epoch >= 0
+        assert start_offset >= 0
         if self._epochs and self._epochs[-1] == epoch and self._starts[-1] <= start_offset:
             return
         while self._epochs and (self._epochs[-1] >= epoch or self._starts[-1] >= start_offset):

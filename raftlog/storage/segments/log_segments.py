@@ -485,7 +485,8 @@ class LogSegments:
         """Add a closed segment for offsets that no other one has."""
         complete.enter("")
         place = bisect_left(self._bases, complete.base_offset)
-        assert place < len(self._bases) and self._bases[place] != complete.base_offset
+        assert place < len(self._bases)
+        assert self._bases[place] != complete.base_offset
         self._segments.insert(place, complete)
         self._bases.insert(place, complete.base_offset)
         self._changed()

@@ -43,7 +43,8 @@ class Repair:
 
     def finish_earlier(self) -> None:
         """Remove the bad records that an interrupted repair has added to the main table."""
-        assert self._main.state is not None and self._errors.state is not None
+        assert self._main.state is not None
+        assert self._errors.state is not None
         if self._main.state.repaired_count == self._errors.state.repaired_count:
             return
         bad = [_identities(rows) for rows in self._rows([*IDENTITY, TOPIC_ID])]
@@ -74,7 +75,8 @@ class Repair:
         """
         main = self._main.state
         errors = self._errors.state
-        assert main is not None and errors is not None
+        assert main is not None
+        assert errors is not None
         if main.repaired_count == errors.repaired_count:
             return
         offsets = _offsets_by_partition(added)
