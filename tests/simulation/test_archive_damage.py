@@ -33,7 +33,7 @@ from raftlog.storage.archive.archived_cluster import note_keys
 from raftlog.storage.stores.limits import FIRST_BYTES, get_limited
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
-from tests.simulation.test_archived_copies import INTERVAL_S, put
+from tests.simulation.test_archived_backups import INTERVAL_S, put
 from tests.simulation.test_restore_plans import surveyed
 
 NESTED = b"\x81\xa1z" + b"\x91" * 100_000 + b"\x00"

@@ -26,7 +26,13 @@ from tests.simulation.cluster.archive import scenes
 from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.cluster.archive.switching import Switching
 from tests.simulation.test_archive_histories import PLAIN, SETTLED_S, backup_of, records_of, take
-from tests.simulation.test_archived_copies import GRACE_S, INTERVAL_S, keys, newest, until_backed_up
+from tests.simulation.test_archived_backups import (
+    GRACE_S,
+    INTERVAL_S,
+    keys,
+    newest,
+    until_backed_up,
+)
 
 DAY_MS = 86_400_000
 OFF = {"remote_storage_enable": "false", "remote_log_delete_on_disable": "true"}

@@ -46,7 +46,7 @@ from tests.simulation.cluster.archive.scenes import (
 )
 from tests.simulation.cluster.groups import coordinator_of
 from tests.simulation.cluster.planting import around
-from tests.simulation.test_archived_copies import INTERVAL_S
+from tests.simulation.test_archived_backups import INTERVAL_S
 from tests.simulation.test_restore_plans import planned
 
 HOUR_MS = 3_600_000

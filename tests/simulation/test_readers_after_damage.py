@@ -15,7 +15,7 @@ from raftlog.storage.damage.inspection import MISSING_REASON
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.scenes import T0, TOPIC, Scene, on_stage
 from tests.simulation.cluster.damage.harms import CUT, MISSING, Harm
-from tests.simulation.test_archived_copies import INTERVAL_S
+from tests.simulation.test_archived_backups import INTERVAL_S
 
 NAME = TopicPartition(TOPIC, 0)
 LOCAL = {"remote_storage_enable": "false", "segment_bytes": 2**20, "local_retention_bytes": -2}

@@ -37,7 +37,7 @@ from tests.simulation.cluster.archive.scenes import (
     on_stage,
 )
 from tests.simulation.cluster.groups import commit_offsets
-from tests.simulation.test_archived_copies import INTERVAL_S, PLAIN, SCHEMAS, newest, put
+from tests.simulation.test_archived_backups import INTERVAL_S, PLAIN, SCHEMAS, newest, put
 
 WRITES = ("put", "create")
 HOUR_MS = 3_600_000

@@ -14,7 +14,7 @@ from raftlog.storage.archive.archived_moments import list_moments
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
 from tests.simulation.cluster.archive.scenes import Scene, on_stage
 from tests.simulation.cluster.planting import around
-from tests.simulation.test_archived_copies import INTERVAL_S
+from tests.simulation.test_archived_backups import INTERVAL_S
 from tests.simulation.test_moments import HOUR_MS, KINDS, values, with_work
 
 

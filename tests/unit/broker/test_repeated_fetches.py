@@ -15,14 +15,14 @@ from unittest import mock
 
 import pytest
 from replica_harness import T0, TOPIC_ID, Broker, batch, fetch_one, one_broker, target
-from test_lent_reads import (
+from test_transactional_appends import end, write
+from test_zero_copy_reads import (
     LARGE,
     ZERO_COPY,
     content_of,
     filled,
     zero_copy_for_small_ranges,  # noqa: F401 (a fixture)
 )
-from test_transactional_appends import end, write
 
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataDelta
