@@ -1,12 +1,13 @@
 """Gives up damaged offsets, for `Admin.accept_loss`.
 
-Only offsets that the caller has seen are given up. The steps are:
+Only offsets that `find_loss` has returned are given up, so a caller can show them first. The steps
+are:
 
 1. `find_loss` collects the damage, and the reasons why an intact replica may still exist.
 2. `accept` stops if there is such a reason, unless it is forced.
 3. If `_schemas` is damaged, it writes a record that keeps the lost schema ids from being reused.
-4. For each replica, it checks that no more damage has appeared, sends the order, and checks that no
-   damage is left.
+4. For each replica, it checks that no more damage has appeared, tells the broker to give up the
+   offsets, and checks that no damage is left.
 """
 
 from __future__ import annotations

@@ -71,6 +71,7 @@ def recover_quorum(
         return Recovered(plan)
     with keeping_owner(_written_paths(plan.node)):
         if not plan.is_repeated:
+            # Refuse a running node before the question. `recover` locks and checks it again.
             with recovery.stopped(plan.node):
                 confirm(f"Make node {plan.node.settings.node_id} the only voter?")
         kept = recovery.recover(plan, now_ms=time.time_ns() // 1_000_000)

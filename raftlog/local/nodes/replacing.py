@@ -41,6 +41,8 @@ def replace_node(
         # Keep the lost node's address if this machine can bind to its host.
         if listener is None and why_not_free(broker.host, 0) is None:
             listener = f"{broker.host}:{broker.port}"
+    # `controller` is only for a controller that is not a voter yet. A voter gets its address from
+    # the quorum.
     if (voter := find_voters(brokers).get(node_id)) is None:
         controller = controller or brokers.retry(
             lambda: describe_controllers(brokers.client(), without_vote=True)

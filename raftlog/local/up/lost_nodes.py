@@ -77,7 +77,7 @@ def recover_nodes(
     missing_files |= {number: config_of(directory, number) for number in gone}
     if unknown := set(replaced) - {*found, *gone}:
         raise InvalidArgument(
-            f"--replace {min(unknown)}: the cluster in {directory} lacks no such node"
+            f"--replace {min(unknown)}: the cluster in {directory} has no lost node with this id"
         )
     cluster_id = _common_cluster_id(directory, log_dirs)
     # `raftlog disk accept` has the same effect as --replace.

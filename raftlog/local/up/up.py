@@ -84,8 +84,7 @@ class Stop:
         """True if the stop was requested again, which means that the nodes should be killed.
 
         A repetition within STOP_AGAIN_S does not count, because the command `timeout` sends its
-        signal
-        twice: to the process and to its group.
+        signal twice: to the process and to its group.
         """
         return len(self.requests_s) > 1 and self.requests_s[-1] - self.requests_s[0] > STOP_AGAIN_S
 
