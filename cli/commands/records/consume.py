@@ -215,6 +215,11 @@ def consume(
     for older ones. With --group, start at the committed offsets of the group.
     On a terminal, control characters in records are escaped.
     """
+    if share_group is not None:
+        # A share group excludes these options, but a script may pass them with empty values.
+        group, offset, since, until, key, grep = (
+            text or None for text in (group, offset, since, until, key, grep)
+        )
     if from_beginning and any(other is not None for other in (offset, since, tail, share_group)):
         raise InvalidArgument(
             "--from-beginning excludes --from, --offset, --tail and --share-group"

@@ -401,7 +401,11 @@ def test_members_of_a_share_group(cluster: Cluster, cli: CommandLine) -> None:
     assert (
         cli("consume", "jobs", "--share-group", "workers", "--release", "--count", "1") == "one\n"
     )
-    assert cli("consume", "jobs", "--share-group", "workers", "--count", "2") == "one\ntwo\n"
+    # Empty values count as not given, so that a script can pass its unset variables.
+    empty = ("--key", "", "--grep", "", "--group", "", "--from", "", "--until", "")
+    assert (
+        cli("consume", "jobs", "--share-group", "workers", "--count", "2", *empty) == "one\ntwo\n"
+    )
     assert (
         cli("consume", "jobs", "--share-group", "workers", "--reject", "--count", "1") == "three\n"
     )
