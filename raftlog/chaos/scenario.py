@@ -106,6 +106,11 @@ class Scenario:
         return self.parts or (self,)
 
     @property
+    def all_steps(self) -> tuple[Step, ...]:
+        """The steps of the scenario, or those of all its parts."""
+        return tuple(step for part in self.rounds for step in part.steps)
+
+    @property
     def in_racks(self) -> bool:
         return self.reads_resume_within_s is not None
 
@@ -114,13 +119,13 @@ class Scenario:
         """True if the scenario has faults on the links of clients, which proxies can't have."""
         return any(
             step.arguments.get("clients") or step.arguments.get("links") == "clients"
-            for step in self.steps
+            for step in self.all_steps
         )
 
     @property
     def why_impossible(self) -> str | None:
         """The part of the scenario that this system can't run, or None."""
-        done = {step.do for part in self.rounds for step in part.steps}
+        done = {step.do for step in self.all_steps}
         for action, (is_possible, why) in OF_SOME_SYSTEMS.items():
             if action in done and not is_possible:
                 return why
@@ -128,13 +133,13 @@ class Scenario:
 
     @property
     def changes_release(self) -> bool:
-        return any(step.do in RELEASE_CHANGES for step in self.steps)
+        """True if the scenario upgrades or downgrades nodes, and so needs another release."""
+        return any(step.do in RELEASE_CHANGES for step in self.all_steps)
 
     @property
     def may_change_release(self) -> bool:
-        return self.changes_release or any(
-            step.do == "renew" for part in self.parts for step in part.steps
-        )
+        """True if another release may be given. Without one, `renew` only restarts the nodes."""
+        return self.changes_release or any(step.do == "renew" for step in self.all_steps)
 
     @property
     def corrupts(self) -> bool:
@@ -142,12 +147,12 @@ class Scenario:
 
         Fetches are not checked, so a consumer that lags after another fault could get them.
         """
-        return any(step.do == "corrupt" for step in self.steps)
+        return any(step.do == "corrupt" for step in self.all_steps)
 
     @property
     def isolates(self) -> bool:
         """True if a node may continue with old metadata, and answer requests with it."""
-        return any(step.do in ISOLATING for part in self.rounds for step in part.steps)
+        return any(step.do in ISOLATING for step in self.all_steps)
 
 
 def load_all() -> dict[str, Scenario]:

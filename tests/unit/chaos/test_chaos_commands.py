@@ -76,6 +76,21 @@ def test_an_upgrade_needs_another_release_and_its_scenario(
         )
 
 
+@pytest.mark.parametrize(
+    ("step", "says"),
+    [
+        ('{ do = "cut", nodes = "leader", links = "clients" }', "needs --network namespaces"),
+        ('{ do = "upgrade" }', "needs --upgrade-from"),
+    ],
+)
+def test_options_are_checked_for_the_steps_of_parts(step: str, says: str, tmp_path: Path) -> None:
+    path = tmp_path / "long.toml"
+    part = f'[[parts]]\nname = "p"\ntitle = "p"\nsteps = [{step}]\n'
+    path.write_text(HEAD + part, encoding="utf-8")
+    with pytest.raises(InvalidArgument, match=says):
+        options(str(path))
+
+
 class TestScenarios:
     def test_built_in_scenarios_are_valid(self) -> None:
         found = scenario.load_all()
