@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any, Final, Literal
+from urllib.parse import urlencode
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -131,7 +132,7 @@ async def remove(request: Request) -> Response:
         if not deleted:
             raise ClientError("this ACL was removed before")
 
-    path = PATH + (f"?user={user}" if row.get("back") else "")
+    path = f"{PATH}?{urlencode({'user': user})}" if row.get("back") else PATH
     return await changed(
         request, path, f"removed: {user} {permission} {operation} {resource_text(kind, name)}", do
     )

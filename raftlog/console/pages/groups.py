@@ -53,7 +53,7 @@ async def groups(request: Request) -> Response:
     if not members:  # Count only the groups on this page, which is cheaper.
         members |= await members_of(request, listing.rows)
     choices = {
-        name: sorted({getattr(row, name) or "" for row in rows} | {chosen[name]} - {""})
+        name: sorted(({getattr(row, name) or "" for row in rows} | {chosen[name]}) - {""})
         for name in FILTERS
     }
     return render(

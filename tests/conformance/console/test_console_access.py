@@ -119,6 +119,14 @@ def test_acls(browser: TestClient, cli: CommandLine) -> None:
         assert 'role="alert"' in browser.post("/access/acls", data=allowed | wrong).text, wrong
 
 
+def test_the_way_back_from_removing_an_acl_keeps_the_user(browser: TestClient) -> None:
+    acl = {"user": "a&b+c#d", "type": "topic", "name": "t", "operation": "read", "host": "*"}
+    browser.post("/access/acls", data=acl)
+    page = browser.post("/access/acls/remove", data=acl | {"back": "1"})
+    assert message_in(page.text).startswith("removed")
+    assert dict(page.url.params) == {"user": "a&b+c#d"}
+
+
 def test_quotas(browser: TestClient, cli: CommandLine) -> None:
     given = {
         "user": "carol",

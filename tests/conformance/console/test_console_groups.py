@@ -148,6 +148,7 @@ def test_a_group_with_members_and_markup_in_its_names(
         assert SHOWN in page, address
         assert MARKUP not in page, address
     assert path in pages["/groups"]
+    assert not re.search("<option( selected)?></option>", pages["/groups"]), "no choice is empty"
     assert (
         '<td class="number">1</td>'
         in browser.get("/groups?sort=-members&state=stable&type=classic").text
