@@ -66,7 +66,7 @@ def alter(
 def add_partitions(
     session: CommandSession,
     names: TopicArguments,
-    count: Annotated[
+    total: Annotated[
         int,
         typer.Option("--to", "-p", min=1, metavar="COUNT", help="The new number of partitions."),
     ],
@@ -90,7 +90,7 @@ def add_partitions(
     with connect(TopicAdmin, session) as admin:
         altered = admin.add_partitions(
             names,
-            total=count,
+            total=total,
             assignment=assignment,
             validate_only=validate_only,
             on_error=failed.__setitem__,
@@ -100,8 +100,8 @@ def add_partitions(
         session,
         of_topics(altered, failed),
         done="altered",
-        line=lambda outcome: f"{outcome.subject} {verb} {count} partitions",
-        summary={"partitions": count, "validate_only": validate_only},
+        line=lambda outcome: f"{outcome.subject} {verb} {total} partitions",
+        summary={"partitions": total, "validate_only": validate_only},
     )
 
 

@@ -34,6 +34,7 @@ def test_seconds() -> None:
             ["topics", "create", "t", "-p", "3000000000"],
             "'3000000000' is out of range: the maximum is 2147483647",
         ),
+        (["topics", "add-partitions", "t", "--to", "3000000000"], "the maximum is 2147483647"),
         (["topics", "create", "t", "-r", "70000"], "the maximum is 32767"),
         (["topics", "create", "t", "-p", "1,000"], "write 1000 or 1"),
         (
