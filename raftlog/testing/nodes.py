@@ -148,7 +148,7 @@ class NodeStarter:
 
     def _settings_of(self, node_id: NodeId) -> Settings:
         broker_port, controller_port = self.ports[node_id]
-        voters = self._node_ids[: min(len(self._node_ids) | 1, VOTERS_MAX)]
+        voters = self._node_ids[:VOTERS_MAX]
         is_voter = node_id in voters
         replication_factor = str(min(3, len(self._node_ids)))
         listeners = f"PLAINTEXT://{HOST}:{broker_port}"

@@ -268,10 +268,6 @@ class _ProgramRun:
 
         follow(connection, on_change)
 
-    def _is_running(self, owner: str) -> bool:
-        process = self._process_of(owner)
-        return process is not None and process.runs_as(owner)
-
     def _process_of(self, owner: str) -> Process | None:
         return self._processes.get(owner.partition(",")[0])
 
