@@ -114,7 +114,14 @@ def test_wheels_and_source_distributions_have_the_commit(tree: Path, tmp_path: P
     assert find_commit(build_wheel(tree, tmp_path / "without git")) is None
 
     commit = commit_all(tree)
-    assert find_commit(build_wheel(tree, tmp_path / "from a clone")) == commit
+    earlier_build = tree / "build" / "lib"
+    (earlier_build / "raftlog" / "removed.py").touch()
+    (earlier_build / "raftlog_cli" / "removed.py").touch()
+    (earlier_build / "raftlog" / "ids.py").write_text("# Newer than its source.\n")
+    package = build_wheel(tree, tmp_path / "from a clone")
+    assert find_commit(package) == commit
+    assert list(package.parent.rglob("removed.py")) == []
+    assert (package / "ids.py").read_bytes() == (tree / "raftlog" / "ids.py").read_bytes()
 
     tools = tmp_path / "tools"
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target"]
