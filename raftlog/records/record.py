@@ -84,6 +84,7 @@ class Record:
         return None if self.timestamp_ms is None else EPOCH + self.timestamp_ms * MILLISECOND
 
 
+@dataclass(frozen=True, init=False, eq=False)
 class ConsumedRecord(Record):
     """A `Record` that was read from a topic, so its topic, partition and offset are never None.
 

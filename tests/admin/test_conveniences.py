@@ -58,6 +58,8 @@ def test_a_consumed_record_equals_a_record_with_its_fields(admin: Admin) -> None
     assert found != Record("v")
     assert hash(found) == hash(same)
     assert pickle.loads(pickle.dumps(found)) == found
+    with pytest.raises(AttributeError):
+        found.note = "it would make the records differ"
 
 
 def test_results_by_partition_are_dicts(admin: Admin) -> None:
