@@ -43,9 +43,11 @@ def docs(
         ]
         print_list(("page", "title"), rows, as_json=session.as_json)
         return
-    if page.removesuffix(".md") not in pages:
+    # A page shows its links as `../guides/restore.md#steps`, so that form names a page, too.
+    name = Path(page.partition("#")[0]).name.removesuffix(".md")
+    if name not in pages:
         raise ClientError(f"there is no page {page!r}: choose one of {', '.join(sorted(pages))}")
-    text = pages[page.removesuffix(".md")].read_text(encoding="utf-8")
+    text = pages[name].read_text(encoding="utf-8")
     if not sys.stdout.isatty():
         print_text(text.rstrip())
         return

@@ -1,6 +1,8 @@
 import io
+from types import SimpleNamespace
 
 import pytest
+from raftlog_cli.commands.docs import MANUAL, docs
 from raftlog_cli.terminal import markdown
 from rich.console import Console
 
@@ -37,3 +39,9 @@ def test_a_table_that_is_too_wide_is_a_list_with_whole_words(width, lines):
     assert [
         " ".join(line.split()) for line in shown.getvalue().splitlines() if line.strip(" ─")
     ] == lines
+
+
+@pytest.mark.parametrize("page", ["restore", "restore.md", "../guides/restore.md#steps"])
+def test_a_page_is_found_by_its_name_or_by_a_link_to_it(page, capsys):
+    docs(SimpleNamespace(as_json=False), page)
+    assert capsys.readouterr().out == (MANUAL / "guides" / "restore.md").read_text(encoding="utf-8")
