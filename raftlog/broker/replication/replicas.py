@@ -21,10 +21,10 @@ from raftlog.broker.replication.disks.directory_assignments import DirectoryAssi
 from raftlog.broker.replication.disks.directory_moves import DirectoryMoves
 from raftlog.broker.replication.disks.hung_disk import Resignation
 from raftlog.broker.replication.follower.followed_leaders import FollowedLeaders
+from raftlog.broker.replication.leader.alter_partition import IsrChanges
 from raftlog.broker.replication.leader.disk_syncs import DiskSyncs
 from raftlog.broker.replication.leader.fetch_requests import FetchRequests
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
-from raftlog.broker.replication.leader.isr import IsrChanges
 from raftlog.broker.replication.log_reports import LogReports
 from raftlog.broker.replication.partitions.archive_interface import (
     ArchiveInterface,

@@ -23,8 +23,8 @@ from functools import partial
 from typing import Any, Final, cast
 
 from raftlog.background import BackgroundTasks
+from raftlog.broker.replication.leader.alter_partition import IsrChanges
 from raftlog.broker.replication.leader.archive_fetches import ArchiveFetches
-from raftlog.broker.replication.leader.isr import IsrChanges
 from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
