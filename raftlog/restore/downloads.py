@@ -166,6 +166,7 @@ class _Downloader:
         self._failed: set[Source] = set()
         self._changed: dict[Source, Manifest] = {}  # Those that have failed with a wrong checksum.
         self._has_spares = False
+        self._is_after_hole = False  # No batch has been written since the last hole.
         # The producers whose transaction was open at a hole that had no room for its abort marker.
         self._must_abort: set[ProducerId] = set()
 
@@ -307,13 +308,15 @@ class _Downloader:
         if holes and holes[-1].stop == self._offset:
             start_offset = holes.pop().start
         holes.append(range(start_offset, offset))
+        self._is_after_hole = True
         self._offset = offset
 
     def _write(self, batches: Iterable[Batch]) -> None:
         result = self._result
         contents = list[bytes | memoryview]()
         for batch in batches:
-            if result.holes and result.holes[-1].stop == self._offset:
+            if self._is_after_hole:
+                self._is_after_hole = False
                 contents += self._abort_in(result.holes[-1], before=batch.header)
             written = (
                 self._abort_at(batch) if batch.header.producer_id in self._must_abort else batch

@@ -27,6 +27,7 @@ from raftlog.core.archive.objects import (
 from raftlog.core.archive.progress import Position
 from raftlog.core.archive.segments import ArchiveName, RemoteSegment
 from raftlog.core.log.checkpoint_text import format_checkpoint
+from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.errors import StoreError
 from raftlog.protocol.batches import (
@@ -40,11 +41,11 @@ from raftlog.protocol.batches import (
 )
 from raftlog.protocol.checksum import crc32c
 from raftlog.protocol.control_records import encode_end_marker
-from raftlog.restore.downloads import Downloads
+from raftlog.restore.downloads import Download, Downloads, Wanted
 from raftlog.restore.metadata import NewTopic, numbers_after, place
 from raftlog.restore.partitions import Goal, Kind, RestoredPartition, choose
 from raftlog.restore.segments import SegmentReader
-from raftlog.restore.sources import salvage, salvage_changed
+from raftlog.restore.sources import Source, salvage, salvage_changed
 from raftlog.slices import at_once
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.stores.directory import DirectoryStore
@@ -323,6 +324,45 @@ def test_a_transaction_is_aborted_although_the_hole_has_no_room_for_it(tmp_path:
     ]
     assert markers == [(2, 7, False), (4, 8, False), (6, 8, True)]
     assert found.download.aborted_count == 2
+
+
+def test_a_transaction_is_aborted_at_a_hole_before_a_compacted_range(tmp_path: Path) -> None:
+    record = bytes(
+        encode_batch(
+            [Record(0, 0, None, b"value")],
+            producer_id=7,
+            producer_epoch=0,
+            base_sequence=0,
+            transactional=True,
+        )
+    )
+    commit = encode_end_marker(7, 0, committed=True, coordinator_epoch=0, timestamp_ms=0)
+
+    def source(start: int, batches: list[bytes]) -> Source:
+        end = start + len(batches)
+        key = put(tmp_path, start, end, batches=batches).relative_to(tmp_path).as_posix()
+        return Source(key, start, end, sum(map(len, batches)), is_piece=False)
+
+    async def no_spares() -> list[Source]:
+        return []
+
+    async def work() -> Download:
+        compacted = Source(None, 2, 4, size_bytes=0, is_piece=True)
+        sources = [source(0, [record]), compacted, source(4, [record, commit])]
+        store = DirectoryStore(str(tmp_path))
+        wanted = Wanted(0, 6, EpochCache(), sources, no_spares, None)
+        download = await Downloads(store, tmp_path).get(NAME, wanted, is_kept=True)
+        await store.close()
+        return download
+
+    download = asyncio.run(work())
+    markers = [
+        (header.base_offset, marker.committed)
+        for part in download
+        for header, batch in iterate_batches(part)
+        if (marker := end_marker(header, batch)) is not None
+    ]
+    assert (download.holes, markers) == ([range(1, 2)], [(1, False), (5, True)])
 
 
 @pytest.mark.parametrize("offset", [10, 11, 12, 13], ids="offset={}".format)
