@@ -138,6 +138,8 @@ def _origin() -> str | None:
         if not path.exists():
             return None
         if "dir_info" in record:
+            if COMMIT is None:  # Without a commit, a change of the directory can't be detected.
+                return None
             is_unchanged = is_source_tree(path) and find_commit(path / PROJECT) == COMMIT
             return url if is_unchanged else None
     if "vcs_info" in record:

@@ -135,9 +135,20 @@ def test_an_extra_does_not_come_from_a_clone_that_has_moved_on(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     install_from({"url": ROOT.as_uri(), "dir_info": {}}, monkeypatch, tmp_path)
+    monkeypatch.setattr(extras, "find_commit", lambda _: "1" * 40)
+    monkeypatch.setattr(extras, "COMMIT", "1" * 40)
     assert advice("all")[-1] == f"raftlog[all] @ {ROOT.as_uri()}"
 
     monkeypatch.setattr(extras, "COMMIT", "0" * 40)
+    assert advice("all")[-1] == "confluent-kafka"
+
+
+def test_an_extra_does_not_come_from_a_directory_of_an_unknown_commit(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    install_from({"url": ROOT.as_uri(), "dir_info": {}}, monkeypatch, tmp_path)
+    monkeypatch.setattr(extras, "find_commit", lambda _: None)
+    monkeypatch.setattr(extras, "COMMIT", None)
     assert advice("all")[-1] == "confluent-kafka"
 
 
