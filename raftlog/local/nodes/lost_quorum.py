@@ -24,11 +24,19 @@ from raftlog.datadir import recovery
 from raftlog.datadir.recovery import Plan, StoredNode
 from raftlog.errors import ConfigError
 from raftlog.local.files.machine_files import machine_directory, start_command
-from raftlog.local.files.node_files import CONFIG_FILE, log_directories, read_properties
+from raftlog.local.files.node_files import (
+    CONFIG_FILE,
+    META_PROPERTIES,
+    config_of,
+    log_directories,
+    read_properties,
+    why_unreadable,
+)
+from raftlog.local.up.last_start import was_started
+from raftlog.local.up.lost_nodes import replace_command
 from raftlog.server.run import exposed_addresses
 from raftlog.storage.side_files.file_damage import MISSING
 from raftlog.text.display import counted
-from raftlog.text.shell import shell_command
 
 
 @dataclass(frozen=True)
@@ -157,16 +165,25 @@ def _start_command(
 ) -> str:
     """Return the command that starts the recovered node.
 
-    `empty` are the former voters without data.
+    `empty` are the former voters without data in `places`.
     """
     if config.is_dir():
         return "raftlog start"
     cluster = config.parent.parent
     is_cluster_given = cluster in (place.absolute() for place in places)
-    if is_cluster_given and machine_directory(config) is None:
-        options = [word for number in empty for word in ("--replace", str(number))]
-        return shell_command("raftlog", "up", "--dir", cluster, *options)
+    is_node_of_up = was_started(cluster) and config == config_of(cluster, node.settings.node_id)
+    if (is_cluster_given or is_node_of_up) and machine_directory(config) is None:
+        # If only one node was given, the others were not read, and may still have their data.
+        lost = [number for number in empty if not _has_data(config_of(cluster, number))]
+        return replace_command(cluster, lost)
     return start_command(config, insecure=bool(exposed_addresses(node.settings)))
+
+
+def _has_data(config: Path) -> bool:
+    if why_unreadable(config) is not None:
+        return True  # Never advise replacing a node that could not be examined.
+    places = log_directories(read_properties(config))
+    return any(os.path.exists(place / META_PROPERTIES) for place in places)
 
 
 def notes_of(plan: Plan) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import queue
 import re
 import threading
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -34,6 +34,7 @@ from raftlog.text.lists import join_list
 from raftlog.text.properties import read_text
 
 from .base_port import WITH_PORTS, base_port_of, ports_of
+from .last_start import LastStart
 
 REQUEST_TIMEOUT_S: Final = 30.0
 
@@ -62,8 +63,12 @@ def write_nodes(
     protection: Protection | None,
     *,
     controllers: Mapping[int, str],
+    former: LastStart | None = None,
 ) -> None:
-    """Prepare the nodes `numbers` on the lowest free ports, with `others[0]` as their template.
+    """Prepare the nodes `numbers`, with `others[0]` as their template.
+
+    A node keeps the ports that it has in `former`, because clients and Prometheus know them. Its
+    other ports are the lowest free ones.
 
     `controllers` has the addresses of the controllers that are voters or wait to become voters.
     The settings may not name all of them. Raises ClientError.
@@ -81,7 +86,17 @@ def write_nodes(
     advertised = []
     if "advertised.listeners" in template:
         advertised = listeners_of(template_path, "advertised.listeners")
-    free = _unused_ports(base_port_of(directory, others), existing, controllers)
+    used = _used_ports(existing, controllers)
+    client_ports: dict[int, int] = {}
+    metrics_ports: dict[int, int] = {}
+    if former is not None:
+        # `former` has the advertised ports. Behind a proxy, the nodes listen on other ones.
+        if not advertised or advertised[0].port == listeners[0].port:
+            client_ports = _kept_ports(former.nodes, former.clients, numbers, used)
+        metrics_ports = _kept_ports(former.nodes, former.metrics, numbers, used)
+    used |= {*client_ports.values(), *metrics_ports.values()}
+    base_port = base_port_of(directory, others)
+    free = [port for port in range(base_port, PORT_MAX + 1) if port not in used]
     # Each node needs one more port for its metrics.
     if len(free) < len(numbers) * (len(listeners) + 1):
         raise InvalidArgument(
@@ -93,13 +108,15 @@ def write_nodes(
     for number in numbers:
         path = config_of(directory, number)
         data = path.parent / DATA_DIRECTORY
-        ports = {listener.name: free.pop(0) for listener in listeners}
+        ports = {listeners[0].name: client_ports.get(number) or free.pop(0)}
+        ports |= {listener.name: free.pop(0) for listener in listeners[1:]}
         pairs = _settings_like(template, number, data, _with_ports(listeners, ports), controllers)
         if advertised:
             pairs["advertised.listeners"] = ",".join(_with_ports(advertised, ports))
         if "metrics.listener" in template:
             host, _, _ = template["metrics.listener"].rpartition(":")
-            pairs["metrics.listener"] = f"{host}:{free.pop(0)}"
+            metrics_port = metrics_ports.get(number) or free.pop(0)
+            pairs["metrics.listener"] = f"{host}:{metrics_port}"
 
         prepare_data_directory(data, cluster_id=cluster_id, node_id=number)
         if protection is not None and template.get("ssl.keystore.location") == template_certificate:
@@ -111,15 +128,28 @@ def write_nodes(
         write_properties(path, pairs, heading=heading)
 
 
-def _unused_ports(
-    base_port: int, existing: Sequence[Mapping[str, str]], controllers: Mapping[int, str]
-) -> list[int]:
-    """Return the ports from `base_port` on that no node of the cluster uses."""
+def _used_ports(existing: Sequence[Mapping[str, str]], controllers: Mapping[int, str]) -> set[int]:
+    """Return the ports of the existing nodes and of all controllers."""
     used = {int(port) for settings in existing for port in ports_of(settings, WITH_PORTS)}
     for address in controllers.values():
         _, _, port = address.rpartition(":")
         used.add(int(port))
-    return [port for port in range(base_port, PORT_MAX + 1) if port not in used]
+    return used
+
+
+def _kept_ports(
+    nodes: Sequence[int], addresses: Sequence[str], numbers: Sequence[int], used: Container[int]
+) -> dict[int, int]:
+    """Return the former port of each node in `numbers`, unless another node has taken it.
+
+    `addresses` are the former addresses of `nodes`, in the same order.
+    """
+    kept = {}
+    for number, address in zip(nodes, addresses, strict=False):
+        _, _, port = address.rpartition(":")
+        if number in numbers and port.isdecimal() and int(port) not in used:
+            kept[number] = int(port)
+    return kept
 
 
 def _with_ports(listeners: Sequence[Listener], ports: Mapping[str, int]) -> list[str]:

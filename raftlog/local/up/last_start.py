@@ -1,11 +1,13 @@
 """The file `up.json`, in which `raftlog up` records the nodes and ports of its last start.
 
-The next start uses it to detect a lost node, and to distinguish the addresses that it wrote from
-those that the user wrote. It also keeps the ports of the console and the schema registry.
+The next start uses it to detect a lost node and give it its ports again, and to distinguish the
+addresses that it wrote from those that the user wrote. It also keeps the ports of the console and
+the schema registry.
 """
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +32,11 @@ class LastStart(msgspec.Struct, frozen=True, kw_only=True):
     metrics: tuple[str, ...] = ()
     console_port: int | None = None  # None if no start has chosen one.
     registry_port: int | None = None
+
+
+def was_started(directory: Path) -> bool:
+    """True if `raftlog up` has recorded a start in this directory."""
+    return os.path.isfile(directory / FILE)
 
 
 def read_last_start(directory: Path) -> LastStart | None:

@@ -14,7 +14,7 @@ import contextlib
 import os
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.client.errors import ClientError, InvalidArgument, file_error
 from raftlog.errors import StorageError
@@ -29,6 +29,7 @@ from raftlog.local.files.node_files import (
     log_directories,
     node_numbers,
     prepare_data_directory,
+    prepared_nodes,
     read_properties,
     voters_of,
 )
@@ -38,7 +39,7 @@ from raftlog.storage.side_files.identity_files import heal_identity
 from raftlog.text.shell import shell_command
 
 from .added_nodes import write_nodes
-from .last_start import read_last_start
+from .last_start import read_last_start, was_started
 
 ACCEPTED_FILE: Final = "raftlog-accept"  # `raftlog disk accept` writes it into a log directory.
 
@@ -110,8 +111,40 @@ def recover_nodes(
     for number in empty:
         for place in log_dirs[number]:
             prepare_data_directory(place, cluster_id=cluster_id, node_id=number)
-    write_nodes(directory, found, gone, protection, controllers=controllers)
+    former = read_last_start(directory)
+    write_nodes(directory, found, gone, protection, controllers=controllers, former=former)
     return sorted({*found, *gone})
+
+
+class GoneNodes(NamedTuple):
+    """The nodes that a cluster needs, but whose settings are missing."""
+
+    numbers: Sequence[int] = ()
+    controllers: Sequence[int] = ()  # Those of `numbers` that are controllers.
+
+
+def gone_nodes(directory: Path) -> GoneNodes:
+    """Return the nodes that are gone from the directory of `raftlog up`. Nothing is changed.
+
+    Any other directory has none: its nodes may belong to a cluster on several machines. Raises
+    ClientError, StorageError.
+    """
+    found = prepared_nodes(directory)
+    if not found or not was_started(directory):
+        return GoneNodes()
+    settings = [read_properties(config_of(directory, number)) for number in found]
+    places = [place for each in settings for place in log_directories(each)]
+    gone = _gone(directory, found, places, count=len(found))
+    if not gone:
+        return GoneNodes()
+    _, controllers = _quorum(directory, found)
+    return GoneNodes(gone, [number for number in gone if number in controllers])
+
+
+def replace_command(directory: Path, lost: Sequence[int]) -> str:
+    """Return the command that prepares the lost nodes again, and starts the cluster."""
+    options = [word for number in lost for word in ("--replace", str(number))]
+    return shell_command("raftlog", "up", "--dir", directory, *options)
 
 
 def _repair_identities(log_dirs: Mapping[int, Sequence[Path]]) -> None:
@@ -147,8 +180,7 @@ def _quorum_lost(directory: Path, problem: str) -> ClientError:
 
 
 def _replace_needed(directory: Path, problem: str, lost: Sequence[int]) -> ClientError:
-    options = [word for number in lost for word in ("--replace", str(number))]
-    command = shell_command("raftlog", "up", "--dir", directory, *options)
+    command = replace_command(directory, lost)
     return ClientError(
         f"{problem}. Put it back, or mount its disk. If it is lost, "
         f"`{command}` copies what the other nodes have"

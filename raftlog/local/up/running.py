@@ -20,6 +20,7 @@ from raftlog.client.progress import Status
 from raftlog.local.processes import STOP_TIMEOUT_S
 from raftlog.system.locks import try_lock
 from raftlog.system.signals import ask_to_stop
+from raftlog.text.shell import shell_command
 
 LOCK_FILE: Final = ".up.lock"  # It contains the process id of `raftlog up`.
 # This file exists while `raftlog up` runs. After a kill, it stays until the nodes have ended.
@@ -50,9 +51,11 @@ def locked(directory: Path) -> Iterator[None]:
         raise file_error(directory, error) from None
     with file:
         if not _take_lock(file.fileno()):
+            down = shell_command("raftlog", "down", "--dir", directory)
             raise ClientError(
                 f"{directory} is in use by another `raftlog up` (process "
-                f"{_last_process(directory) or 'unknown'})"
+                f"{_last_process(directory) or 'unknown'}). To change or restart that cluster, "
+                f"stop it with `{down}`, and repeat this command"
             )
         file.truncate(0)
         file.write(str(os.getpid()))

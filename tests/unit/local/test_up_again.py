@@ -19,7 +19,9 @@ from raftlog_cli.main import run
 from raftlog.client.files import keeping_owner
 from raftlog.config.loading import load
 from raftlog.local.files.node_files import config_of, read_properties
+from raftlog.local.nodes import lost_quorum
 from raftlog.local.up.first_start import FirstStart
+from raftlog.local.up.running import locked
 from raftlog.local.up.up import OpenCluster
 from raftlog.quorum.repair.recovery import write_recovered_log
 from raftlog.quorum.repair.stored_log import StoredLog
@@ -265,6 +267,44 @@ def test_the_voters_are_those_of_the_metadata_log(
     assert added.controller_endpoint.port == 7100
     shutil.rmtree(tmp_path / "node-1" / "data")
     assert up("--replace", "1") == 0
+
+
+@pytest.mark.parametrize("client_port", [7001, 6500], ids=["default-port", "edited-port"])
+def test_replaced_nodes_keep_their_ports(tmp_path: Path, up: Up, client_port: int) -> None:
+    assert up("--base-port", "7000") == 0
+    edit(config_of(tmp_path, 2), ":7001", f":{client_port}")
+    assert up() == 0
+    before = [read_properties(config_of(tmp_path, number)) for number in (1, 2)]
+    recover_on(3, tmp_path, {1: 7003, 2: 7004, 3: 7005})
+    for lost in ("node-1", "node-2"):
+        shutil.rmtree(tmp_path / lost)
+    assert up("--replace", "1", "--replace", "2") == 0
+    assert [read_properties(config_of(tmp_path, number)) for number in (1, 2)] == before
+
+
+def test_a_replaced_node_does_not_take_back_a_port_of_another(tmp_path: Path, up: Up) -> None:
+    assert up("--base-port", "7000") == 0
+    shutil.rmtree(tmp_path / "node-1")
+    edit(config_of(tmp_path, 2), ":7001", ":7000")
+    assert up("--replace", "1") == 0
+    assert "PLAINTEXT://127.0.0.1:7001" in read_properties(config_of(tmp_path, 1))["listeners"]
+
+
+def test_a_recovery_of_one_node_advises_replacing_the_lost_ones(tmp_path: Path, up: Up) -> None:
+    assert up("--base-port", "7000") == 0
+    shutil.rmtree(tmp_path / "node-1")
+    config = config_of(tmp_path, 3)
+    node = lost_quorum._stored_node(config)
+    command = lost_quorum._start_command(config, node, [config.parent], empty=(1, 2))
+    assert command == f"raftlog up --dir {tmp_path} --replace 1"
+
+
+def test_a_running_cluster_gets_the_advice_to_stop_it(
+    tmp_path: Path, up: Up, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with locked(tmp_path):
+        assert up("--nodes", "4") == 1
+    assert f"`raftlog down --dir {tmp_path}`" in capsys.readouterr().err
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
