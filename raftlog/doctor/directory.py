@@ -37,10 +37,12 @@ from raftlog.local.files.node_files import (
     CONFIG_FILE,
     DATA_DIRECTORY,
     META_PROPERTIES,
+    config_of,
     log_directories,
     read_properties,
     remembered_cluster_id,
 )
+from raftlog.local.up.lost_nodes import GoneNodes, gone_nodes, replace_command
 from raftlog.local.up.running import RESTORE_FOLDER
 from raftlog.system.file_systems import is_read_only, space_of
 from raftlog.text.display import size_text
@@ -112,9 +114,11 @@ def read_directory(path: Path) -> Facts:
             for controller in found.controllers
             for damage in damages_of_controller(path, controller)
         ]
+        gone = _find_gone_nodes(path, found.damages)
+        gone_controllers = [_gone_controller(path, number) for number in gone.controllers]
         facts.damages = [
             *mixed_clusters(nodes),
-            *quorum_damages(path, found.controllers),
+            *quorum_damages(path, [*found.controllers, *gone_controllers]),
             *of_controllers,
             *found.damages,
         ]
@@ -133,6 +137,33 @@ def _unfinished_restore(path: Path) -> Damage:
         "repeat that command."
     )
     return Damage(f"the restore into {path} has not finished", meaning, path=str(path))
+
+
+def _find_gone_nodes(path: Path, damages: list[Damage]) -> GoneNodes:
+    """Return the nodes that are gone from the directory of `raftlog up`, and report them."""
+    meaning = "`raftlog up` does not start the cluster."
+    try:
+        gone = gone_nodes(path)
+    except ClientError as error:  # For example, `up.json` is damaged.
+        damages.append(Damage(str(error), meaning, path=str(path)))
+        return GoneNodes()
+    if gone.numbers:
+        damages.append(
+            Damage(
+                f"the files of {listed(gone.numbers, 'node')} are missing in {path}",
+                f"{meaning} Put the files back, or mount their disk.",
+                replace_command(path, gone.numbers),
+                "if they are lost; recover a lost quorum first",
+                str(path),
+            )
+        )
+    return gone
+
+
+def _gone_controller(path: Path, number: int) -> StoredController:
+    """Return a controller without settings. Its metadata log may still be in the usual place."""
+    place = config_of(path, number).with_name(DATA_DIRECTORY)
+    return StoredController(number, place, read_metadata(place), None)
 
 
 def _read_node(node: NodeFiles, facts: Facts, found: _Collected) -> None:

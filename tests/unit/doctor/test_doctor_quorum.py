@@ -5,6 +5,7 @@ The refusals of `raftlog quorum recover` that need no node are also tested here.
 
 from __future__ import annotations
 
+import shutil
 import time
 import uuid
 from pathlib import Path
@@ -17,6 +18,7 @@ from raftlog.core.metadata import records as r
 from raftlog.doctor.checks import examine
 from raftlog.doctor.directory import read_directory
 from raftlog.doctor.findings import Finding, Level
+from raftlog.local.up.last_start import LastStart, write_last_start
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.quorum.membership.missing import FILE, Missing
 from raftlog.storage.side_files.checkpoints import MetaProperties
@@ -88,6 +90,47 @@ def test_one_controller_has_missed_the_others(
         ) == (level, True, True)
     path.write_bytes(b"{")
     assert findings(node) == []
+
+
+RECOVER = "raftlog quorum recover {}"
+REPLACE_ONE = "raftlog up --dir {} --replace 1"
+REPLACE_TWO = "raftlog up --dir {} --replace 1 --replace 2"
+
+
+@pytest.mark.parametrize(
+    ("deleted", "commands"),
+    [
+        pytest.param("nothing", [], id="none"),
+        pytest.param("node-1", [REPLACE_ONE], id="minority"),
+        pytest.param("node-[12]", [RECOVER, REPLACE_TWO], id="majority"),
+        pytest.param("node-[12]/server.properties", [REPLACE_TWO], id="only-settings"),
+    ],
+)
+def test_nodes_that_are_gone_from_a_cluster_of_up(
+    tmp_path: Path, deleted: str, commands: list[str]
+) -> None:
+    for node_id in (1, 2, 3):
+        prepare(tmp_path, node_id)
+    write_last_start(tmp_path, LastStart(nodes=(1, 2, 3), base_port=11))
+    for path in list(tmp_path.glob(deleted)):
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
+    advised = [finding.fixes[0].command for finding in findings(tmp_path)]
+    assert advised == [command.format(tmp_path) for command in commands]
+
+
+def test_nodes_on_other_machines_are_not_gone(tmp_path: Path) -> None:
+    prepare(tmp_path, 3)
+    assert findings(tmp_path) == []
+
+
+def test_a_damaged_record_of_the_last_start_is_reported(tmp_path: Path) -> None:
+    prepare(tmp_path, 3)
+    (tmp_path / "up.json").write_bytes(b"{")
+    (found,) = findings(tmp_path)
+    assert "up.json is damaged" in found.text
 
 
 def test_nodes_of_two_clusters(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
