@@ -28,6 +28,7 @@ from raftlog.controller.decisions import Decisions
 from raftlog.controller.timers import Timers
 from raftlog.core.controller import brokers
 from raftlog.core.controller.patience import Patience
+from raftlog.core.controller.restarts import Restarts
 from raftlog.core.controller.sessions import BrokerSession, BrokerSessions, timeout_ms_of
 from raftlog.core.decision import Deciding
 from raftlog.core.metadata import records as r
@@ -101,6 +102,7 @@ class Fencing:
         self._timers = timers
         self._voters: Voters | None = None
         self._sessions = BrokerSessions()
+        self._restarts = Restarts(settings)
         self._silence_timeouts = Patience(limit_ms=settings.broker_session_timeout_ms)
         self._reconnect_timeouts = Patience(limit_ms=settings.broker_session_timeout_ms)
 
@@ -221,11 +223,24 @@ class Fencing:
             logger.warning(line, broker.node_id, away_ms, self._reconnect_ms(broker.node_id))
 
     def _mark_heard(self, node_id: NodeId, epoch: BrokerEpoch) -> None:
+        self._restarts.forget(node_id)
         if self._unheard.get(node_id) == epoch:
             del self._unheard[node_id]
             self._last_arrival_ms = self._clock.monotonic_ms()
 
     def _witness(self, topic: Topic, partition_id: int) -> Sequence[NodeId]:
+        """Return the replicas that had all committed records when they left the ISR or ELR."""
+        image = self._decisions.image
+        if image is None:
+            return ()
+        return (
+            *self._complete_at_activation(image, topic, partition_id),
+            *self._restarts.complete_replicas(image, topic, partition_id),
+        )
+
+    def _complete_at_activation(
+        self, image: MetadataImage, topic: Topic, partition_id: int
+    ) -> Sequence[NodeId]:
         """Return the ISR and ELR at activation, if the partition has committed no records since.
 
         That is certain while this controller has heard neither from the current leader nor from a
@@ -234,9 +249,8 @@ class Fencing:
         leave the ISR is as complete as the last.
         """
         initial = self._initial_image
-        image = self._decisions.image
         before = None if initial is None else initial.topic_by_id(topic.topic_id)
-        if image is None or before is None or partition_id not in before.partitions:
+        if before is None or partition_id not in before.partitions:
             return ()
 
         leader = image.brokers.get(topic.partitions[partition_id].leader)
@@ -252,6 +266,7 @@ class Fencing:
     def end(self) -> None:
         """Forget the connections. The owner cancels the timers."""
         self._initial_image = None
+        self._restarts.clear()
         self._connections.clear()
         self._last_heartbeats.clear()
 
@@ -281,6 +296,7 @@ class Fencing:
             ),
             witness=self._witness,
         )
+        yield from self._restarts.remember(image, request.broker_id, decision.records)
 
         self._mark_heard(request.broker_id, decision.reply["broker_epoch"])
         features = {

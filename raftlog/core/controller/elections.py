@@ -357,7 +357,7 @@ def changes_without(
         unsafe = node_id if is_unsafe else None
         witnessed: Sequence[NodeId] = ()
         is_leader = partition.leader == node_id
-        if witness is not None and is_leader and not _may_commit(partition, isr_min, unsafe):
+        if witness is not None and is_leader and not may_commit(partition, isr_min, unsafe):
             witnessed = witness(topic, partition_id)
         return change_partition(
             partition,
@@ -374,7 +374,7 @@ def changes_without(
     return _changes_on(image, node_id, change)
 
 
-def _may_commit(partition: Partition, isr_min: int | None, restarted: NodeId | None) -> bool:
+def may_commit(partition: Partition, isr_min: int | None, restarted: NodeId | None) -> bool:
     """True if the replicas that may still be running are enough to commit without the others.
 
     A silent broker may only be cut off from the controller, and still learn that its ISR has
