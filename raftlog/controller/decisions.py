@@ -28,6 +28,7 @@ from typing import Any, Final, Protocol, TypeAlias
 from msgspec import Struct, field
 
 from raftlog.config.node import Settings
+from raftlog.core.controller.restarts import Restarts
 from raftlog.core.decision import Deciding, Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
@@ -94,7 +95,8 @@ class _Entry(Struct, eq=False):
 class Decisions:
     """The open decisions of the active controller.
 
-    `image` is the working image, None while this controller is not active.
+    `image` is the working image, None while this controller is not active. `restarts` changes
+    together with it.
     """
 
     def __init__(
@@ -106,6 +108,7 @@ class Decisions:
         its later decisions depend on that entry.
         """
         self.image: MetadataImage | None = None
+        self.restarts = Restarts(settings)
         self._settings = settings
         self._deactivate = deactivate
         self._log: Proposals
@@ -131,6 +134,7 @@ class Decisions:
     def end(self, reason: str) -> None:
         """Stop deciding. Open requests fail with NotController."""
         self.image = None
+        self.restarts.clear()
         if self._linger is not None:
             self._linger.cancel()
             self._linger = None
@@ -235,9 +239,11 @@ class Decisions:
 
         # Encode first: if a record is too large, the working image must stay unchanged.
         encoded = yield from _encode(decision.records, metadata_version=image.metadata_version)
-        self.image, _ = yield from apply_in_slices(
+        changed, delta = yield from apply_in_slices(
             image, decision.records, offset=image.offset + len(encoded), epoch=self._epoch
         )
+        yield from self.restarts.follow(image, changed, delta)
+        self.image = changed
         self._pending.append(_Waiting(encoded, decision.reply, future))
         self._pending_records += len(encoded)
 

@@ -28,11 +28,10 @@ from raftlog.controller.decisions import Decisions
 from raftlog.controller.timers import Timers
 from raftlog.core.controller import brokers
 from raftlog.core.controller.patience import Patience
-from raftlog.core.controller.restarts import Restarts
 from raftlog.core.controller.sessions import BrokerSession, BrokerSessions, timeout_ms_of
 from raftlog.core.decision import Deciding
 from raftlog.core.metadata import records as r
-from raftlog.core.metadata.entities import Broker, FeatureRange, Topic
+from raftlog.core.metadata.entities import Broker, FeatureRange
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Clock
 from raftlog.ids import BrokerEpoch, NodeId, Offset
@@ -102,7 +101,7 @@ class Fencing:
         self._timers = timers
         self._voters: Voters | None = None
         self._sessions = BrokerSessions()
-        self._restarts = Restarts(settings)
+        self._witness = decisions.restarts.complete_replicas
         self._silence_timeouts = Patience(limit_ms=settings.broker_session_timeout_ms)
         self._reconnect_timeouts = Patience(limit_ms=settings.broker_session_timeout_ms)
 
@@ -223,50 +222,13 @@ class Fencing:
             logger.warning(line, broker.node_id, away_ms, self._reconnect_ms(broker.node_id))
 
     def _mark_heard(self, node_id: NodeId, epoch: BrokerEpoch) -> None:
-        self._restarts.forget(node_id)
         if self._unheard.get(node_id) == epoch:
             del self._unheard[node_id]
             self._last_arrival_ms = self._clock.monotonic_ms()
 
-    def _witness(self, topic: Topic, partition_id: int) -> Sequence[NodeId]:
-        """Return the replicas that had all committed records when they left the ISR or ELR."""
-        image = self._decisions.image
-        if image is None:
-            return ()
-        return (
-            *self._complete_at_activation(image, topic, partition_id),
-            *self._restarts.complete_replicas(image, topic, partition_id),
-        )
-
-    def _complete_at_activation(
-        self, image: MetadataImage, topic: Topic, partition_id: int
-    ) -> Sequence[NodeId]:
-        """Return the ISR and ELR at activation, if the partition has committed no records since.
-
-        That is certain while this controller has heard neither from the current leader nor from a
-        member of that ISR. After a power loss, brokers are fenced one by one, and each is named
-        leader in turn. But none has learned of that or committed anything, so the first replica to
-        leave the ISR is as complete as the last.
-        """
-        initial = self._initial_image
-        before = None if initial is None else initial.topic_by_id(topic.topic_id)
-        if before is None or partition_id not in before.partitions:
-            return ()
-
-        leader = image.brokers.get(topic.partitions[partition_id].leader)
-        partition = before.partitions[partition_id]
-        if (
-            leader is None
-            or self._unheard.get(leader.node_id) != leader.epoch
-            or any(node_id not in self._unheard for node_id in partition.isr)
-        ):
-            return ()
-        return (*partition.isr, *partition.elr)
-
     def end(self) -> None:
         """Forget the connections. The owner cancels the timers."""
         self._initial_image = None
-        self._restarts.clear()
         self._connections.clear()
         self._last_heartbeats.clear()
 
@@ -296,7 +258,6 @@ class Fencing:
             ),
             witness=self._witness,
         )
-        yield from self._restarts.remember(image, request.broker_id, decision.records)
 
         self._mark_heard(request.broker_id, decision.reply["broker_epoch"])
         features = {

@@ -121,7 +121,12 @@ class LogReports(OccasionalWork):
                 leaderless.append(partition)
             if name in logs.log_trust.untrusted:
                 is_candidate = hosted.node_id in (*state.isr, *state.elr, *state.last_known_elr)
-                if is_in_sync or not is_candidate:
+                # While the ISR is too small, the controller may yet add a restarted replica to
+                # `last_known_elr` (see core/controller/restarts.py).
+                may_be_remembered = (
+                    state.leader != NO_NODE and len(state.isr) < partition.min_insync_replicas
+                )
+                if is_in_sync or not (is_candidate or may_be_remembered):
                     logs.log_trust.untrusted.discard(name)
             if partition.log.config.flush_messages == 1:
                 if name in logs.log_trust.durable or (

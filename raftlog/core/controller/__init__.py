@@ -17,7 +17,7 @@ Leaders and ISRs:
     elections.py       computes every change of a partition's leader, ISR and ELR
     partitions.py      AlterPartition: the leader asks for another ISR
     hand_over.py       a leader with a damaged log asks for a successor
-    restarts.py        replicas that restarted while their leader was silent
+    restarts.py        replicas that restarted while their partition can't commit
     recovery.py        unclean recovery, and ElectLeaders
 Topics:
     topics.py          creates and deletes topics, and adds partitions

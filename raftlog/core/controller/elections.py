@@ -356,8 +356,7 @@ def changes_without(
         isr_min = isr_min_of(image, settings, topic.name)
         unsafe = node_id if is_unsafe else None
         witnessed: Sequence[NodeId] = ()
-        is_leader = partition.leader == node_id
-        if witness is not None and is_leader and not may_commit(partition, isr_min, unsafe):
+        if witness is not None and partition.leader == node_id:
             witnessed = witness(topic, partition_id)
         return change_partition(
             partition,
@@ -372,16 +371,6 @@ def changes_without(
         )
 
     return _changes_on(image, node_id, change)
-
-
-def may_commit(partition: Partition, isr_min: int | None, restarted: NodeId | None) -> bool:
-    """True if the replicas that may still be running are enough to commit without the others.
-
-    A silent broker may only be cut off from the controller, and still learn that its ISR has
-    shrunk. If it can commit then, the replicas that left the ISR earlier may lack records.
-    """
-    running = {*partition.isr, *partition.elr} - {restarted}
-    return len(running) >= min(isr_min or 1, len(partition.replicas) - len(partition.adding))
 
 
 def changes_of_resignation(image: MetadataImage, settings: Settings, node_id: NodeId) -> Changing:

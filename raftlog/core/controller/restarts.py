@@ -1,69 +1,100 @@
-"""Remembers the replicas that restarted after a crash while their leader was silent.
+"""Remembers the replicas that restarted after a crash, while their partition can't commit.
 
 Such a replica leaves the ISR and the ELR, and `last_known_elr` must stay empty while the partition
 has a leader. If that leader is dead, the metadata has lost the only proof that the replica had all
-committed records. So the active controller keeps the proof until it hears from the leader.
+committed records. So the active controller keeps the proof in memory.
+
+Invariant: the rule of the ELR applies. A replica is remembered only while the ISR has been too
+small to commit ever since it left, under the same `min.insync.replicas`. A leader's silence proves
+nothing: it may only be cut off from the controller, and still read the metadata.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Generator, Sequence
 
 from raftlog.config.node import Settings
-from raftlog.core.controller.elections import isr_min_of, may_commit
+from raftlog.core.controller.elections import isr_min_of
 from raftlog.core.decision import ITEMS_PER_STEP
-from raftlog.core.metadata import records as r
-from raftlog.core.metadata.image import MetadataImage, Topic
-from raftlog.ids import NO_NODE, NodeId, TopicId
-
-
-class _Restart(NamedTuple):
-    node_id: NodeId
-    partition_epoch: int  # The epoch after the replica's removal.
+from raftlog.core.metadata.image import MetadataDelta, MetadataImage, Partition, Topic
+from raftlog.ids import NodeId, TopicName
 
 
 class Restarts:
-    """The last restart of each partition that left too few replicas to commit, by leader."""
+    """The restarted replicas that had all committed records. It must follow every decision."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._by_leader: dict[NodeId, dict[tuple[TopicId, int], _Restart]] = {}
+        self._by_topic: dict[TopicName, dict[int, tuple[NodeId, ...]]] = {}
 
-    def remember(
-        self, image: MetadataImage, node_id: NodeId, records: Iterable[r.MetadataRecord]
-    ) -> Generator[None, None, None]:
-        """Note the replicas that a broker's registration removes. `image` precedes `records`."""
-        for count, record in enumerate(records, 1):
-            if count % ITEMS_PER_STEP == 0:
-                yield
-            if not isinstance(record, r.PartitionChangeRecord):
-                continue
-            topic = image.topic_by_id(record.topic_id)
-            assert topic is not None
-            before = topic.partitions[record.partition_id]
-            leader = before.leader if record.leader == r.NO_LEADER_CHANGE else record.leader
-            isr_min = isr_min_of(image, self._settings, topic.name)
-            if leader != NO_NODE and not may_commit(before, isr_min, restarted=node_id):
-                restarts = self._by_leader.setdefault(leader, {})
-                restart = _Restart(node_id, before.partition_epoch + 1)
-                restarts[topic.topic_id, record.partition_id] = restart
-
-    def forget(self, leader: NodeId) -> None:
-        """Drop the proofs for the partitions of a leader that is alive."""
-        self._by_leader.pop(leader, None)
+    def complete_replicas(self, topic: Topic, partition_id: int) -> Sequence[NodeId]:
+        """Return the restarted replicas without which the partition has committed nothing."""
+        return self._by_topic.get(topic.name, {}).get(partition_id, ())
 
     def clear(self) -> None:
-        self._by_leader.clear()
+        self._by_topic.clear()
 
-    def complete_replicas(
-        self, image: MetadataImage, topic: Topic, partition_id: int
-    ) -> Sequence[NodeId]:
-        """Return the restarted replica, if the partition has been unable to commit without it."""
-        partition = topic.partitions[partition_id]
-        restart = self._by_leader.get(partition.leader, {}).get((topic.topic_id, partition_id))
-        if restart is None or restart.partition_epoch != partition.partition_epoch:
-            return ()
-        # A lower `min.insync.replicas` does not change the partition epoch.
-        isr_min = isr_min_of(image, self._settings, topic.name)
-        return () if may_commit(partition, isr_min, restarted=None) else (restart.node_id,)
+    def follow(
+        self, before: MetadataImage, after: MetadataImage, delta: MetadataDelta
+    ) -> Generator[None, None, None]:
+        """Add and drop proofs for one decision, before it is committed."""
+        for name in delta.deleted_topics.values():
+            self._by_topic.pop(name, None)
+        if delta.changed_configs or delta.changed_features:
+            self._by_topic = {
+                name: proofs
+                for name, proofs in self._by_topic.items()
+                if isr_min_of(before, self._settings, name)
+                == isr_min_of(after, self._settings, name)
+            }
+
+        restarted = {
+            node_id
+            for node_id in delta.changed_brokers
+            if node_id in before.brokers
+            and node_id in after.brokers
+            and before.brokers[node_id].epoch != after.brokers[node_id].epoch
+        }
+        changed = (
+            (name, partition_id)
+            for name, partition_ids in delta.changed_partitions.items()
+            if restarted or name in self._by_topic
+            for partition_id in partition_ids
+        )
+        for count, (name, partition_id) in enumerate(changed, 1):
+            old = (
+                before.topics[name].partitions.get(partition_id) if name in before.topics else None
+            )
+            if old is not None:
+                self._follow_partition(old, after, name, partition_id, restarted)
+            if count % ITEMS_PER_STEP == 0:
+                yield
+
+    def _follow_partition(
+        self,
+        old: Partition,
+        image: MetadataImage,
+        name: TopicName,
+        partition_id: int,
+        restarted: set[NodeId],
+    ) -> None:
+        new = image.topics[name].partitions[partition_id]
+        proofs = self._by_topic.setdefault(name, {})
+        remembered = proofs.pop(partition_id, ())
+
+        eligible = (*old.isr, *old.elr)
+        # An unclean election ends the proofs. Without a leader, `last_known_elr` has them.
+        has_clean_leader = new.leader in eligible
+        if has_clean_leader and not _can_commit(new, isr_min_of(image, self._settings, name)):
+            complete = {*remembered, *restarted.intersection(eligible)} - {*new.isr, *new.elr}
+            if kept := tuple(node_id for node_id in new.replicas if node_id in complete):
+                proofs[partition_id] = kept
+        if not proofs:
+            del self._by_topic[name]
+
+
+def _can_commit(partition: Partition, isr_min: int | None) -> bool:
+    """True if the ISR may be large enough to commit. Without the ELR feature, assume that it is."""
+    if isr_min is None:
+        return True
+    return len(partition.isr) >= min(isr_min, len(partition.replicas) - len(partition.adding))

@@ -34,3 +34,22 @@ def test_a_log_that_was_out_of_sync_reports_its_committed_epochs(
             assert [(each["epoch"], each["start_offset"]) for each in log["last_epochs"]] == epochs
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(("isr_min", "is_doubtful"), [("1", False), ("2", True)])
+def test_a_log_stays_untrusted_while_the_isr_is_too_small_to_commit(
+    tmp_path: pathlib.Path, isr_min: str, is_doubtful: bool
+) -> None:
+    async def main() -> None:
+        async with one_broker(tmp_path) as (controller, broker):
+            controller.create_topic("t", (1,))
+            controller.configure("t", "min.insync.replicas", isr_min)
+            controller.change(0, leader=2, isr=(2,), replicas=(1, 2))
+            broker.logs.log_trust.untrusted.add(T0)
+            await broker.manager.reports.update()
+
+            controller.change(0, leader=-1, isr=(), last_known_elr=(2, 1))
+            await until(lambda: controller.reported_logs)
+            assert controller.reported_logs[0]["is_doubtful"] == is_doubtful
+
+    asyncio.run(main())
