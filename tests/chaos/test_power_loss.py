@@ -24,7 +24,7 @@ WAIT_S = 120.0
 # Runs a node that notes for each file how long it was when its last fsync began.
 RUN = """
 import os, runpy, sys
-from raftlog.storage import files
+from raftlog.storage.disk import files
 notes, sync = os.open(sys.argv.pop(1), os.O_WRONLY | os.O_CREAT | os.O_APPEND), files.sync_data
 def noted(fd):
     size = os.fstat(fd).st_size
