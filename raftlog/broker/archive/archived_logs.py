@@ -401,7 +401,7 @@ class ArchivedLogs:
         wanted_blocks = 0 if before is None else 2 * before.ahead_blocks + 2
         ahead_blocks = min(wanted_blocks, blocks_max // reader_count, AHEAD_BLOCKS_MAX)
 
-        next_key = None  # Of the segment in which the consumer continues.
+        next_key = None  # The segment in which the consumer continues.
         left_blocks = ahead_blocks
         if next_offset < source.segment.end_offset:
             next_key = source.key

@@ -79,7 +79,7 @@ class Claim:
         self._is_cut_off = is_cut_off
         self._unexpected = unexpected
         self._generation_min = 1
-        self._generation_min_offset: int | None = None  # Of the image that it was computed from.
+        self._generation_min_offset: int | None = None  # The source image's offset.
         # The confirmation that has not begun yet.
         self._next: asyncio.Future[Link | StoreError] | None = None
         self._confirming = OccasionalWork(self._serve_confirmations, CONFIRMING)

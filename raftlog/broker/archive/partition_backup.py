@@ -148,7 +148,7 @@ class PartitionBackup:
         self._needed_end: Offset = 0
         self._draft: _Draft | None = None
         self._purge_count: int | None = None  # As in a draft, for the head.
-        self._size_bytes = 0  # Of the head's pieces.
+        self._size_bytes = 0  # The total size of the head's pieces.
         self._changes = 0  # The log's count of segment changes when the backup began.
         self._written_ms = 0  # The monotonic time at which the head was written or adopted.
         self._sweep: _Sweep | None = None

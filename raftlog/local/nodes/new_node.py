@@ -100,7 +100,7 @@ class _Request:
 class _Addresses(NamedTuple):
     """The addresses of this node and of the voters."""
 
-    host: str  # Of this node.
+    host: str  # The host of this node.
     clients: Mapping[int, str]  # By node id.
     metrics: Mapping[int, str]  # By node id. This node's settings may override its own.
     taken: set[str]  # The addresses of the controllers.

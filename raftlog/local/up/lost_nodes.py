@@ -120,7 +120,7 @@ class GoneNodes(NamedTuple):
     """The nodes that a cluster needs, but whose settings are missing."""
 
     numbers: Sequence[int] = ()
-    controllers: Sequence[int] = ()  # Those of `numbers` that are controllers.
+    controllers: Sequence[int] = ()  # The controllers among `numbers`.
 
 
 def gone_nodes(directory: Path) -> GoneNodes:

@@ -107,7 +107,7 @@ class Reader:
         for number, wire_type, content, whole in entries(data, self._budget):
             field = message.by_number.get(number)
             if field is not None and wire_type == field.wire_type:
-                # Of the fields in a oneof, the last one counts.
+                # The last field of a oneof wins.
                 if field.oneof is not None and chosen.setdefault(field.oneof, number) != number:
                     del contents[chosen[field.oneof]]
                     chosen[field.oneof] = number

@@ -134,7 +134,7 @@ class ClockComparison:
                     await self._voted.wait()
 
     def report(self) -> ClockReport:
-        """Return the clocks that were wrong at the last vote. This machine's clock is read anew."""
+        """Return the clocks that were wrong at the last vote. The local clock is read again."""
         ahead_ms = dict(self._wrong_clocks)
         ahead_ms.pop(self._settings.node_id, None)
         cluster_ms = self._clock.wall_ms()
