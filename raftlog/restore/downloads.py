@@ -4,8 +4,11 @@ The download comes before the takeover of the archive, so that damage is found w
 changed yet. The second plan and all replicas reuse the file, so the store is read only once.
 
 Each offset comes from the first source that has it intact. If no source has it, the log gets a hole
-and continues after it. Transactions that are open at a hole are aborted: in the hole if it has room
-for their markers, and otherwise at their producer's next marker.
+and continues after it.
+
+A transaction that may reach into a hole is aborted, so that none is committed in part. Its records
+before the hole are aborted in the hole, if that has room for a marker. All others are aborted at
+their producer's next marker.
 """
 
 from __future__ import annotations
@@ -85,7 +88,7 @@ class Download:
     used: list[Source] = field(default_factory=list)
     whole_keys: set[str] = field(default_factory=set)  # These objects were read without damage.
     holes: list[range] = field(default_factory=list)  # The last one may begin at `end_offset`.
-    aborted_count: int = 0  # The transactions that were open at a hole.
+    aborted_count: int = 0  # The transactions that may reach into a hole.
     problems: list[str] = field(default_factory=list)
 
     def __iter__(self) -> Iterator[bytes]:
@@ -167,8 +170,10 @@ class _Downloader:
         self._changed: dict[Source, Manifest] = {}  # Those that have failed with a wrong checksum.
         self._has_spares = False
         self._is_after_hole = False  # No batch has been written since the last hole.
-        # The producers whose transaction was open at a hole that had no room for its abort marker.
-        self._must_abort: set[ProducerId] = set()
+        self._must_abort: set[ProducerId] = set()  # Their next marker becomes an abort marker.
+        self._seen: set[ProducerId] = set()  # They have a transactional batch after the last hole.
+        # Their transaction was open at a hole, and they have had no batch since.
+        self._interrupted: set[ProducerId] = set()
 
     async def run(self) -> Download:
         self._add_sources(self._wanted.sources)
@@ -318,6 +323,8 @@ class _Downloader:
             if self._is_after_hole:
                 self._is_after_hole = False
                 contents += self._abort_in(result.holes[-1], before=batch.header)
+            if result.holes and batch.header.is_transactional:
+                self._check_first_after_hole(batch.header)
             written = (
                 self._abort_at(batch) if batch.header.producer_id in self._must_abort else batch
             )
@@ -335,8 +342,11 @@ class _Downloader:
         """
         producers = self._result.producers
         markers = abort_markers(producers, now_ms=before.max_timestamp_ms, fences=False)
+        open_ids = _with_open_transaction(producers)
         # Those in `_must_abort` were counted at an earlier hole.
-        self._result.aborted_count += len(markers) - len(self._must_abort)
+        self._result.aborted_count += len(open_ids - self._must_abort)
+        self._interrupted |= open_ids
+        self._seen.clear()
         epoch: LeaderEpoch = max(self._last_epoch, 0)
         contents = []
         free_offsets = range(hole.start, min(hole.stop, before.base_offset))
@@ -344,12 +354,33 @@ class _Downloader:
             batch = _numbered(marker, offset=offset, epoch=epoch)
             self._note(batch)
             contents.append(bytes(batch.content))
-        self._must_abort = {
-            producer_id
-            for producer_id, state in producers.all()
-            if state.transaction_start is not None
-        }
+        self._must_abort = _with_open_transaction(producers)
         return contents
+
+    def _check_first_after_hole(self, header: BatchHeader) -> None:
+        """Abort a producer's first transaction after a hole, unless it certainly begins here.
+
+        It does if its batch is the first of an epoch, or if it follows a finished transaction
+        without a gap in the sequence numbers.
+        """
+        producer_id = header.producer_id
+        if producer_id in self._seen:
+            return
+        self._seen.add(producer_id)
+        was_open = producer_id in self._interrupted
+        self._interrupted.discard(producer_id)
+        if header.is_control or header.base_sequence == 0:
+            return
+
+        state = self._result.producers.get(producer_id)
+        lost_nothing = (
+            state is not None
+            and state.epoch == header.producer_epoch
+            and state.last_sequence + 1 == header.base_sequence
+        )
+        if was_open or not lost_nothing:
+            self._must_abort.add(producer_id)
+            self._result.aborted_count += not was_open
 
     def _abort_at(self, batch: Batch) -> Batch:
         """Return an abort marker in place of a marker, and any other batch as it is.
@@ -393,6 +424,12 @@ class _Downloader:
                 now_ms=0,
                 marker=end_marker(header, batch.content),
             )
+
+
+def _with_open_transaction(producers: ProducerStates) -> set[ProducerId]:
+    return {
+        producer_id for producer_id, state in producers.all() if state.transaction_start is not None
+    }
 
 
 def _numbered(marker: bytes, *, offset: Offset, epoch: LeaderEpoch) -> Batch:

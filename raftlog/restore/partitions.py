@@ -493,8 +493,8 @@ class _Chooser:
                 yield f"the archive lacks the offsets {start_offset} to {hole.stop - 1}"
         if found.download is not None and found.download.aborted_count:
             found.notices.append(
-                f"{counted(found.download.aborted_count, 'transaction')} reached into a gap, "
-                "and are aborted there"
+                f"the restore aborts {counted(found.download.aborted_count, 'transaction')} "
+                "that may reach into a gap"
             )
 
     def _is_handed_over(self, segment: RemoteSegment, local_offset: Offset) -> bool:

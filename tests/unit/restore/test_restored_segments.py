@@ -292,6 +292,44 @@ def test_a_transaction_that_reaches_into_a_hole_is_aborted(tmp_path: Path) -> No
     assert "the offsets 1 to 1" in found.losses[0]
 
 
+@pytest.mark.parametrize(
+    ("log", "outcomes"),
+    [
+        pytest.param("0 lost 1 commit 2 commit", [False, False, True], id="open on both sides"),
+        pytest.param("0 commit lost 2 commit 3 commit", [True, False, True], id="begun in it"),
+        pytest.param("lost 1 commit", [False], id="unknown producer"),
+        pytest.param("0 commit lost 1 commit", [True, True], id="nothing of it is lost"),
+        pytest.param("lost 0 commit", [True], id="first of its epoch"),
+    ],
+)
+def test_no_transaction_is_committed_in_part_beside_a_hole(tmp_path, log, outcomes):
+    """A number in `log` is the sequence of a transactional batch."""
+
+    def batch(word):
+        records = [Record(0, 0, None, b"value")]
+        if word == "commit":
+            return encode_end_marker(7, 0, committed=True, coordinator_epoch=0, timestamp_ms=0)
+        if word == "lost":
+            return bytes(encode_batch(records))
+        producer = {"producer_id": 7, "producer_epoch": 0, "base_sequence": int(word)}
+        return bytes(encode_batch(records, transactional=True, **producer))
+
+    words = log.split()
+    batches = [batch(word) for word in words]
+    path = put(tmp_path, 0, len(batches), batches=batches).with_suffix(LOG)
+    content = bytearray(path.read_bytes())
+    content[sum(map(len, batches[: words.index("lost") + 1])) - 1] ^= 1
+    path.write_bytes(content)
+
+    found = read(tmp_path, verifies=True)
+    assert outcomes == [
+        marker.committed
+        for part in found.batches
+        for header, stored in iterate_batches(part)
+        if (marker := end_marker(header, stored)) is not None
+    ]
+
+
 def test_a_transaction_is_aborted_although_the_hole_has_no_room_for_it(tmp_path: Path) -> None:
     def record(producer_id: int) -> bytes:
         records = [Record(0, 0, None, b"value")]
