@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from raftlog.admin.moves.leaving import unclean_election
 from raftlog.text.shell import shell_command
@@ -55,21 +55,17 @@ def check_missing_logs(facts: Facts) -> Iterator[Finding]:
 
 
 def check_leaderless(facts: Facts) -> Iterator[Finding]:
-    """Report partitions without a leader, grouped by the brokers that had all their records."""
-    by_cause: dict[tuple[int, ...], list[Partition]] = defaultdict(list)
+    """Report partitions without a leader, once for each cause."""
+    by_cause: dict[tuple[bool, bool], list[Partition]] = defaultdict(list)
     for partition in facts.partitions or ():
         if partition.leader < 0:
-            # With an empty ISR and no eligible replicas, any replica may have the most records.
-            candidates = partition.isr or partition.elr or partition.replicas
-            by_cause[tuple(sorted(candidates))].append(partition)
-    for nodes, partitions in sorted(by_cause.items()):
+            is_down = bool(_down(facts, [partition]))
+            is_broken = not is_down and bool(_broken(facts, [partition]))
+            by_cause[is_down, is_broken].append(partition)
+    for _, partitions in sorted(by_cause.items(), reverse=True):
         names = [partition.name for partition in partitions]
-        down = [node for node in nodes if node not in facts.live]
-        broken = [
-            node
-            for node in nodes
-            if node in facts.live and any(node in partition.offline for partition in partitions)
-        ]
+        down = _down(facts, partitions)
+        broken = _broken(facts, partitions)
         fixes = [start_fix(facts, node) for node in down[:NAMED_MAX]]
         fixes += [
             Fix(
@@ -112,3 +108,19 @@ def check_leaderless(facts: Facts) -> Iterator[Finding]:
             tuple(fixes),
             tuple(map(str, names)),
         )
+
+
+def _down(facts: Facts, partitions: Sequence[Partition]) -> list[int]:
+    """Return the brokers that may have all records of one of the partitions, and are down."""
+    return sorted({node for each in partitions for node in _candidates(each)} - facts.live)
+
+
+def _broken(facts: Facts, partitions: Sequence[Partition]) -> list[int]:
+    """Return the running brokers that may have all records, and can't open their replica."""
+    offline = {node for each in partitions for node in _candidates(each) if node in each.offline}
+    return sorted(offline & facts.live)
+
+
+def _candidates(partition: Partition) -> Sequence[int]:
+    # With an empty ISR and no eligible replicas, any replica may have the most records.
+    return partition.isr or partition.elr or partition.replicas

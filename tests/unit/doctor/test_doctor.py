@@ -835,6 +835,18 @@ def test_an_unconfirmed_clock_is_compared_with_this_machine(
     assert facts.clocks == clocks
 
 
+def test_partitions_that_wait_for_different_brokers_are_one_problem() -> None:
+    facts = changed(
+        brokers=brokers(1, 2, 3, down=(2, 3)),
+        partitions=[
+            partition("orders-0", (2, 1), leader=-1, isr=(2,)),
+            partition("orders-1", (3, 1), leader=-1, isr=(3,)),
+        ],
+    )
+    (finding,) = examine(facts, ignored=CHECKS.keys() - {"leaderless"})
+    assert finding.text == "2 partitions (orders-0 and orders-1) have no leader"
+
+
 def test_every_check_has_a_case() -> None:
     assert WRONG.keys() == CHECKS.keys()
 
