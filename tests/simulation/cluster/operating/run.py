@@ -85,6 +85,10 @@ class Run:
         self._with_removed_replica: set[Place] = set()
         # The winners of the operator's unclean elections, until a follower has caught up.
         self._on_consent: dict[Place, int] = {}
+        # The controller epoch in which a restarted replica last left the ISR. Only that controller
+        # knows that the replica had all records, until the partition has no leader.
+        self._proof_epochs: dict[Place, int] = {}
+        self._with_lost_proof: set[Place] = set()
 
     async def run(self) -> None:
         settings = {"min.insync.replicas": str(self._plan.min_isr)} | (
@@ -209,10 +213,13 @@ class Run:
             and (operator.dead is None or self._plan.min_isr > 1)
         )
         if is_proven and not await until(
-            lambda: all(map(self._has_lost_only_copy, self._leaderless())),
+            lambda: all(map(self._needs_operator, self._leaderless())),
             seconds_max=BY_ITSELF_S_MAX,
         ):
             cluster.failures.append(f"no leader in a durable cluster: {self._what_is_missing()}")
+
+    def _needs_operator(self, place: Place) -> bool:
+        return place in self._with_lost_proof or self._has_lost_only_copy(place)
 
     def _has_lost_only_copy(self, place: Place) -> bool:
         return (
@@ -290,6 +297,7 @@ class Run:
                 cluster.note(f"{place}: {_state(state)}")
             if former is not None:
                 self._follow_elections(place, former, state, restarted)
+                self._follow_proof(place, former, state, restarted, controller_epoch=image.epoch)
             for node_id in state.replicas:
                 is_new = (
                     former is None
@@ -302,6 +310,26 @@ class Run:
                     and cluster.machine_of(node_id) in cluster.disk_faults
                 ):
                     cluster.failed_to_create.add(cluster.machine_of(node_id))
+
+    def _follow_proof(
+        self,
+        place: Place,
+        former: Partition,
+        state: Partition,
+        restarted: set[int],
+        *,
+        controller_epoch: int,
+    ) -> None:
+        """Note the manual's "second failure": the controller changed before it fenced a leader."""
+        if state.leader < 0:
+            if self._proof_epochs.pop(place, controller_epoch) != controller_epoch:
+                self._with_lost_proof.add(place)
+            return
+        self._with_lost_proof.discard(place)
+        if len(state.isr) >= self._plan.min_isr:
+            self._proof_epochs.pop(place, None)
+        elif restarted.intersection(former.isr):
+            self._proof_epochs[place] = controller_epoch
 
     def _follow_elections(
         self, place: Place, former: Partition, state: Partition, restarted: set[int]
