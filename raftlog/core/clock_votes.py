@@ -34,7 +34,7 @@ class Vote(NamedTuple):
 
     machine: str | NodeId
     lead_ms: int
-    confirmed_lead_ms: int | None  # The time that this node has learned from an earlier majority.
+    confirmed_lead_ms: int | None  # The time of an earlier majority, as that node has kept it.
     received_ms: int
 
 
@@ -42,7 +42,7 @@ class ClockVotes:
     """The newest vote of each node."""
 
     def __init__(self) -> None:
-        self._votes: dict[NodeId, Vote] = {}  # The oldest one is first.
+        self._votes: dict[NodeId, Vote] = {}  # Ordered by arrival, oldest first.
 
     def count(self, request: CompareClocksRequest, *, now_ms: int) -> CompareClocksResponse:
         """Store a node's vote, and return the result of all votes. `now_ms` is monotonic."""
@@ -93,8 +93,8 @@ class ClockVotes:
 def _with_casting_vote(votes: Sequence[Vote]) -> list[int]:
     """Return the sorted leads, with a tie-breaker if their number is even.
 
-    The tie-breaker is the time that a majority confirmed earlier. With it, two machines can still
-    tell which of their clocks is wrong while the third machine is down.
+    The tie-breaker is the time that a majority confirmed earlier, if any. With it, two machines can
+    still tell which of their clocks is wrong while the third machine is down.
     """
     leads_ms = [vote.lead_ms for vote in votes]
     confirmed_ms = [vote.confirmed_lead_ms for vote in votes if vote.confirmed_lead_ms is not None]

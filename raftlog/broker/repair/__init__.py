@@ -1,7 +1,8 @@
 """Finds damage in the logs of this broker, and repairs it from the other replicas.
 
 As long as one replica or the archive has a record intact, readers get it, and every replica ends up
-intact. `storage/damage/__init__.py` explains the terms, such as closed, doubtful and whole.
+intact. A compacted log needs one replica that is whole. `storage/damage/__init__.py` explains the
+terms, such as closed, doubtful and whole.
 
 service.py          connects the parts, and reports to the tools. Start here
 scrubber.py         reads all files regularly, or on request, to find damage

@@ -57,7 +57,7 @@ class EpochStarts:
             starts.discard(start_offset)
 
     async def _compare(self, partition: Partition, offset: Offset) -> None:
-        """Correct the epoch of one batch if all witnesses agree on another epoch.
+        """Correct the epoch of one batch if the other replicas all have the same other epoch.
 
         Raises RaftlogError if the comparison is not possible yet.
         """
@@ -103,7 +103,7 @@ class EpochStarts:
         may_diverge = partition.leading is None and partition.agreed_epoch != state.leader_epoch
         if may_diverge or not set(state.replicas) <= set(state.isr):
             raise RaftlogError("some replica is not in sync")
-        # Two replicas that have both crashed must not swap their epochs, so the leader wins.
+        # With only two replicas, each could adopt the other's epoch. So the leader keeps its own.
         if partition.leading is not None and len(others) == 1:
             return []
         return others if all(map(self._reads.can_ask, others)) else []

@@ -47,10 +47,10 @@ logger = logging.getLogger(__name__)
 class Healing:
     """The repair of one replica."""
 
-    obstacle: str = ""  # Why the last attempt has left damage.
+    obstacle: str = ""  # Why the last attempt stopped early, or could not ask a source.
     failure_count: int = 0  # Consecutive attempts that have changed nothing.
     accepted: tuple[range, ...] = ()  # The offsets whose loss the operator has accepted, in order.
-    due: asyncio.Event = field(default_factory=asyncio.Event)  # The next attempt begins at once.
+    due: asyncio.Event = field(default_factory=asyncio.Event)  # Set to skip the backoff.
     # This is set after an attempt that has begun since the last `wake`, and when the repair ends.
     attempted: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -156,7 +156,7 @@ class Healer:
         if directory is None or state is None or directory.logs[partition.name] is not log:
             return  # The replica was removed, or has moved to another disk.
         if partition.leading is not None and len(state.isr) == 1:
-            # This replica was elected although it is outdated, so its records define the partition.
+            # This replica leads alone, so its records define the partition, even if it is outdated.
             log.damage.end_outdated()
 
         before = log.damage.ranges
@@ -201,7 +201,7 @@ class Healer:
     def _note_result(
         self, partition: Partition, healing: Healing, obstacles: list[str], *, has_changed: bool
     ) -> None:
-        """Count the attempt, and decide whether all replicas lack the records."""
+        """Count the attempt, and decide whether all sources lack the records."""
         log = partition.log
         healing.failure_count = 0 if has_changed else healing.failure_count + 1
         healing.obstacle = "; ".join(obstacles)

@@ -55,7 +55,7 @@ def read_history(files: Files, directory: str) -> StoredHistory:
             return StoredHistory()
         return checked_json.decode(files.read(path), StoredHistory)
     except (ValueError, StorageError) as error:
-        logger.warning("%s is begun again: %s", path, error)
+        logger.warning("%s can't be read, and is reset: %s", path, error)
         return StoredHistory()
 
 

@@ -9,9 +9,10 @@
 4. Offsets that are still closed are given up, if the operator has accepted the loss of exactly
    those offsets.
 
-If the producer state and the aborted transactions may be wrong, offsets are opened only after a
-replay. A replay is final only if no batch is missing, so it is repeated after the last repair. For
-a segment that still lacks batches, the replay builds only its index of aborted transactions.
+Damage can also make the producer state and the aborted transactions wrong. A replay then rebuilds
+them before any offsets are opened, so that `read_committed` consumers get no aborted records. For a
+segment that still lacks batches, it rebuilds only that segment's index of aborted transactions. A
+missing batch may be a transaction marker, so the replay is repeated after the last repair.
 
 An attempt may end at any `await`, by an error or a crash. That is safe because offsets are opened
 only after their segment is on disk. The next attempt begins again with step 1.
@@ -86,7 +87,7 @@ class LogRepair:
 
         if not log.damage.ranges:
             if log.epochs.epoch_at(log.log_start_offset) == NO_LEADER_EPOCH:
-                await self._rebuild_epochs()  # They were lost with the first segments.
+                await self._rebuild_epochs()  # The first epochs were lost with their segments.
             await self._replay()
             self._forget_replay_if_whole()
         await log.save_damage()
@@ -108,7 +109,7 @@ class LogRepair:
     async def _repair_segment(self, segment: Segment) -> None:
         """Inspect a segment, rewrite it if it is damaged, and open its intact offsets."""
         log = self.log
-        # Take the offsets first, because the inspection does not see later appends.
+        # Read the segment's offsets first, because the inspection does not see later appends.
         offsets = log.offsets_of(segment)
         found = await self._inspect(segment)
         # An earlier attempt may have found the damage, and have left only placeholders.
@@ -323,7 +324,8 @@ class LogRepair:
     async def _give_up_rest(self) -> None:
         """Open the offsets that no source could repair.
 
-        Missing offsets stay without records, and doubtful offsets keep their records.
+        Missing offsets stay without records, except for the transaction markers that `LostMarkers`
+        rewrites. Doubtful offsets keep their records.
         """
         log = self.log
         given_up = log.damage.ranges
@@ -414,6 +416,6 @@ class LogRepair:
 
 
 async def _no_copies(offsets: range) -> AsyncIterator[Piece]:
-    """Report all offsets as not found, without asking another replica."""
+    """Report all offsets as not found. A log that is copied whole must not mix in batches."""
     if offsets:
         yield offsets

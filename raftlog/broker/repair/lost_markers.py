@@ -95,9 +95,11 @@ class LostMarkers:
             self._producers.update(header, base_offset=header.base_offset, now_ms=0, marker=marker)
 
     async def _lacking_commit(self, lost: range) -> list[ProducerId]:
-        """Return the producers whose committed transaction would be aborted, or would never end.
+        """Return the producers that need a new commit marker among the `lost` offsets.
 
-        Those that need their marker soonest come first.
+        Without it, their committed transaction would merge with an aborted one, or stay open. They
+        are sorted by their `deadlines`: the offset where their next aborted or open transaction
+        begins. So the most urgent ones get a marker if there are too few offsets for all.
         """
         if self._log.damage.replay_offset is not None:
             # The outcomes were read from the damaged log, so they do not prove a commit.
@@ -141,7 +143,7 @@ class LostMarkers:
         return starts
 
     def _committed(self) -> Iterator[ProducerId]:
-        """Yield the producers whose open transaction was committed later."""
+        """Yield the producers with a transaction that is open at the loss, and was committed."""
         log = self._log
         for producer_id, state in self._producers.all():
             if state.transaction_start is None:

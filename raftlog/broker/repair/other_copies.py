@@ -26,8 +26,8 @@ from raftlog.storage.log.repairs import Piece, RepairPostponed
 
 ARCHIVE_READ_BYTES: Final = 256 * 1024
 
-# With these errors, a replica says that it does not have the offsets. After any other error, it may
-# still have them.
+# With these errors, a replica says that it has no intact copy of the offsets (see own_copy.py).
+# After any other error, it may still have one.
 _LACKS_OFFSETS: Final = frozenset(
     {ErrorCode.corrupt_message, ErrorCode.kafka_storage_error, ErrorCode.offset_out_of_range}
 )
@@ -242,7 +242,7 @@ class RepairSources:
         return None
 
     async def _agrees_after(self, node_id: NodeId, offset: Offset) -> bool:
-        """True if a replica has this log's next epoch at the same offset.
+        """True if a replica has the same epoch as this log, at or after the next epoch's start.
 
         The two logs then have the same history up to there.
         """
@@ -306,8 +306,8 @@ class WholeLogReader:
                 yield lost
                 offset = lost.stop
                 continue
-            # If the source has removed tombstones, a value that was already copied may lack the
-            # tombstone that deletes it.
+            # `purge_count` changes when the source removes tombstones. A value that was already
+            # copied may then lack the tombstone that deletes it.
             if self._purge_count not in (None, response.purge_count):
                 obstacle = f"broker {self._node_id} has removed tombstones during the copy"
                 self._sources.obstacles[self._node_id] = obstacle

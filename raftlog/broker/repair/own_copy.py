@@ -28,7 +28,7 @@ READ_BYTES: Final = 256 * 1024  # With the smallest batches, parsing the headers
 async def answer(
     partition: Partition, offsets: range, *, high_watermark: Offset, is_check_only: bool
 ) -> ReplicaRead:
-    """Return the first batches of these offsets, or how far this replica lacks them.
+    """Return the first batches of these offsets, or an error and the next offset to ask for.
 
     Raises KafkaStorageError.
 
@@ -37,7 +37,7 @@ async def answer(
     """
     log = partition.log
     purge_count = log.purge_count
-    # This happens, for example, on a follower that is stuck at the leader's damage.
+    # This log can be shorter, for example on a follower that is stuck at the leader's damage.
     if offsets.start >= log.log_end_offset:
         return _refusal(log, ErrorCode.offset_out_of_range, offsets.stop)
     try:

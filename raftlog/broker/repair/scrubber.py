@@ -107,7 +107,8 @@ class Scrubber:
 
         Return a number. The scrub is done when `finished_number` has reached it.
         """
-        # The first request may be running and already be past new damage, so it does not count.
+        # Merge it with an equal request that still waits. The first one may be running, and may
+        # have passed the new damage already.
         waiting = list(self._requests)[1:]
         if selection not in waiting:
             self._requests.append(selection)
@@ -241,8 +242,8 @@ class Scrubber:
             next_offset = log.offsets_of(segment).stop
             is_last = segment is log.segments.active or next_offset >= end_offset
             is_checked = await self._scrub_segment(directory, log, segment)
-            # The cleaner may replace a segment more often than a regular scrub can read it. It
-            # checks each segment that it replaces, so the scrub continues after a second attempt.
+            # The cleaner may replace a segment faster than a regular scrub can read it. So the
+            # scrub skips it after two attempts: the cleaner checks each segment that it replaces.
             has_tried_enough = self._is_regular and offset == repeated_offset
             if not is_checked and not has_tried_enough:
                 repeated_offset = offset

@@ -1,12 +1,18 @@
 """Remembers the replicas that restarted after a crash, while their partition can't commit.
 
-Such a replica leaves the ISR and the ELR, and `last_known_elr` must stay empty while the partition
-has a leader. If that leader is dead, the metadata has lost the only proof that the replica had all
-committed records. So the active controller keeps the proof in memory.
+Such a replica leaves the ISR and the ELR (the eligible leader replicas of KIP-966). It can't enter
+`last_known_elr`, which must stay empty while the partition has a leader. So the metadata no longer
+shows that the replica had all committed records. That matters if the leader has crashed too, and is
+not fenced yet.
 
-Invariant: the rule of the ELR applies. A replica is remembered only while the ISR has been too
-small to commit ever since it left, under the same `min.insync.replicas`. A leader's silence proves
-nothing: it may only be cut off from the controller, and still read the metadata.
+The active controller therefore keeps this fact, a *proof*, in memory. When the leader is removed
+and the partition gets no new one, the remembered replicas are added to `last_known_elr` (see
+`_last_known` in elections.py). A failover of the controller forgets all proofs.
+
+Invariant: as in the ELR, a replica is remembered only while the ISR has been too small to commit
+ever since it left, under the same `min.insync.replicas`. Missing heartbeats do not prove that the
+leader has stopped committing: it may only be cut off from the controller, and still read the
+metadata.
 """
 
 from __future__ import annotations
@@ -21,14 +27,15 @@ from raftlog.ids import NodeId, TopicName
 
 
 class Restarts:
-    """The restarted replicas that had all committed records. It must follow every decision."""
+    """The restarted replicas that had all committed records. Call `follow` for every decision."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
+        # The proofs: the remembered replicas, by topic and partition.
         self._by_topic: dict[TopicName, dict[int, tuple[NodeId, ...]]] = {}
 
     def complete_replicas(self, topic: Topic, partition_id: int) -> Sequence[NodeId]:
-        """Return the restarted replicas without which the partition has committed nothing."""
+        """Return the restarted replicas that had all committed records when they crashed."""
         return self._by_topic.get(topic.name, {}).get(partition_id, ())
 
     def clear(self) -> None:
@@ -48,6 +55,7 @@ class Restarts:
                 == isr_min_of(after, self._settings, name)
             }
 
+        # A new broker epoch means a new process.
         restarted = {
             node_id
             for node_id in delta.changed_brokers
@@ -83,7 +91,8 @@ class Restarts:
         remembered = proofs.pop(partition_id, ())
 
         eligible = (*old.isr, *old.elr)
-        # An unclean election ends the proofs. Without a leader, `last_known_elr` has them.
+        # Drop the proofs after an unclean election, and if there is no leader. In the second case,
+        # `last_known_elr` has these replicas now.
         has_clean_leader = new.leader in eligible
         if has_clean_leader and not _can_commit(new, isr_min_of(image, self._settings, name)):
             complete = {*remembered, *restarted.intersection(eligible)} - {*new.isr, *new.elr}

@@ -1,4 +1,4 @@
-"""The clock that all parts of a node read. It gives two times, each with its own safe choice.
+"""The clock that all parts of a node read. It has two times, which err in opposite directions.
 
 - `wall_ms` is for the timestamps that the node writes. If machines disagree, it is the later time.
 - `trusted_wall_ms` is for deleting by age. If machines disagree, it is the earlier time.
@@ -24,19 +24,19 @@ from raftlog.protocol.clocks import TOLERANCE_MS, UNKNOWN_MS
 from raftlog.server.clock.saved_time import SavedTime
 
 MACHINES_TO_OUTVOTE: Final = 3  # With fewer, no majority can tell which clock is wrong.
-LONG_STOP_MS: Final = TRUSTED_AFTER_MS
-# The delay on a node that expects votes of other machines and gets none. It is finite because the
-# others may never vote: they may run an earlier release, or Apache Kafka.
+LONG_STOP_MS: Final = TRUSTED_AFTER_MS  # `accept_short_stop` accepts a stop up to this long.
+# The period of `JumpDelay` while three or more machines exist, and no other one has voted since the
+# start. It is finite because the others may never vote: they may run an earlier release, or Kafka.
 UNHEARD_TRUSTED_AFTER_MS: Final = 24 * TRUSTED_AFTER_MS
-# For this long after a check, `wall_ms` reads only the wall clock, and not the monotonic one too.
+# `wall_ms` reuses its correction for this long, which saves a read of the monotonic clock.
 CHECKED_FOR_MS: Final = 100
 
 
 class Agreement(NamedTuple):
     """The result of a vote of several machines.
 
-    `is_confirmed` is True if a majority has voted and the range of their times is within the
-    tolerance.
+    The leads are the lower and the upper median of the votes, which are equal for an odd number.
+    `is_confirmed` is True if a majority has voted, and these two differ by at most TOLERANCE_MS.
     """
 
     earliest_lead_ms: int
@@ -100,7 +100,7 @@ class ClusterClock(Clock):
 
     @property
     def delay_ms(self) -> int:
-        """How far deletion by age lags behind the time that it will follow."""
+        """How far `trusted_wall_ms` is held back by `JumpDelay`."""
         now_ms = self.monotonic_ms()
         return self._expiry_lead_ms(now_ms) - self._advance_delay(now_ms).trusted_lead_ms
 
@@ -143,7 +143,7 @@ class ClusterClock(Clock):
         )
 
     def accept_short_stop(self) -> None:
-        """End the delay of a start if the stop was short, and no majority can confirm the time."""
+        """Trust the time since the last run if it is short, and there are only 1 or 2 machines."""
         if self._machine_count < MACHINES_TO_OUTVOTE and self.delay_ms <= LONG_STOP_MS:
             self._settle_start()
 

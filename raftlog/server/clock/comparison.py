@@ -81,7 +81,8 @@ class ClockComparison:
         self.count_here: Callable[[CompareClocksRequest], CompareClocksResponse] | None = None
         self._directories: Callable[[], Sequence[str]] = tuple
         self._leader_id = NO_NODE
-        # The controller's monotonic time minus that of this node.
+        # The controller's monotonic time minus that of this node. With it, a vote says when it was
+        # sent, so that the controller can ignore a late one.
         self._controller_lead_ms = 0
         self._can_controller_count = True
         self._has_voted = False
@@ -207,7 +208,8 @@ class ClockComparison:
         if not self._can_controller_count:
             self._pause_ms = VOTE_INTERVAL_MS
         elif self._clock.is_corrected or not is_counted:
-            # If all clocks were set, the others are about to vote for the new time, too.
+            # Vote again soon. If all clocks were set, the others are about to vote for the new
+            # time, and this node's correction must end then.
             self._pause_ms = min(backoff_ms, LOOK_INTERVAL_MS)
         elif count > 1 and not self._clock.is_confirmed:
             self._pause_ms = min(backoff_ms, VOTE_INTERVAL_MS)
@@ -279,7 +281,7 @@ class ClockComparison:
         if has_delay_begun:
             logger.info(
                 "the clock is %d s past the last time that this node has seen. "
-                "Deletion by age skips "
+                "Deletion by age ignores "
                 "that time until other machines confirm it, "
                 "or until this node has run for some hours",
                 delay_ms // 1000,

@@ -39,7 +39,7 @@ class SavedTime(msgspec.Struct, frozen=True, kw_only=True):
 
     version: int = VERSION
     trusted_ms: int  # Data has expired up to this time.
-    next_ms: int  # The time that is trusted next, when the present period of the delay is over.
+    next_ms: int  # The time that becomes trusted when the current period of the delay ends.
     waited_ms: int = 0  # How long the node has run in that period.
 
     def format(self) -> bytes:

@@ -53,7 +53,7 @@ class BatchCheck:
         self._view = memoryview(batches)
         self._position = 0
         self._epochs = epochs
-        self._epoch = NO_LEADER_EPOCH  # The batches must have it up to `_epoch_end`.
+        self._epoch = NO_LEADER_EPOCH  # The expected epoch of the batches below `_epoch_end`.
         self._epoch_end: Offset = NO_OFFSET
 
     @property
@@ -69,7 +69,7 @@ class BatchCheck:
         return self._begins_early and self.count == 1
 
     def in_slices(self) -> Generator[None]:
-        """Check all batches."""
+        """Check all batches, and yield between slices so that other tasks can run."""
         self.advance(BATCHES_PER_SLICE)
         while not self.is_done:
             yield

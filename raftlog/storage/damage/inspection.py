@@ -38,7 +38,7 @@ ABORTED_REASON: Final = "the index of aborted transactions does not match the se
 class Pace:
     """How much an inspection checks at once, and how it waits between these slices."""
 
-    pause: Callable[[int, int], Awaitable[None]]  # It gets the bytes and batches of the slice.
+    pause: Callable[[int, int], Awaitable[None]]  # Called with the slice's bytes and batch count.
     slice_bytes: int = CHUNK_BYTES  # A larger batch is a slice of its own.
     slice_batches: int = BATCHES_PER_SLICE
 
@@ -55,13 +55,13 @@ class ExpectedSegment:
     size_bytes: int
     epochs: EpochCache
     is_closed: bool = True
-    is_end_known: bool = True  # If False, the segment probably ends at `end_offset`.
+    is_end_known: bool = True  # If False, `end_offset` is only an estimate.
     layout: Layout | None = None
     may_be_compacted: bool = False  # Apache Kafka's cleaner leaves gaps between segments.
 
     @property
     def is_dense(self) -> bool:
-        """True if nothing suggests that the segment had gaps."""
+        """True if the segment should have no gaps: it has no layout, and was not compacted."""
         return not self.may_be_compacted and self.layout is None
 
 
@@ -93,7 +93,7 @@ class Inspection:
     ends_early: bool = False  # There is a gap between the last batch and the next segment.
     is_unreadable: bool = False  # The problem is a read error.
     is_old_format: bool = False  # The format is v0 or v1. That is not damage: keep the segment.
-    is_layout_wrong: bool = False  # The problem is a gap that compaction may not explain.
+    is_layout_wrong: bool = False  # Some batch may have a wrong offset, but it is unknown which.
     are_indexes_wrong: bool = False
     is_aborted_wrong: bool = False
     are_epochs_wrong: bool = False  # The log's epoch cache is wrong, and the batches are right.
@@ -166,9 +166,9 @@ class _Walk:
         self.next_offset = expected.base_offset
         self._last_position = 0  # Where the last checked batch begins.
         self._first_gap_position: int | None = None  # Where the batch after the first gap begins.
-        self._epoch: LeaderEpoch | None = None  # The batches have it up to `_epoch_end`.
+        self._epoch: LeaderEpoch | None = None  # Expected of the batches below `_epoch_end`.
         self._epoch_end: Offset = 0
-        # The last batch, if the log has another epoch for it.
+        # The last batch, if its epoch differs from the log's epoch cache. See `_check_epoch`.
         self._unexplained: BatchHeader | None = None
         self._indexes = _IndexCheck(indexes, expected, self.result) if indexes is not None else None
 
@@ -229,10 +229,11 @@ class _Walk:
         missing.append(offsets)
 
     def _check_epoch(self, header: BatchHeader) -> None:
-        """Compare a batch's leader epoch with the log's list of epochs.
+        """Compare a batch's leader epoch with the log's epoch cache.
 
         A single batch that differs is damaged. Two in a row that differ and have the same epoch
-        prove that the list is wrong. So a batch that differs is judged only with the next one.
+        prove that the cache is wrong. So the decision about a batch that differs waits for the next
+        batch.
         """
         previous = self._unexplained
         self._unexplained = None
@@ -304,7 +305,8 @@ class _Walk:
             return layout.size_bytes == self.position and layout.end_offset == expected.end_offset
         if self._indexes is not None and self._indexes.has_entries_left:
             return False  # The indexes name batches that the file no longer has.
-        # Without a layout, nothing proves the end. The gap is believed if Kafka can have made it.
+        # Without a layout, nothing proves the end. Accept the gap if Kafka can have left it: by
+        # compaction, or because the next offset does not fit into this segment's index.
         is_out_of_reach = expected.end_offset - expected.base_offset > RELATIVE_OFFSET_MAX
         return expected.may_be_compacted or self.result.has_gaps or is_out_of_reach
 
@@ -318,7 +320,7 @@ def _wrong_epoch(header: BatchHeader) -> CorruptMessage:
 class _IndexCheck:
     """Compares index entries with the batches, in one pass over both.
 
-    Apache Kafka writes other entries than raftlog does, and those are valid too.
+    Apache Kafka indexes different batches than raftlog does. Any entry that matches is valid.
     """
 
     def __init__(

@@ -87,15 +87,16 @@ class SegmentRepairer:
     async def has_false_offset(self, segment: Segment, expected: ExpectedSegment) -> bool:
         """True if recovery stopped at an intact batch only because a base offset is damaged.
 
-        The damaged offset is in that batch or in the one before it. A torn write never looks like
-        this, and a truncation here would leave the log with a wrong end offset.
+        The damaged offset is in that batch or in the one before it. A torn write can't cause this,
+        and a truncation here would leave the log with a wrong end offset.
         """
         last = segment.last_header()
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
             following = await batch_at(reader, segment.size_bytes, reader.size_bytes)
             if last is None or following is None or following.header.base_offset >= last.end_offset:
                 return False
-            # The batches overlap. The first flaw decides: a corrected batch, or missing offsets.
+            # The batches overlap. The answer is True if `salvage` corrects a header before it finds
+            # any missing offsets.
             async for piece in salvage(reader, expected, ends_early=True):
                 if isinstance(piece, range) or piece.is_corrected:
                     return isinstance(piece, Salvaged)
@@ -185,7 +186,7 @@ class SegmentRepairer:
         """Save the bytes after the segment's end in a `.damaged` file.
 
         This is done only if they contain intact batches, and the disk has room. A power loss leaves
-        such bytes. So does damage just before a crash, and then no other replica may have them.
+        such bytes. So does damage just before a crash, and then they may be the only copy.
         """
         files = self.directory.files
         with closing(SegmentReader.open(files, segment.path())) as reader:
@@ -200,7 +201,7 @@ class SegmentRepairer:
                 file_name(segment.base_offset, LOG_SUFFIX), now_ms=self.clock.wall_ms()
             )
             logger.warning(
-                "%s has intact batches behind a damaged one: they are kept in %s",
+                "%s has intact batches after a damaged one: they are kept in %s",
                 segment.path(),
                 kept_name,
             )

@@ -39,7 +39,7 @@ class DamagedRange(msgspec.Struct, frozen=True, kw_only=True):
     # The range is untrusted: its batches look intact, but may differ from the other replicas. No
     # inspection can tell, so only replicating the whole log, or the operator, opens the range.
     is_doubtful: bool = False
-    is_outdated: bool = False  # The range is untrusted because the disk is a stale clone.
+    is_outdated: bool = False  # The range is doubtful because the disk is a stale clone.
     # An inspection has found the damage. Otherwise a read has only suspected it.
     is_confirmed: bool = False
 
@@ -88,14 +88,14 @@ class LogDamage:
         # The producers and aborted transactions may be wrong from here on, because they were read
         # from a log that lacked batches. They are read again when the log is whole.
         self.replay_offset: Offset | None = None
-        self.has_no_copy = False  # All other replicas have answered, and none has the records.
+        self.has_no_copy = False  # All sources have answered, and none has the records.
         self.kept_names: tuple[str, ...] = ()  # The damaged files in the log's directory.
-        self.is_start_unexplained = False  # After a crash: see `has_unexplained_start`.
-        # The only replica lacked these oldest offsets at the start.
+        self.is_start_unexplained = False  # See `segment_counts.has_unexplained_start`.
+        # The oldest offsets, if their segments were gone at startup and there is no other replica.
         self.lost_start: range | None = None
         # The files that were rebuilt at startup. They are reported later.
         self.rebuilt: tuple[RebuiltFile, ...] = ()
-        self.stored = NO_DAMAGE  # What the file has.
+        self.stored = NO_DAMAGE  # The content of the file, as last read or written.
         # The index files that startup has found without a `.log` file.
         self.stray_indexes: tuple[str, ...] = ()
 
@@ -132,7 +132,7 @@ class LogDamage:
         )
 
     def covers(self, offsets: range) -> bool:
-        """True if all these offsets wait for an inspection or a repair already."""
+        """True if one range that waits for an inspection or a repair has all these offsets."""
         waiting = (found for found in self.ranges if not found.is_doubtful)
         return any(
             found.start_offset <= offsets.start and offsets.stop <= found.end_offset
@@ -160,7 +160,7 @@ class LogDamage:
         self.replace(offsets, [confirmed])
 
     def doubt(self, offsets: range, reason: str, *, is_outdated: bool = False) -> None:
-        """Mark these offsets as untrusted: they stay closed until the whole log is replicated.
+        """Mark these offsets as doubtful: they stay closed until the log is copied whole.
 
         The producer state and the aborted transactions are then rebuilt from them.
         """
@@ -177,7 +177,7 @@ class LogDamage:
         self.replay_from(offsets.start)
 
     def doubt_gaps_above(self, offset: Offset) -> None:
-        """Mark the suspected gaps above `offset` as untrusted.
+        """Mark the suspected gaps above `offset` as doubtful.
 
         Either compaction or a power loss has made them. An inspection can't tell which, and would
         accept every gap of a compacted log.
@@ -209,11 +209,11 @@ class LogDamage:
         self._set(found.within(offsets) for found in self.ranges)
 
     def end_doubt(self) -> None:
-        """Open all untrusted ranges, after the log was replicated again or the operator asked."""
+        """Open all doubtful ranges, after the log was copied whole or the loss was accepted."""
         self._set(found for found in self.ranges if not found.is_doubtful)
 
     def end_outdated(self) -> None:
-        """Open the ranges that are untrusted only because the disk is a stale clone."""
+        """Open the ranges that are doubtful only because the disk is a stale clone."""
         self._set(found for found in self.ranges if not found.is_outdated)
 
     def replay_from(self, offset: Offset) -> None:

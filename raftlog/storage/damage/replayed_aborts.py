@@ -1,8 +1,8 @@
-"""Collects the aborted transactions that a replay finds, also in a log that lacks batches.
+"""Collects the aborted transactions that a replay finds, even in a log that lacks batches.
 
 A missing batch may be a transaction marker. The replay can't see it, so it would forget an abort,
-or would join two transactions of a producer. Around missing offsets, the entries that the index
-has already count instead: they were written when the batches were still there.
+or would merge two transactions of a producer. So for a transaction that touches missing offsets,
+the existing index entry is kept. It was written when the batches were still there.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ class SegmentWriter:
         self.end_offset = header.end_offset
 
     def append_placeholder(self, kind: Placeholder, offsets: range) -> None:
-        """Append placeholder batches for `offsets`, as far as the segment's index can reach."""
+        """Append placeholders for `offsets`, up to the last offset that fits into the index."""
         offsets = range(
             offsets.start, min(offsets.stop, self.segment.base_offset + RELATIVE_OFFSET_MAX)
         )
@@ -66,7 +66,7 @@ class SegmentWriter:
         """Sync the segment, read it back to verify it, and then write and sync its indexes.
 
         The segment takes the entries of `aborted` whose markers are within its offsets. Raises
-        StorageError if the new segment is damaged already: no repair can work on such a disk.
+        StorageError if the new segment reads back damaged: no repair can work on such a disk.
         """
         segment = self.segment
         for place in range(len(aborted)):

@@ -48,10 +48,10 @@ class Salvaged(NamedTuple):
 
 
 class _Candidate(NamedTuple):
-    """A batch with the right CRC. The rest of its header may be wrong."""
+    """A batch that matches its CRC. Its base offset and leader epoch may still be wrong."""
 
     batch: Salvaged
-    follows_damage: bool
+    follows_damage: bool  # Damaged bytes come directly before it.
     ends_file: bool
 
 
@@ -65,13 +65,14 @@ async def salvage(
 ) -> AsyncIterator[Salvaged | range]:
     """Yield the intact batches and the missing offsets from byte `position` on, in order.
 
-    A gap counts as missing only if it contains damaged bytes. Other gaps come from compaction.
+    A gap counts as missing only if it contains damaged bytes or a dropped batch. Other gaps come
+    from compaction.
     With `ends_early`, the offsets after the last intact batch are not yielded.
     With `is_dense`, the segment is known to have had no gaps. A batch next to damage is then kept
     only if its neighbours confirm its offset.
     """
     next_offset = expected.base_offset
-    is_after_damage = False
+    is_after_damage = False  # Bytes or candidates were skipped since the last yielded batch.
     previous: _Candidate | None = None
     rival: _Candidate | None = None  # The last candidate, if it was dropped for an overlap.
     async for candidate, following in _with_following(_candidates(reader, expected, position)):
@@ -92,7 +93,8 @@ async def salvage(
                 continue
 
         if batch is not None and rival is not None:
-            # Either of the two may have the wrong offset. Only the batch after them can decide.
+            # This batch overlaps the dropped one, and either may have the wrong offset. Keep it
+            # only if it ends exactly where the following batch begins.
             is_vouched_for = batch.header.end_offset == _start_of(following, expected)
             batch = batch if is_vouched_for else None
             rival = None
@@ -133,10 +135,11 @@ def _start_of(following: _Candidate | None, expected: ExpectedSegment) -> Offset
 def _has_zeroed_offset(
     candidate: _Candidate, following: _Candidate | None, expected: ExpectedSegment
 ) -> bool:
-    """True if the batch has only the last bytes of the offset that the following one implies.
+    """True if the high bytes of the batch's base offset seem to be overwritten with zeros.
 
-    A block of zeros that ends inside a base offset leaves the CRC intact, and moves the batch
-    back. The gap behind it would then pass for compaction.
+    A block of zeros that ends inside a base offset leaves the CRC intact, and lowers the offset:
+    0x012345 becomes 0x000045. The gap after the batch would then look like compaction. To detect
+    this, the offset is compared with the one that the following batch implies.
     """
     header = candidate.batch.header
     implied_offset = _start_of(following, expected) - header.last_offset_delta - 1
@@ -159,8 +162,9 @@ def _is_anchored(
 ) -> bool:
     """True if the neighbours of a batch confirm its offset, in a segment that had no gaps.
 
-    A neighbour confirms it if the two join, with no damaged bytes between them. Between damaged
-    bytes on both sides, a batch only has to leave room for them.
+    A neighbour confirms it if their offsets are contiguous, with no damaged bytes between them.
+    With damaged bytes on both sides, the batch needs a gap on each side instead, because those
+    bytes had offsets too.
     """
     if following is None and not expected.is_end_known:
         return True
@@ -195,12 +199,13 @@ def _at_true_offset(
 
     following_offset = _start_of(following, expected)
     fills_the_space = next_offset + header.last_offset_delta + 1 == following_offset
-    # After a crash, the probable end may be among the damaged batches before this one.
+    # After a crash, the segment's end is an estimate. It may lie among the damaged batches before
+    # this one, so it does not prove this batch's offset.
     is_guess = following is None and not expected.is_end_known and candidate.follows_damage
     if fills_the_space and not is_guess and following_offset <= _end_offset_max(expected):
         return _corrected(candidate.batch, header._replace(base_offset=next_offset))
 
-    # The batch follows a gap. It is believed unless it overlaps the following one. An overlap does
+    # The batch follows a gap. It is accepted unless it overlaps the following one. An overlap does
     # not count if the following batch even begins before `next_offset`: then that one is wrong.
     overlaps_following = (
         following is not None and next_offset <= following_offset < header.end_offset
@@ -249,7 +254,7 @@ async def _with_following(
 async def _candidates(
     reader: SegmentReader, expected: ExpectedSegment, position: int
 ) -> AsyncIterator[_Candidate]:
-    """Yield each batch that has its CRC, and skip the bytes between them."""
+    """Yield each batch that matches its CRC, and skip the bytes between them."""
     end = min(reader.size_bytes, expected.size_bytes)
     follows_damage = False
     slice_position = position
@@ -274,7 +279,7 @@ async def _candidates(
 
 
 async def batch_at(reader: SegmentReader, position: int, end: int) -> Salvaged | None:
-    """Return the batch at `position` if it has its CRC, and ends at or before byte `end`."""
+    """Return the batch at `position` if it matches its CRC, and ends at or before byte `end`."""
     try:
         header = parse_header(await reader.read(position, HEADER_BYTES))
         size_bytes_max = min(end - position, BATCH_BYTES_MAX)

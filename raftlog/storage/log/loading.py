@@ -2,23 +2,24 @@
 
 After a clean shutdown, only the end of the log and its small files are checked. After a crash,
 every batch in the segments above the recovery point is checked. The first of these segments is
-checked only after its flush mark, if it has one.
+checked only after its flush mark, if it has one (see storage/side_files/flush_marks.py).
 
-Invariant: a crash explains only bad batches that were not on disk yet. The log is truncated before
-the first such batch. Any other bad batch is damage. The log is not truncated there, and the segment
-is repaired instead (see damage/mending.py).
+Invariant: a bad batch counts as a torn write only if it may not have been on disk at a crash (see
+`_torn_offset`). The log is truncated before the first torn write. Any other bad batch is damage,
+and its segment is repaired instead (see storage/damage/mending.py).
 
 The steps are:
 
 1. Complete or undo an interrupted compaction.
 2. Find the segments and snapshots, and read the leader epochs.
-3. Find where the trusted part ends, which is the part that needs no recovery.
+3. Find the end of the trusted part, which needs no recovery. Repair the damaged segments after it
+   that were completely on disk.
 4. Restore the producer state as of that offset.
 5. Recover the other segments: check their batches, and rebuild indexes, epochs and producers.
 6. After a crash, sync the active segment and the directory, unless the caller does that.
 
-A repair can change batches that were already replayed. Then `SegmentRepaired` is raised, and
-`Log.open` begins again with a new `Loader`.
+A repair or a truncation can change batches that were already replayed. Then `SegmentRepaired` is
+raised, and `Log.open` starts over with a new `Loader`.
 """
 
 from __future__ import annotations
@@ -132,13 +133,15 @@ class Loader:
     snapshots: ProducerSnapshots = field(init=False)
     cut_bytes: int = 0
     damage: LogDamage = field(default_factory=LogDamage)
-    # The segments that have raised `SegmentRepaired`, also in earlier attempts.
+    # The base offsets of the segments that have raised `SegmentRepaired`, in any attempt. A segment
+    # raises it only once, so the attempts end.
     repaired: set[Offset] = field(default_factory=set)
     is_start_unknown: bool = False  # The checkpoint of the log starts is missing or damaged.
     are_epochs_rebuilt: bool = False
     recovered_offset: Offset = 0  # The end of the last batch that the recovery has read.
     last_gap: _Gap | None = None  # The gap directly before that batch, if there is one.
-    resumed: Segment | None = None  # This segment ends at its flush mark until it is recovered.
+    # The segment whose recovery begins at its flush mark. Until then, it seems to end at the mark.
+    resumed: Segment | None = None
 
     async def load(self) -> Loaded:
         """Return the log's content, repaired if necessary.
@@ -203,7 +206,7 @@ class Loader:
                 await segment.sync_all()
 
     def _mark(self, active: Segment, names: set[str]) -> None:
-        """Write a flush mark at the end of the active segment. It is on disk after a clean stop."""
+        """Write a flush mark at the end of the active segment, which a clean stop has flushed."""
         mark = active.flush_mark()
         if mark is None:
             return
@@ -212,9 +215,9 @@ class Loader:
         active.marked_bytes = mark.size_bytes
 
     def _resume(self, segment: Segment, names: set[str]) -> BatchHeader | None:
-        """Let the segment end at the log's flush mark, and return its last batch.
+        """Load the segment up to the log's flush mark, and return the last batch before the mark.
 
-        Return None if there is no mark that fits.
+        Return None if there is no mark, or if it does not match the segment.
         """
         mark = flush_marks.read(self.directory) if flush_marks.FLUSH_MARK in names else None
         if mark is None or mark.end_offset > self.recovery_point:
@@ -482,15 +485,16 @@ class Loader:
 
     @property
     def _forgotten_offset(self) -> Offset:
-        """The offset below which records are deleted, so nothing can correct their epochs."""
+        """The offset below which records are deleted, and their leader epochs no longer known."""
         return max(self.log_start_offset, self.stored_epochs.start_offset or 0)
 
     @property
     def _valid_gaps_end(self) -> Offset:
         """The offset up to which a gap may come from compaction, and does not come from a crash.
 
-        Apache Kafka saves its recovery points once a minute, so they can be older than a
-        compaction. Its cleaner writes its checkpoint after a round, so its gaps can be anywhere.
+        After Apache Kafka or an earlier release, a gap is valid anywhere. Kafka saves its recovery
+        points once a minute, and its cleaner's checkpoint after a round, so both can be older than
+        a compaction.
         """
         return OFFSET_MAX if self.is_taken_over else max(self.recovery_point, self.cleaned_offset)
 
@@ -632,7 +636,7 @@ class Loader:
                 self._suspect_early_end(number, intact_offset)
 
     def _suspect_early_end(self, number: int, end_offset: Offset) -> None:
-        """Suspect a closed segment if its batches end at `end_offset` without a reason."""
+        """Suspect a closed segment if its batches end early, and no valid gap explains that."""
         next_offset = self.segments[number + 1].base_offset
         problem = self.segments[number].end_problem(end_offset=end_offset, next_offset=next_offset)
         if problem is not None:
@@ -705,8 +709,8 @@ class Loader:
             if number > first:
                 self._suspect_early_end(number - 1, end_offset)
 
-            behind = marked if number == first else None
-            problem = await self._recover_segment(segment, epochs, names, behind=behind)
+            after = marked if number == first else None
+            problem = await self._recover_segment(segment, epochs, names, after=after)
             last_offset = segment.last_offset
             end_offset = segment.base_offset if last_offset is None else last_offset + 1
             self._drop_outdated_layout(number, end_offset)
@@ -735,22 +739,22 @@ class Loader:
         epochs: RecoveredEpochs,
         names: set[str],
         *,
-        behind: BatchHeader | None,
+        after: BatchHeader | None,
     ) -> str | None:
-        """Replay a segment's batches: all of them, or those after the batch `behind`.
+        """Replay a segment's batches: all of them, or those after the batch `after`.
 
         Return what is wrong with the first bad batch, or None.
         """
-        if behind is None:
+        if after is None:
             # The replay builds this index again.
             aborted_index = file_name(segment.base_offset, ABORTED_INDEX_SUFFIX)
             if aborted_index in names:
                 self.directory.remove(aborted_index)
-        self.recovered_offset = segment.base_offset if behind is None else behind.end_offset
+        self.recovered_offset = segment.base_offset if after is None else after.end_offset
         self.last_gap = None
         return await segment.recover(
             partial(self._recovered, segment, epochs),
-            behind=behind,
+            after=after,
             forgotten_offset=self._forgotten_offset,
         )
 
@@ -784,7 +788,8 @@ class Loader:
     async def _before_cut(self, number: int, end_offset: Offset) -> None:
         """Save the intact bytes after the first bad batch, which is at `end_offset`.
 
-        Raises SegmentRepaired if a crash does not explain that batch.
+        Raises SegmentRepaired if that batch is damage and not a torn write, or if it contradicts
+        the leader epoch of the batch before it.
         """
         segment = self.segments[number]
         expected = self._expected(number)
@@ -809,8 +814,8 @@ class Loader:
     def _is_epoch_contradicted(self, segment: Segment, last: BatchHeader) -> bool:
         """True if `last` begins an epoch that is not stored, and the next batch has a lower one.
 
-        Either of the two batches may be damaged. With a false epoch, this log would win an election
-        against longer logs.
+        Either of the two batches may be damaged. With an epoch that is too high, this log would win
+        an election against longer logs.
         """
         if self.clean_shutdown:
             return False
@@ -867,7 +872,7 @@ class Loader:
         await self._cut_and_begin_again(number, gap.position)
 
     async def _check_last_epoch(self, number: int) -> None:
-        """Repair a segment whose last batch was flushed with another epoch than it has.
+        """Repair a segment whose last batch is flushed, but differs from its stored leader epoch.
 
         No later batch could reveal that damage. Raises SegmentRepaired after a repair.
         """
@@ -881,6 +886,7 @@ class Loader:
                 await self._repair_and_begin_again(number, problem)
 
     def _recovered(self, segment: Segment, epochs: RecoveredEpochs, found: list[Found]) -> None:
+        """Apply batches that the recovery has checked to the epochs and the producers."""
         for position, header, _ in found:
             has_gap = header.base_offset > self.recovered_offset
             self.last_gap = _Gap(self.recovered_offset, position) if has_gap else None

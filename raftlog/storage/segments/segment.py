@@ -339,7 +339,7 @@ class Segment(CheckedSegment):
         self,
         on_batches: Callable[[list[Found]], None],
         *,
-        behind: BatchHeader | None = None,
+        after: BatchHeader | None = None,
         forgotten_offset: Offset = 0,
     ) -> str | None:
         """Check the batches after a crash, write them again, and rebuild the indexes.
@@ -347,11 +347,11 @@ class Segment(CheckedSegment):
         The segment then ends before the first bad batch, but the file is not truncated. Return what
         is wrong with that batch, or None. `on_batches` is called with the good batches, in order.
 
-        After `resume`, pass the last batch of the flush mark as `behind`: the check starts after
+        After `resume`, pass the last batch of the flush mark as `after`: the check starts after
         it. Otherwise the caller must remove the `.txnindex` file first. The leader epochs of
         batches below `forgotten_offset` are not checked.
         """
-        if behind is None:
+        if after is None:
             layout = self.layout
             self._reset()
             self.layout = layout
@@ -359,8 +359,8 @@ class Segment(CheckedSegment):
         self._may_be_reserved = True  # The crashed process may have reserved room.
         self.index.is_file_longer = self.time_index.is_file_longer = True
         scan = Scan(self.size_bytes, self.file.size(), crc=True)
-        next_offset = self.base_offset if behind is None else behind.end_offset
-        epoch = NO_LEADER_EPOCH if behind is None else behind.leader_epoch
+        next_offset = self.base_offset if after is None else after.end_offset
+        epoch = NO_LEADER_EPOCH if after is None else after.leader_epoch
         if next_offset <= forgotten_offset:
             epoch = NO_LEADER_EPOCH
 
