@@ -113,7 +113,7 @@ class SegmentRepairs:
         self._require_unchanged(changes)
         writer = self._begin(offsets, timestamp_ms=self._newest_ms(segment))
         try:
-            await self._fill(writer, segment, offsets, how, changes)
+            has_own_end = await self._fill(writer, segment, offsets, how, changes)
             if how.must_be_complete and writer.missing:
                 first = writer.missing[0]
                 raise RepairPostponed(
@@ -123,9 +123,10 @@ class SegmentRepairs:
             await writer.finish(segment.aborted, keeps_layout=log.config.compacts)
             self._require_unchanged(changes)
             # Retention uses this time for a segment without timestamps.
-            self._files.set_modified_ms(
-                writer.segment.path(), self._files.modified_ms(segment.path())
-            )
+            modified_ms = self._files.modified_ms(segment.path())
+            if not has_own_end:  # The end may stand for whole lost segments, which were younger.
+                modified_ms = max(modified_ms, log.segments.holding(offsets.stop).modified_ms())
+            self._files.set_modified_ms(writer.segment.path(), modified_ms)
             if not await log.replace_segments(writer.segment, [segment]):
                 raise RepairPostponed("the log was cut, or its files are open in another program")
         except StorageError:
@@ -178,19 +179,25 @@ class SegmentRepairs:
         offsets: range,
         how: Replacement,
         changes: int,
-    ) -> None:
-        """Write batches and placeholders up to the end of `offsets`, or until `writer` is full."""
+    ) -> bool:
+        """Write batches and placeholders up to the end of `offsets`, or until `writer` is full.
+
+        Return True if the old segment had the last of these batches.
+        """
+        has_own_end = False
         own = _all_missing(offsets) if how.is_copied_whole else self._own_pieces(segment)
         async for own_piece in own:
             self._require_unchanged(changes)
+            has_own_end = isinstance(own_piece, Salvaged)
             if isinstance(own_piece, Salvaged):
                 writer.append(own_piece.header, own_piece.content)
             elif not await self._fill_from_copies(writer, own_piece, how):
                 if own_piece.stop < offsets.stop:
                     raise RepairPostponed("the other copy is too large for this segment")
-                return
+                return False
         # A gap at the end is filled. Otherwise the segment would look as if it was cut short.
         writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, offsets.stop))
+        return has_own_end
 
     async def _own_pieces(self, segment: Segment) -> AsyncIterator[Piece]:
         """Yield this replica's intact batches, and the offsets that need another source."""

@@ -11,7 +11,8 @@ from storage_helpers import T0, ManualClock, append, batch, config_of, new_log, 
 
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.errors import RecordsDamaged
-from raftlog.protocol.batches import iterate_headers
+from raftlog.protocol.batches import iterate_headers, parse_header
+from raftlog.storage.damage.salvage import Salvaged
 from raftlog.storage.log.log import Log
 from raftlog.storage.log.repairs import Replacement, SegmentRepairs
 from raftlog.storage.reads import zero_copy
@@ -290,19 +291,39 @@ def test_retention_passes_a_closed_segment_without_batches() -> None:
     assert expire(log, T0 + 1000 + COUNT) == 1
 
 
-def with_a_lost_young_segment() -> MemoryFiles:
+def with_a_lost_young_segment(*, has_timestamps: bool = True) -> MemoryFiles:
     """Return the files of an old segment and the active one. The segment between them is gone."""
     files = MemoryFiles()
     log = new_log(files, retention_ms=1000)
     times_ms = (T0, T0 + 900, T0 + 1000)
     for time_ms in times_ms:
         log.roll()
-        append(log, batch(timestamp_ms=time_ms))
+        append(log, batch(timestamp_ms=time_ms if has_timestamps else -1))
     run(log.close())
     for each, time_ms in zip(log.segments.from_offset(0), times_ms, strict=True):
         each.set_modified_ms(time_ms)
     files.remove(log.segments.holding(1).path())
     return files
+
+
+def test_lost_records_without_timestamps_do_not_take_the_age_of_the_segment_before() -> None:
+    files = with_a_lost_young_segment(has_timestamps=False)
+    log = open_log(files, config=config_of(retention_ms=1000), clean_shutdown=True)
+    intact = new_log(MemoryFiles())
+    for _ in range(2):
+        append(intact, batch(timestamp_ms=-1))
+
+    async def intact_replica(offsets):
+        content = await intact.read_cold(offsets.start, size_bytes_max=1000, end_offset=2)
+        yield Salvaged(parse_header(content), content)
+
+    repairs = SegmentRepairs(log, files, ManualClock())
+    assert not run(repairs.replace(log.segments.holding(0), Replacement(copies=intact_replica)))
+    log.damage.replace(range(2), ())
+
+    for now_ms, count in ((T0 + 1100, 0), (T0 + 2001, 2)):
+        run(log.segments.check_expired(now_ms, log.check_newest))
+        assert log.delete_old_segments(now_ms, 3) == count
 
 
 @pytest.mark.parametrize("clean_shutdown", [True, False], ids="clean_shutdown={}".format)
