@@ -370,7 +370,16 @@ class LogSegments:
         """Call `check` for each segment that retention would delete at the wall time `now_ms`.
 
         This verifies their timestamps in advance, so that retention need not block the event loop.
+        It begins again if segments were replaced meanwhile, so that no new one stays unchecked.
         """
+        changes = None
+        while changes != self.changes:
+            changes = self.changes
+            await self._check_expired_once(now_ms, check)
+
+    async def _check_expired_once(
+        self, now_ms: int, check: Callable[[Segment], Awaitable[None]]
+    ) -> None:
         if not self.config.deletes or self.config.retention_ms < 0:
             return
         time_ms = now_ms - self.config.retention_ms

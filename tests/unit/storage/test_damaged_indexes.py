@@ -349,3 +349,23 @@ def test_an_old_segment_does_not_expire_with_a_lost_young_one(clean_shutdown, ol
 
     run(log.segments.check_expired(T0 + 1100, log.check_newest))
     assert log.delete_old_segments(T0 + 1100, 3) == 0
+
+
+def test_a_segment_that_is_replaced_during_its_check_does_not_expire_unchecked() -> None:
+    files = with_a_lost_young_segment()
+    log = open_log(files, config=config_of(retention_ms=1000), clean_shutdown=True)
+    damaged_segment = log.segments.holding(0)
+    with pytest.raises(RecordsDamaged):
+        run(log.require_intact(damaged_segment))
+
+    async def no_replica(offsets):
+        yield offsets
+
+    async def check_beside_a_repair(checked: segment.Segment) -> None:
+        if checked is damaged_segment:
+            repairs = SegmentRepairs(log, files, ManualClock())
+            await repairs.replace(checked, Replacement(copies=no_replica))
+        await log.check_newest(checked)
+
+    run(log.segments.check_expired(T0 + 1100, check_beside_a_repair))
+    assert log.delete_old_segments(T0 + 1100, 3) == 0
