@@ -129,13 +129,10 @@ class LogReports(OccasionalWork):
                 if is_in_sync or not (is_candidate or may_be_remembered):
                     logs.log_trust.untrusted.discard(name)
             if partition.log.config.flush_messages == 1:
-                if name in logs.log_trust.durable or (
-                    is_in_sync and partition.log.flusher.synced_offset >= partition.high_watermark
-                ):
+                if name in logs.log_trust.durable or (is_in_sync and await self._sync(partition)):
                     durable.add(name)
                 elif is_in_sync:
                     is_settled = False
-                    await self._sync(partition)
 
         self._forget_unassigned()
         logs.log_trust.durable = durable | self._durable_without_role()
@@ -163,12 +160,19 @@ class LogReports(OccasionalWork):
             and self._logs.get(name) is not None
         }
 
-    async def _sync(self, partition: Partition) -> None:
+    async def _sync(self, partition: Partition) -> bool:
+        """Return True once the records that the log has now are on disk.
+
+        The high watermark is not enough: a follower learns of a commit after the producer does.
+        """
         log = partition.log
+        end_offset = log.log_end_offset
         try:
-            await log.sync_later()
+            if log.flusher.synced_offset < end_offset:
+                await log.sync_later()
         except KafkaStorageError as error:
             self._logs.log_failed(log, error)
+        return log.flusher.synced_offset >= end_offset
 
     async def _report(self, partitions: Sequence[Partition]) -> None:
         image = self._hosted.image

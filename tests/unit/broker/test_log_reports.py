@@ -53,3 +53,22 @@ def test_a_log_stays_untrusted_while_the_isr_is_too_small_to_commit(
             assert controller.reported_logs[0]["is_doubtful"] == is_doubtful
 
     asyncio.run(main())
+
+
+def test_a_log_becomes_durable_only_with_the_records_above_its_high_watermark(
+    tmp_path: pathlib.Path,
+) -> None:
+    """The leader may have acknowledged them, and a follower learns that later."""
+
+    async def main() -> None:
+        async with one_broker(tmp_path) as (controller, broker):
+            controller.create_topic("t", (1,))
+            controller.change(0, leader=1, isr=(1, 2), replicas=(1, 2))
+            broker.manager.append(T0, batch("a", "b"), acks=1, timeout_ms=0)
+            controller.change(0, leader=2)
+            controller.configure("t", "flush.messages", "1")
+
+            await until(lambda: T0 in broker.logs.log_trust.durable)
+            assert broker.logs.get(T0).flusher.synced_offset == 2
+
+    asyncio.run(main())
