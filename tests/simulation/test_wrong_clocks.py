@@ -176,3 +176,19 @@ def test_a_controller_and_a_broker_on_one_machine_count_once() -> None:
         await cluster.until(lambda: cluster.nodes[4].clock.wall_ms() == cluster.clocks[4].wall_ms())
 
     virtual_time.run(main())
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_a_jump_of_the_monotonic_clock_expires_nothing(seed: int) -> None:
+    """A faulty clock source moves the wall clock and the monotonic clock together."""
+
+    async def play(run: ClockRun) -> None:
+        run.watching.cancel()
+        await run.cluster.wait_until_whole()
+        loop = run.cluster.loop
+        clock = run.cluster.clocks[run.leader()]
+        clock._loop = mock.NonCallableMock(time=lambda: loop.time() + MONTH_MS / 1000)
+        await asyncio.sleep(20)
+        assert [log.log_start_offset for log in run.logs().values()] == [0, 0, 0]
+
+    assert run_scene(Scene(play), seed=seed).problems == ()

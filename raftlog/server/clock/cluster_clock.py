@@ -30,6 +30,9 @@ LONG_STOP_MS: Final = TRUSTED_AFTER_MS  # `accept_short_stop` accepts a stop up 
 UNHEARD_TRUSTED_AFTER_MS: Final = 24 * TRUSTED_AFTER_MS
 # `wall_ms` reuses its correction for this long, which saves a read of the monotonic clock.
 CHECKED_FOR_MS: Final = 100
+# A running node reads its clock every few seconds. After a longer gap, the machine has slept, or
+# its monotonic clock has jumped.
+READING_GAP_MS_MAX: Final = 300_000
 
 
 class Agreement(NamedTuple):
@@ -60,6 +63,7 @@ class ClusterClock(Clock):
         self._machine_lead_ms = machine.wall_ms() - machine.monotonic_ms()
         self._correction_ms = 0  # What `wall_ms` adds to the machine's clock.
         self._checked_ms: int | None = None  # The machine's time at the last `_correct`.
+        self._advanced_ms = machine.monotonic_ms()  # The time of the last `_advance_delay`.
 
     def monotonic_ms(self) -> int:
         return self._machine.monotonic_ms()
@@ -110,6 +114,15 @@ class ClusterClock(Clock):
         lacks_votes = self._agreement is None and self._machine_count >= MACHINES_TO_OUTVOTE
         period_ms = UNHEARD_TRUSTED_AFTER_MS if lacks_votes else TRUSTED_AFTER_MS
         delay = self._delay or JumpDelay(now_ms, lead_ms, lead_ms)
+        gap_ms = now_ms - self._advanced_ms
+        self._advanced_ms = now_ms
+        if self._delay is not None and gap_ms > READING_GAP_MS_MAX:
+            # The node did not run in that time, so it counts as a jump of the clock.
+            delay = JumpDelay(
+                since_ms=delay.since_ms + gap_ms,
+                lowest_ms=delay.lowest_ms - gap_ms,
+                former_ms=delay.former_ms - gap_ms,
+            )
         self._delay = delay.followed(now_ms=now_ms, lead_ms=lead_ms, period_ms=period_ms)
         return self._delay
 
@@ -125,7 +138,7 @@ class ClusterClock(Clock):
 
         The time since then counts as a jump of the clock.
         """
-        now_ms = self.monotonic_ms()
+        now_ms = self._advanced_ms = self.monotonic_ms()
         self._delay = JumpDelay(
             since_ms=now_ms - saved.waited_ms,
             lowest_ms=saved.next_ms - now_ms,
