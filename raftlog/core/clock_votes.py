@@ -11,6 +11,7 @@ they differ, the node takes the safe one for each purpose: see `server/clock/clu
 from __future__ import annotations
 
 from collections.abc import Sequence
+from statistics import median_high, median_low
 from typing import Final, NamedTuple
 
 from raftlog.errors import ErrorCode
@@ -54,7 +55,7 @@ class ClockVotes:
 
         # The nodes of one machine share a clock, so each machine has only one vote.
         newest_of_machines = {vote.machine: vote for vote in self._votes.values()}
-        leads_ms = _with_casting_vote(list(newest_of_machines.values()))
+        leads_ms = _with_tie_breaker(list(newest_of_machines.values()))
         earliest_lead_ms = leads_ms[(len(leads_ms) - 1) // 2]
         latest_lead_ms = leads_ms[len(leads_ms) // 2]
         return CompareClocksResponse(
@@ -90,7 +91,7 @@ class ClockVotes:
         return tuple(wrong[:WRONG_CLOCKS_MAX])
 
 
-def _with_casting_vote(votes: Sequence[Vote]) -> list[int]:
+def _with_tie_breaker(votes: Sequence[Vote]) -> list[int]:
     """Return the sorted leads, with a tie-breaker if their number is even.
 
     The tie-breaker is the time that a majority confirmed earlier, if any. With it, two machines can
@@ -99,5 +100,6 @@ def _with_casting_vote(votes: Sequence[Vote]) -> list[int]:
     leads_ms = [vote.lead_ms for vote in votes]
     confirmed_ms = [vote.confirmed_lead_ms for vote in votes if vote.confirmed_lead_ms is not None]
     if confirmed_ms and len(leads_ms) % 2 == 0:
-        leads_ms.append(sorted(confirmed_ms)[len(confirmed_ms) // 2])
+        # Both medians vote, so confirmed times that disagree leave the tie as it is.
+        leads_ms += (median_low(confirmed_ms), median_high(confirmed_ms))
     return sorted(leads_ms)

@@ -202,6 +202,10 @@ class ClusterClock(Clock):
         elif is_confirmed or not self.is_confirmed:
             # An unconfirmed result never replaces a confirmed one.
             self._agreement = Agreement(earliest_ms - now_ms, latest_ms - now_ms, is_confirmed)
+        elif self._agreement is not None:
+            # But it delays deletion, because this node's monotonic clock may be the wrong one.
+            earliest_lead_ms = min(earliest_ms - now_ms, self._agreement.latest_lead_ms)
+            self._agreement = self._agreement._replace(earliest_lead_ms=earliest_lead_ms)
         self._correct(self.machine_ms())
         if is_confirmed and machine_count >= MACHINES_TO_OUTVOTE:
             self._settle_start()

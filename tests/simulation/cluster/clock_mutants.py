@@ -58,7 +58,7 @@ def majority_forgotten_without_a_quorum() -> Any:
 )
 def no_casting_vote() -> Any:
     return mock.patch.object(
-        clock_votes, "_with_casting_vote", lambda votes: sorted(vote.lead_ms for vote in votes)
+        clock_votes, "_with_tie_breaker", lambda votes: sorted(vote.lead_ms for vote in votes)
     )
 
 

@@ -72,3 +72,16 @@ def test_late_and_old_votes_do_not_count():
     assert vote(votes, 1, transit_ms=TRANSIT_MS_MAX + 1).machine_count == 0
     assert vote(votes, 2).machine_count == 1
     assert vote(votes, 3, now_ms=VOTE_LIFETIME_MS + 1).machine_count == 1
+
+
+def test_confirmed_times_that_disagree_break_no_tie():
+    """A faulty clock source moves a node's wall clock and its confirmed time together."""
+    right_ms = 10**12
+    wrong_ms = right_ms + 30 * 86_400_000
+    votes = ClockVotes()
+    for node_id, time_ms in ((1, right_ms), (2, wrong_ms)):
+        request = CompareClocksRequest(
+            node_id=node_id, machine="", machine_ms=time_ms, confirmed_ms=time_ms, controller_ms=0
+        )
+        result = votes.count(request, now_ms=0)
+    assert (result.earliest_ms, result.latest_ms) == (right_ms, wrong_ms)

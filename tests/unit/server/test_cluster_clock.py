@@ -127,3 +127,12 @@ def test_each_flipped_bit_and_each_cut_of_the_file_is_noticed():
 def test_a_later_version_of_the_file_is_not_read():
     with pytest.raises(ValueError, match="version 2"):
         SavedTime.parse(SavedTime(version=2, trusted_ms=0, next_ms=0).format())
+
+
+def test_a_confirmed_time_that_another_machine_disputes_deletes_nothing_early():
+    machine = Machine()
+    machine.ahead_ms = MONTH_MS
+    clock = started(machine, machine_count=2)
+    clock.follow(earliest_ms=machine.wall_ms(), latest_ms=machine.wall_ms(), voter_count=2)
+    clock.follow(earliest_ms=machine.right_ms(), latest_ms=machine.wall_ms(), voter_count=2)
+    assert early_ms_after(180, clock, machine) == 0
