@@ -776,3 +776,27 @@ def test_damaged_files_are_deleted_some_time_after_their_repair(
         await until(lambda: not kept_files(cluster, 1, PLAIN))
 
     with_cluster(scenario, nodes=1)
+
+
+def test_a_repair_does_not_copy_a_gap_while_another_replica_has_the_records() -> None:
+    """A follower of an earlier release may have copied a gap from a damaged leader."""
+
+    async def scenario(cluster: Cluster) -> None:
+        path = cluster.log(2, PLAIN).segments.from_offset(0)[1].path()
+        content = cluster.disks[2].read(path)
+        batches = list(iterate_headers(content))[2:-1]
+        position, header = next(each for each in batches if each[1].producer_id < 0)
+        await cluster.stop(2)
+        cluster.disks[2].replace(path, content[:position] + content[position + header.size_bytes :])
+        cluster.start(2)
+        await cluster.wait_until_ready()
+        await until(cluster.is_settled)
+        await cluster.scrub(2)
+
+        segment = cluster.log(1, PLAIN).segments.from_offset(0)[1]
+        segment.file.write_at(position + 62, (b"damage",))
+        assert not (await cluster.scrub(1)).damage
+        view = await cluster.view(1, PLAIN)
+        assert sorted(view.records) == sorted(lived(3).views[PLAIN].records)
+
+    with_cluster(scenario)

@@ -77,6 +77,8 @@ class RepairSources:
 
         If no source has the first offset, return None and the next offset that a source may have.
         """
+        log = self._partition.log
+        is_dense = log.expected(log.segments.holding(offsets.start)).is_dense
         next_offset = offsets.stop
         for node_id in self.node_ids:
             found = await self._ask(node_id, offsets)
@@ -84,8 +86,16 @@ class RepairSources:
                 continue
             if found.error_code == ErrorCode.none:
                 batches = await self._batches_of(node_id, found)
-                if batches is not None:
+                if batches is None:
+                    continue
+                if not is_dense:
                     return batches, found.next_offset
+                # This segment had no gaps. So a gap there means that the source lacks records.
+                if gapless := list(_up_to_gap(batches, offsets.start)):
+                    return gapless, min(gapless[-1].header.end_offset, offsets.stop)
+                gap_end = batches[0].header.base_offset if batches else found.next_offset
+                if gap_end > offsets.start:
+                    next_offset = min(next_offset, gap_end)
             if found.error_code in _LACKS_OFFSETS and found.next_offset > offsets.start:
                 next_offset = min(next_offset, found.next_offset)
         if archived := await self._from_archive(offsets):
@@ -316,6 +326,15 @@ class WholeLogReader:
             for batch in batches:
                 yield batch
             offset = response.next_offset
+
+
+def _up_to_gap(batches: list[Salvaged], offset: Offset) -> Iterator[Salvaged]:
+    """Yield the batches that follow `offset` without a gap."""
+    for batch in batches:
+        if batch.header.base_offset > offset:
+            return
+        offset = batch.header.end_offset
+        yield batch
 
 
 def _verified(batches: Buffer) -> Iterator[Salvaged]:
