@@ -155,6 +155,19 @@ def test_an_empty_segment_inside_another_one_cuts_nothing(place: int, is_killed:
     with_cluster(scenario, nodes=1)
 
 
+def test_a_log_that_lost_both_of_its_topic_ids_in_a_crash_stays_in_use() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.kill(1)
+        for file in ("partition.metadata", "leader-epoch-checkpoint"):
+            cluster.disks[1].replace(f"/node-1/{PLAIN}/{file}", b"")
+        await cluster.start_all()
+        await asyncio.sleep(10)
+        assert cluster.is_settled()
+        await require_whole(cluster, PLAIN)
+
+    with_cluster(scenario, nodes=1)
+
+
 def test_a_damaged_leader_hands_over_and_keeps_the_damaged_file() -> None:
     async def scenario(cluster: Cluster) -> None:
         harm(cluster, 1, PLAIN, "records of the middle batch")

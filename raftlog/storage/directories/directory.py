@@ -265,8 +265,7 @@ class LogDirectory(DirectoryCheckpoints):
         self._checkpoints.read_tags.clear()
         if file_system is not None:
             await self._sync_recovered(file_system)
-        if clean:
-            self._restore_topic_ids()
+        self._restore_topic_ids(tags, removed=removed)
 
         self._find_losses(stored.recovery_points, removed=removed)
         # Record the losses before the new checkpoints overwrite their evidence.
@@ -441,13 +440,22 @@ class LogDirectory(DirectoryCheckpoints):
                 self.logs.values(),
             )
 
-    def _restore_topic_ids(self) -> None:
-        """Restore the topic id of each log whose partition.metadata is missing or damaged."""
+    def _restore_topic_ids(
+        self, tags: Mapping[TopicPartition, str], *, removed: RemovedLogs
+    ) -> None:
+        """Restore the topic id of each log whose partition.metadata is missing or damaged.
+
+        The copies are from the last clean stop. After a crash, the topic may have been created
+        again since then, so the tag of the log's recovery point must confirm the copy.
+        """
         unknown = [log for log in self.logs.values() if log.topic_id == NO_UUID]
         stored = self._checkpoints.read(checkpoints.TOPIC_IDS) if unknown else {}
         for log in unknown:
-            if number := stored.get(log.topic_partition):
-                log.restore_topic_id(uuid.UUID(int=number))
+            name = log.topic_partition
+            topic_id = uuid.UUID(int=stored.get(name, 0))
+            is_confirmed = name not in removed and tags.get(name) == checkpoints.tag_of(topic_id)
+            if topic_id != NO_UUID and (self.was_closed_cleanly or is_confirmed):
+                log.restore_topic_id(topic_id)
 
     def _find_losses(
         self, recovery_points: Mapping[TopicPartition, Offset], *, removed: RemovedLogs
