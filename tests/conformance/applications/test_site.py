@@ -118,3 +118,11 @@ def test_a_directory_with_other_files_is_not_emptied(tmp_path: Path) -> None:
     notes.touch()
     assert "choose an empty directory" in build_site(tmp_path).stderr
     assert notes.exists()
+
+
+def test_a_path_through_a_missing_directory_is_checked_too(tmp_path: Path) -> None:
+    notes = tmp_path / "work" / "notes.txt"
+    notes.parent.mkdir()
+    notes.touch()
+    assert "choose an empty directory" in build_site(tmp_path / "missing" / ".." / "work").stderr
+    assert notes.exists()
