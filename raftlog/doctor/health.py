@@ -13,12 +13,16 @@ if TYPE_CHECKING:
 
 
 def health_reports(brokers: Brokers) -> dict[int, HealthReport]:
-    """Return the reports of the brokers that have one. Raises ClientError."""
+    """Return a report for each broker that answers. Raises ClientError.
+
+    The report is empty if the broker is Apache Kafka, or of a release that has no reports.
+    """
     reports = {}
     for node in brokers.node_ids():
         configs = describe_configs(brokers, Resource(BROKER, str(node)), [CONFIG_NAME])
         text = next((config.value for config in configs if config.name == CONFIG_NAME), None)
         if text is None:
+            reports[node] = HealthReport()
             continue
         try:
             reports[node] = HealthReport.parse(text)

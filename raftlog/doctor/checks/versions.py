@@ -24,7 +24,9 @@ def version_notes(facts: Facts) -> Iterator[str]:
     brokers_by_release: dict[str, list[int]] = defaultdict(list)
     for node, settings in sorted(facts.broker_settings.items()):
         report = facts.health.get(node)
-        if report is not None and report.release:
+        if report is None:  # The broker has stopped since it sent its settings.
+            continue
+        if report.release:
             release = report.release
         elif RAFTLOG_ONLY in settings:
             release = EARLIER_RELEASE

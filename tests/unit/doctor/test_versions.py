@@ -22,7 +22,9 @@ MIXED = Facts(
     health={
         1: HealthReport(release=NEW),
         2: HealthReport(release=NEWER),
-        3: HealthReport.parse("{}"),  # Broker 4 is so old that it has no report at all.
+        3: HealthReport.parse("{}"),
+        4: HealthReport(),  # So old that it has no report at all.
+        5: HealthReport(),
     },
 )
 
@@ -56,3 +58,8 @@ def test_nothing_is_guessed_if_the_brokers_could_not_be_asked() -> None:
 
 def test_a_cluster_without_raftlog_has_no_note() -> None:
     assert list(version_notes(Facts(is_raftlog=False, broker_settings={1: {}}, health={}))) == []
+
+
+def test_a_broker_that_stops_meanwhile_is_not_taken_for_an_earlier_release() -> None:
+    facts = replace(UNIFORM, health={1: HealthReport(release=NEW)})
+    assert list(version_notes(facts)) == [f"broker 1 runs {NEW}"]
