@@ -114,7 +114,16 @@ def _uvx_command(extra: str, package: str, *, has_all_wheels: bool) -> str:
 
 
 def _origin() -> str | None:
-    """Return a URL that installs the same raftlog again, or None if there is none.
+    """Return a URL that installs the same raftlog again, or None if none is known."""
+    try:
+        return _recorded_origin()
+    except (OSError, LookupError, TypeError):
+        # The record is damaged, or its path is in the home directory of another user.
+        return None
+
+
+def _recorded_origin() -> str | None:
+    """Return the URL that raftlog was installed from, if it still has the same code.
 
     pip and uv record it in `direct_url.json` (PEP 610). Adding an extra must not change the code
     under a running cluster, so a git URL names the commit, and a directory must still be at it.

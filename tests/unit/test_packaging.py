@@ -185,3 +185,29 @@ def test_the_entry_point_runs_commands_with_the_garbage_collector_on() -> None:
         [sys.executable, "-c", program, "--version"], capture_output=True, text=True, check=True
     )
     assert ended.stdout.split()[-1] == "True"
+
+
+@pytest.mark.parametrize(
+    "origin", [{}, [], {**FROM_GIT, "vcs_info": {}}], ids=["no url", "a list", "no commit"]
+)
+def test_a_damaged_origin_leaves_the_package(
+    origin: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    install_from(origin, monkeypatch, tmp_path)
+    assert advice("all")[-1] == "confluent-kafka"
+
+
+def test_an_origin_that_this_user_may_not_read_leaves_the_package(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    clone = tmp_path / "clone"
+    install_from({"url": clone.as_uri(), "dir_info": {}}, monkeypatch, tmp_path)
+    stat = Path.stat
+
+    def refuse_the_clone(path: Path, **options: Any) -> Any:
+        if path == clone:
+            raise PermissionError(13, "Permission denied", str(path))
+        return stat(path, **options)
+
+    monkeypatch.setattr(Path, "stat", refuse_the_clone)
+    assert advice("all")[-1] == "confluent-kafka"
