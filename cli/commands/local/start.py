@@ -90,7 +90,7 @@ def start(
     brokers, and restarts those that crash.
 
     Without a file, all settings come from RAFTLOG_… variables, as in a container: see
-    `raftlog docs services`.
+    `raftlog docs containers`.
 
     The log goes to standard error. With the variable LOG_FORMAT=json, each line is a JSON object.
     LOG_LEVEL=DEBUG shows more.

@@ -105,8 +105,8 @@ def sql(
     files. The fields of the values are columns, and so are _partition, _offset, _timestamp, _key
     and _headers.
 
-    A topic whose name has a dot or a hyphen needs double quotes. `raftlog docs tables` has the
-    details.
+    A topic whose name has a dot or a hyphen needs double quotes. `raftlog docs sql-reference`
+    has the details.
     """
     check_format(form, output, as_json=session.as_json)
     check_query(query, file)

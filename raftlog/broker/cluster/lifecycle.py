@@ -415,7 +415,7 @@ class BrokerLifecycle:
                 "has no archive.url"
             )
             raise RegistrationRefused(
-                f"{problem}. Set it; `raftlog docs archive-stores` says how to stop "
+                f"{problem}. Set it; `raftlog docs remove-an-archive` says how to stop "
                 "using an archive"
             )
 
