@@ -24,14 +24,13 @@ def free_disk(
     execute: bool,
     on_plan: Callable[[FreeingPlan], object],
 ) -> FreeingPlan:
-    """Call `free_space` with the settings of the node that owns the log directory."""
+    """Call `free_space` with the settings of the node that owns the log directory.
+
+    Variables override the node's file.
+    """
     directory = directory.absolute()
-    config = directory.parent / CONFIG_FILE
-    settings = read_properties(config) if config.is_file() else {}
-    # The file next to the directory may belong to another node.
-    if directory not in directories_of(settings):
-        settings = {}
-    others = [place for place in directories_of(settings) if place != directory]
+    settings = {**_file_of(directory), **settings_in(os.environ)}
+    others = [place for place in directories_of(settings) if place.resolve() != directory.resolve()]
     policy = settings.get("log.cleanup.policy", "delete")
     return free_space(
         directory,
@@ -45,9 +44,21 @@ def free_disk(
     )
 
 
+def _file_of(directory: Path) -> Mapping[str, str]:
+    """Return the settings beside a log directory, by whichever path it is named."""
+    real = directory.resolve()
+    for parent in (directory.parent, real.parent):
+        config = parent / CONFIG_FILE
+        settings = read_properties(config) if config.is_file() else {}
+        # The file may belong to another node.
+        if real in map(Path.resolve, directories_of(settings)):
+            return settings
+    return {}
+
+
 def _open_archive(settings: Mapping[str, str]) -> ObjectStore:
-    """Open the node's archive. Variables override its file. Raises ConfigError."""
-    pairs = of_store({**settings, **settings_in(os.environ)})
+    """Open the node's archive. Raises ConfigError."""
+    pairs = of_store(settings)
     if not pairs.get(URL):
         raise ConfigError(
             f"no {CONFIG_FILE} beside the directory has its {URL}; set {variable_of(URL)}, "

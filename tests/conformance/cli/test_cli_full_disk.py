@@ -268,3 +268,23 @@ def test_a_topic_that_a_dynamic_default_compacts_is_refused(cluster: Cluster, br
         "is compacted"
         in run_here("disk", "free", str(directory), "orders", "--execute", status=2)[1]
     )
+
+
+@pytest.mark.parametrize("way", ["dots", "link", "variable"])
+def test_a_topic_that_the_settings_of_the_node_compact_is_refused(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    directory = log_directory(cluster, 1)
+    cluster.stop(1)
+    settings = {"log.dirs": str(directory)}
+    if way == "variable":
+        monkeypatch.setenv("RAFTLOG_LOG_CLEANUP_POLICY", "compact")
+    else:
+        settings["log.cleanup.policy"] = "compact"
+    config = directory.parent / "server.properties"
+    config.unlink(missing_ok=True)
+    write_properties(config, settings, heading="")
+    link = tmp_path / "link"
+    link.symlink_to(directory)
+    path = {"dots": directory / ".." / directory.name, "link": link, "variable": directory}[way]
+    assert "is compacted" in run_here("disk", "free", str(path), "orders", "--execute", status=2)[1]
