@@ -30,6 +30,7 @@ from raftlog.core.archive.objects import key_of
 from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
+from raftlog.datadir.metadata_damage import has_lost_entries
 from raftlog.datadir.stored import (
     PartitionFiles,
     Segment,
@@ -82,7 +83,7 @@ class Kept(NamedTuple):
 
 
 class FreeingPlan(NamedTuple):
-    """What will be deleted. `knows_configs` is False on a broker that stores no metadata log.
+    """What will be deleted. `knows_configs` is False if the topics' configs may be others.
 
     The records of `tiered_topics` stay in the archive, whose store has just confirmed them.
     """
@@ -113,7 +114,7 @@ def free_space(
     *,
     size_bytes: int | None = None,
     metadata_directories: Sequence[Path] = (),
-    default_policy: str = "delete",
+    default_policy: str | None = "delete",
     open_store: Callable[[], ObjectStore],
     execute: bool,
     on_plan: Callable[[FreeingPlan], object],
@@ -123,7 +124,7 @@ def free_space(
     Args:
         size_bytes: How much to free. The default is DEFAULT_SHARE of the disk.
         metadata_directories: Other directories in which the node may have its metadata log.
-        default_policy: The node's `log.cleanup.policy`.
+        default_policy: The node's `log.cleanup.policy`, or None if its settings were not found.
         open_store: Returns the store of the node's archive, or raises ConfigError.
         on_plan: Called before anything changes.
 
@@ -141,11 +142,16 @@ def free_space(
             f"a node is using {directory}: stop it, or use `raftlog topics delete-records`"
         ) from None
     try:
-        images = (read_metadata(place).image for place in (directory, *metadata_directories))
-        image = max(images, key=lambda image: image.offset)
-        _require_expendable(directory, topics, image, default_policy)
-        catalog = stored_catalog(OsFiles(), list(map(str, (directory, *metadata_directories))))
+        places = (directory, *metadata_directories)
+        image = max((read_metadata(place).image for place in places), key=lambda each: each.offset)
+        _require_expendable(directory, topics, image, default_policy or "delete")
+        catalog = stored_catalog(OsFiles(), list(map(str, places)))
         plan = _plan(directory, topics, image, catalog, size_bytes, open_store)
+        lacks_default = default_policy is None and any(
+            "cleanup.policy" not in image.topic_configs(topic) for topic in topics
+        )
+        if lacks_default or any(map(has_lost_entries, places)):
+            plan = plan._replace(knows_configs=False)
         on_plan(plan)
         if execute and plan.deletions:
             _carry_out(directory, plan)

@@ -51,6 +51,14 @@ def metadata_damage(place: Path, node_id: NodeId, settings: Settings | None) -> 
     return found
 
 
+def has_lost_entries(place: Path) -> bool:
+    """Return True if a log directory has a metadata log that lacks entries. Raises StorageError."""
+    directory = place / f"{METADATA_TOPIC}-0"
+    if not directory.is_dir():
+        return False
+    return at_once(survey(OsFiles(), str(directory), is_thorough=True)).lost_entries is not None
+
+
 def _look(place: Path, node_id: NodeId, settings: Settings | None) -> MetadataDamage:
     files = OsFiles()
     directory = str(place / f"{METADATA_TOPIC}-0")

@@ -185,7 +185,7 @@ def _show(plan: FreeingPlan, *, as_json: bool) -> None:
         )
     if not plan.knows_configs:
         print_warning(
-            "this node does not store the configs of these topics: "
+            "the configs of these topics are not all known here: "
             "make sure that none of them is compacted or tiered"
         )
 

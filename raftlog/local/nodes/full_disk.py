@@ -31,7 +31,7 @@ def free_disk(
     directory = directory.absolute()
     settings = {**_file_of(directory), **settings_in(os.environ)}
     others = [place for place in directories_of(settings) if place.resolve() != directory.resolve()]
-    policy = settings.get("log.cleanup.policy", "delete")
+    policy = settings.get("log.cleanup.policy", "delete" if directories_of(settings) else None)
     return free_space(
         directory,
         topics,

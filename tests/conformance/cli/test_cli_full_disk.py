@@ -215,6 +215,25 @@ def test_a_tiered_topic_keeps_what_the_store_does_not_show(
         assert [record["offset"] for record in records] == [0, 1, 2]
 
 
+@pytest.mark.parametrize("lost", ["nothing", "settings", "entries"])
+def test_configs_that_may_be_others_get_a_warning(cluster: Cluster, lost: str) -> None:
+    directory = log_directory(cluster, 1)
+    segment = directory / f"__cluster_metadata-0/{0:020}.log"
+    before = segment.read_bytes()
+    if lost == "entries":
+        change = ("topics", "alter", "orders", "--config", "cleanup.policy=compact")
+        run_here(*change, "-b", cluster.bootstrap_servers)
+    cluster.stop(1)
+    if lost == "entries":
+        segment.write_bytes(before)
+    config = directory.parent / "server.properties"
+    config.unlink(missing_ok=True)
+    if lost != "settings":
+        write_properties(config, {"log.dirs": str(directory)}, heading="")
+    shown = "".join(run_here("disk", "free", str(directory), "orders"))
+    assert ("none of them is compacted" in shown) == (lost != "nothing")
+
+
 def test_what_is_refused(cluster: Cluster) -> None:
     cluster.create_topic("table", config={"cleanup.policy": "compact"})
     directory = log_directory(cluster, 1)
