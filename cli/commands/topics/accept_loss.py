@@ -104,6 +104,6 @@ def show(session: CommandSession, loss: Loss) -> None:
         if loss.damage:
             print_damage(loss.damage)
         else:
-            print_text("no offsets are damaged")
+            print_text("the brokers know of no damaged offsets; `raftlog cluster scrub` checks")
     if any(found.needs_whole_copy for found in loss.damage):
         print_warning(COMPACTED_LOSS)

@@ -184,7 +184,7 @@ def test_readers_pass_lost_offsets_only_after_the_loss_is_accepted(site: Site) -
     ] == [(1, 4, 5), (2, 4, 5)]
     assert site.offsets() == [offset for offset in range(RECORD_COUNT) if offset != 4]
     assert not site.findings("damage")
-    assert site.run("topics", "accept-loss", "orders")[0] == "no offsets are damaged\n"
+    assert "know of no damaged offsets" in site.run("topics", "accept-loss", "orders")[0]
 
 
 def test_readers_name_the_next_step_and_the_console_shows_the_other_records(site: Site) -> None:
