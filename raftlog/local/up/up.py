@@ -19,6 +19,7 @@ from typing import Final
 from raftlog.client.errors import ClientError
 from raftlog.local.files.archive_options import of_store
 from raftlog.local.files.node_files import LOG_FILE, config_of
+from raftlog.text.shell import shell_command
 
 from .cluster_files import ClusterFiles, prepare_cluster
 from .first_start import READY_S_MAX, FirstStart
@@ -31,6 +32,7 @@ from .up_watch import ClusterView, Watch
 
 TICK_S: Final = 0.05
 STOP_AGAIN_S: Final = 0.5
+SLOW_START_S: Final = 20.0
 
 
 @dataclass(frozen=True)
@@ -172,6 +174,7 @@ def _supervise(
 ) -> bool:
     """Poll the nodes until a stop is requested (True), or all nodes are given up (False)."""
     is_ready = False
+    is_slow = False
     is_kept = False  # True once the next start can't clean this cluster up as a failed first start.
     archive_warning = None
     while not stop.requests_s:
@@ -203,6 +206,10 @@ def _supervise(
                     needs_login=watch.config is not None,
                 )
             )
+        if not is_ready and not is_slow and seconds > SLOW_START_S:
+            is_slow = True
+            doctor = shell_command("raftlog", "doctor", cluster.options.directory)
+            observer.event("starting", f"not ready yet; this says if something is wrong: {doctor}")
         for text in side_services.tick():
             observer.event("rebalance", text)
         observer.show(watch.view)
