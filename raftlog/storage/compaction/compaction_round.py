@@ -291,6 +291,8 @@ class CompactionRound:
             self._check()
             # Retention uses this time for a segment without timestamps.
             self._files.set_modified_ms(cleaned.path(), self._files.modified_ms(group[-1].path()))
+            if self._is_purging and not log.prepare_purge(end_offset):
+                raise Abandoned
             if not await log.replace_segments(cleaned, group):
                 raise Abandoned
             self._changes = log.segments.changes

@@ -168,6 +168,14 @@ class ProducerSnapshots:
             if begun_offset > end_offset:
                 self._begun = None
 
+    def remove_below(self, end_offset: Offset) -> bool:
+        """Remove the snapshots below this offset. Return False if one of them is locked."""
+        older = [offset for offset in self._offsets if offset < end_offset]
+        if any(map(self._is_held, older)):
+            return False
+        self._remove(older)
+        return True
+
     def keep(self, bases: Collection[Offset], *, is_marked: bool) -> None:
         """Remove the snapshots that are not at one of `bases`, the base offsets of the segments.
 

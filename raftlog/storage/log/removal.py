@@ -366,6 +366,15 @@ class LogRemovals(LogChecks):
         except StorageError as error:
             raise KafkaStorageError(str(error)) from error
 
+    def prepare_purge(self, end_offset: Offset) -> bool:
+        """Remove the producer snapshots that need the transaction markers below this offset.
+
+        A replay from such a snapshot would never see its open transactions end. Call this before
+        `replace_segments`, which syncs the removal. Return False if a file is locked. Raises
+        StorageError.
+        """
+        return self._snapshots.remove_below(end_offset)
+
     async def replace_segments(self, cleaned: Segment, replaced: Sequence[Segment]) -> bool:
         """Replace adjacent closed segments with `cleaned`.
 

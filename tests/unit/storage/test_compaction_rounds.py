@@ -27,12 +27,14 @@ from raftlog.protocol.batches import (
     iterate_headers,
 )
 from raftlog.protocol.compression import Compression
+from raftlog.protocol.control_records import encode_end_marker
 from raftlog.storage.compaction.compaction_round import (
     Abandoned,
     CompactionRound,
     LogToClean,
     assess,
 )
+from raftlog.storage.log.appending import AppendOrigin
 from raftlog.storage.log.log import Log
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
@@ -444,6 +446,37 @@ def test_the_next_start_completes_an_interrupted_round() -> None:
     log = open_log(files, clean_shutdown=True, recovery_point=log.log_end_offset)
     assert not [name for name in names(files) if name.endswith(".swap")]
     assert table(log) == whole
+
+
+def test_a_replay_does_not_reopen_a_transaction_whose_marker_was_purged() -> None:
+    files = MemoryFiles()
+    clock = ManualClock()
+    log = filled(files, count=0, clock=clock, delete_retention_ms=0)
+    log.append_as_leader(keyed(("c", "begins the leader epoch")), leader_epoch=0, now_ms=T0)
+    verification = log.producers.begin_verification(
+        7, epoch=0, sequence=0, transaction_version=0, now_ms=0
+    )
+    first = keyed(
+        ("a", "old"), producer_id=7, producer_epoch=0, base_sequence=0, transactional=True
+    )
+    log.append_as_leader(first, leader_epoch=0, now_ms=T0, verification=verification)
+    log.append_as_leader(keyed(("b", "x" * 300)), leader_epoch=0, now_ms=T0)
+    log.roll()
+    run(log.flush())
+    second_offset = log.log_end_offset
+    marker = encode_end_marker(7, 0, committed=True, coordinator_epoch=0, timestamp_ms=T0)
+    log.append_as_leader(marker, leader_epoch=0, now_ms=T0, origin=AppendOrigin.COORDINATOR)
+    log.append_as_leader(keyed(("a", "x" * 400)), leader_epoch=0, now_ms=T0)
+    log.roll()
+    log.producers.committed(log.log_end_offset)
+    list(log.producers.forget(lambda *_: True))
+    for _ in range(3):
+        clean(log, files, clock=clock)
+    assert not any(header.is_control for _, header in iterate_headers(read_all(log)))
+
+    assert run(log.replay_from(second_offset))
+
+    assert not log.producers.transactions.starts
 
 
 def test_swap_files_are_completed_or_removed() -> None:
