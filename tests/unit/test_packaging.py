@@ -36,6 +36,10 @@ def test_every_package_is_installed() -> None:
     assert set(settings["packages"]) == found
 
 
+def test_uv_builds_a_clone_again_after_a_new_commit() -> None:
+    assert {"git": {"commit": True}} in PROJECT["tool"]["uv"]["cache-keys"]
+
+
 def test_the_changelog_has_this_version() -> None:
     changelog = (ROOT / "raftlog" / "docs" / "changelog.md").read_text(encoding="utf-8")
     assert f"\n## {VERSION}\n" in changelog
