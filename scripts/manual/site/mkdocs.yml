@@ -4,6 +4,7 @@
 # theme would call the repository's API.
 site_name: raftlog
 site_description: A Kafka cluster that you install with pip
+site_url: !ENV SITE_URL # Only the page for a wrong address needs it: its links are absolute.
 docs_dir: ../../../raftlog/docs
 site_dir: ../../../build/site
 hooks: [hooks.py]

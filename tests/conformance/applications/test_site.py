@@ -113,6 +113,13 @@ def test_a_broken_link_fails_the_build(target: str, tmp_path: Path) -> None:
     assert f"link '{target}'" in built.stderr
 
 
+def test_the_error_page_works_under_a_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SITE_URL", "https://example.com/raftlog/")
+    built = build_site(tmp_path)
+    assert built.returncode == 0, built.stderr
+    assert 'href="/raftlog/manual.css"' in (tmp_path / "404.html").read_text(encoding="utf-8")
+
+
 def test_a_directory_with_other_files_is_not_emptied(tmp_path: Path) -> None:
     notes = tmp_path / "notes.txt"
     notes.touch()
