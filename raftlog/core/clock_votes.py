@@ -101,5 +101,8 @@ def _with_tie_breaker(votes: Sequence[Vote]) -> list[int]:
     confirmed_ms = [vote.confirmed_lead_ms for vote in votes if vote.confirmed_lead_ms is not None]
     if confirmed_ms and len(leads_ms) % 2 == 0:
         # Both medians vote, so confirmed times that disagree leave the tie as it is.
-        leads_ms += (median_low(confirmed_ms), median_high(confirmed_ms))
+        # They only choose between the two middle clocks, so they can't outvote a majority.
+        low_ms, high_ms = median_low(leads_ms), median_high(leads_ms)
+        medians_ms = (median_low(confirmed_ms), median_high(confirmed_ms))
+        leads_ms += [min(max(median_ms, low_ms), high_ms) for median_ms in medians_ms]
     return sorted(leads_ms)

@@ -85,3 +85,12 @@ def test_confirmed_times_that_disagree_break_no_tie():
         )
         result = votes.count(request, now_ms=0)
     assert (result.earliest_ms, result.latest_ms) == (right_ms, wrong_ms)
+
+
+@pytest.mark.parametrize("ahead_ms", [DAY_MS, -DAY_MS], ids=["ahead", "behind"])
+@pytest.mark.parametrize(("set_count", "count"), [(2, 2), (3, 4)], ids=["2 of 2", "3 of 4"])
+def test_a_majority_outvotes_the_confirmed_time(ahead_ms: int, set_count: int, count: int):
+    votes = ClockVotes()
+    for node_id in range(count):
+        result = vote(votes, node_id, ahead_ms if node_id < set_count else 0, is_confirmed=True)
+    assert result.earliest_ms == result.latest_ms == RIGHT_MS + ahead_ms
