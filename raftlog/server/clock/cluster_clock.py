@@ -123,6 +123,9 @@ class ClusterClock(Clock):
                 lowest_ms=delay.lowest_ms - gap_ms,
                 former_ms=delay.former_ms - gap_ms,
             )
+            if self._agreement is not None:
+                # The agreed time has jumped, too, so it must not break a tie.
+                self._agreement = self._agreement._replace(is_confirmed=False)
         self._delay = delay.followed(now_ms=now_ms, lead_ms=lead_ms, period_ms=period_ms)
         return self._delay
 
@@ -180,6 +183,7 @@ class ClusterClock(Clock):
 
     def confirmed_ms(self) -> int:
         """Return the current time as a majority has confirmed it, or UNKNOWN_MS."""
+        self._advance_delay(self.monotonic_ms())  # This detects a jump of the monotonic clock.
         if self._agreement is None or not self._agreement.is_confirmed:
             return UNKNOWN_MS
         return self.monotonic_ms() + self._agreement.latest_lead_ms

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftlog.environment import Clock
+from raftlog.protocol.clocks import UNKNOWN_MS
 from raftlog.server.clock.cluster_clock import ClusterClock
 from raftlog.server.clock.saved_time import SavedTime
 
@@ -136,3 +137,12 @@ def test_a_confirmed_time_that_another_machine_disputes_deletes_nothing_early():
     clock.follow(earliest_ms=machine.wall_ms(), latest_ms=machine.wall_ms(), voter_count=2)
     clock.follow(earliest_ms=machine.right_ms(), latest_ms=machine.wall_ms(), voter_count=2)
     assert early_ms_after(180, clock, machine) == 0
+
+
+def test_a_jump_of_the_monotonic_clock_ends_the_confirmation():
+    """Otherwise the wrong time would win the tie against a node that has just started."""
+    machine = Machine()
+    clock = started(machine, machine_count=3)
+    clock.follow(earliest_ms=machine.right_ms(), latest_ms=machine.right_ms(), voter_count=3)
+    machine.now_ms += MONTH_MS
+    assert clock.confirmed_ms() == UNKNOWN_MS
