@@ -12,7 +12,12 @@ from raftlog.datadir.full_disk import FreeingPlan, free_space
 from raftlog.environment import ObjectStore
 from raftlog.errors import ConfigError
 from raftlog.local.files.archive_options import URL, of_store, settings_of_store
-from raftlog.local.files.node_files import CONFIG_FILE, directories_of, read_properties
+from raftlog.local.files.node_files import (
+    CONFIG_FILE,
+    directories_of,
+    log_directories,
+    read_properties,
+)
 from raftlog.storage.stores.opening import open_store
 
 
@@ -29,7 +34,7 @@ def free_disk(
     Variables override the node's file.
     """
     directory = directory.absolute()
-    settings = {**_file_of(directory), **settings_in(os.environ)}
+    settings = {**_file_of(directory), **_variables_of(directory)}
     others = [place for place in directories_of(settings) if place.resolve() != directory.resolve()]
     policy = settings.get("log.cleanup.policy", "delete" if directories_of(settings) else None)
     return free_space(
@@ -54,6 +59,14 @@ def _file_of(directory: Path) -> Mapping[str, str]:
         if real in map(Path.resolve, directories_of(settings)):
             return settings
     return {}
+
+
+def _variables_of(directory: Path) -> Mapping[str, str]:
+    """Return the settings in the variables. Of another node's, only those of the store count."""
+    settings = settings_in(os.environ)
+    named = [place.resolve() for place in log_directories(settings)]
+    is_own = not named or directory.resolve() in named
+    return settings if is_own else of_store(settings)
 
 
 def _open_archive(settings: Mapping[str, str]) -> ObjectStore:

@@ -307,3 +307,18 @@ def test_a_topic_that_the_settings_of_the_node_compact_is_refused(
     link.symlink_to(directory)
     path = {"dots": directory / ".." / directory.name, "link": link, "variable": directory}[way]
     assert "is compacted" in run_here("disk", "free", str(path), "orders", "--execute", status=2)[1]
+
+
+def test_the_variables_of_another_node_do_not_hide_that_a_topic_is_compacted(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    directory = log_directory(cluster, 1)
+    cluster.stop(1)
+    config = directory.parent / "server.properties"
+    config.unlink(missing_ok=True)
+    settings = {"log.dirs": str(directory), "log.cleanup.policy": "compact"}
+    write_properties(config, settings, heading="")
+    monkeypatch.setenv("RAFTLOG_LOG_DIRS", str(tmp_path))
+    monkeypatch.setenv("RAFTLOG_LOG_CLEANUP_POLICY", "delete")
+    _, error = run_here("disk", "free", str(directory), "orders", "--execute", status=2)
+    assert "is compacted" in error
