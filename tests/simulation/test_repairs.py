@@ -7,6 +7,7 @@ import random
 import struct
 import zlib
 from collections.abc import Awaitable, Callable
+from itertools import pairwise
 
 import pytest
 
@@ -811,5 +812,40 @@ def test_a_repair_does_not_copy_a_gap_while_another_replica_has_the_records() ->
         assert not (await cluster.scrub(1)).damage
         view = await cluster.view(1, PLAIN)
         assert sorted(view.records) == sorted(lived(3).views[PLAIN].records)
+
+    with_cluster(scenario)
+
+
+def test_a_gap_that_all_replicas_have_is_no_loss() -> None:
+    """A new replica of a formerly compacted topic has gaps, but no checksum of them yet."""
+
+    async def scenario(cluster: Cluster) -> None:
+        config = {"name": "cleanup.policy", "value": "delete", "config_operation": 0}
+        resources = [{"resource_type": 2, "resource_name": COMPACTED.topic, "configs": [config]}]
+        await cluster.broker(1).channel.request(
+            ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": resources}, timeout_ms=5000
+        )
+        await until(lambda: not cluster.log(3, COMPACTED).config.compacts)
+        await cluster.kill(3)
+        cluster.disks[3].remove("/node-3/cleaner-offset-checkpoint")
+        for file in cluster.disks[3].list(f"/node-3/{COMPACTED}"):
+            if file != "partition.metadata":
+                cluster.disks[3].remove(f"/node-3/{COMPACTED}/{file}")
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await until(cluster.is_in_sync)
+
+        segment = cluster.log(3, COMPACTED).segments.holding(0)
+        batches = list(iterate_headers(cluster.disks[3].read(segment.path())))
+        position = next(
+            position
+            for (_, before), (position, header) in pairwise(batches)
+            if before.end_offset < header.base_offset and header.record_count
+        )
+        segment.file.write_at(position + 62, (b"damage",))
+        await cluster.scrub(3)
+        await asyncio.sleep(120)
+        assert not open_damage(cluster, 3)
+        await require_whole(cluster, COMPACTED)
 
     with_cluster(scenario)
