@@ -127,6 +127,9 @@ class SegmentRepairs:
             if not has_own_end:  # The end may stand for whole lost segments, which were younger.
                 modified_ms = max(modified_ms, log.segments.holding(offsets.stop).modified_ms())
             self._files.set_modified_ms(writer.segment.path(), modified_ms)
+            may_lack_markers = how.is_copied_whole and log.config.compacts
+            if may_lack_markers and not log.prepare_purge(offsets.stop):
+                raise RepairPostponed("a producer snapshot is open in another program")
             if not await log.replace_segments(writer.segment, [segment]):
                 raise RepairPostponed("the log was cut, or its files are open in another program")
         except StorageError:

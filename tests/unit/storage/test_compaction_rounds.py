@@ -34,8 +34,10 @@ from raftlog.storage.compaction.compaction_round import (
     LogToClean,
     assess,
 )
+from raftlog.storage.damage.salvage import Salvaged
 from raftlog.storage.log.appending import AppendOrigin
 from raftlog.storage.log.log import Log
+from raftlog.storage.log.repairs import Replacement, SegmentRepairs
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
@@ -448,10 +450,9 @@ def test_the_next_start_completes_an_interrupted_round() -> None:
     assert table(log) == whole
 
 
-def test_a_replay_does_not_reopen_a_transaction_whose_marker_was_purged() -> None:
-    files = MemoryFiles()
-    clock = ManualClock()
-    log = filled(files, count=0, clock=clock, delete_retention_ms=0)
+def with_a_transaction_across_segments(files: MemoryFiles) -> tuple[Log, int]:
+    """Return a log, and the offset of the marker with which its second segment begins."""
+    log = filled(files, count=0, delete_retention_ms=0)
     log.append_as_leader(keyed(("c", "begins the leader epoch")), leader_epoch=0, now_ms=T0)
     verification = log.producers.begin_verification(
         7, epoch=0, sequence=0, transaction_version=0, now_ms=0
@@ -470,10 +471,41 @@ def test_a_replay_does_not_reopen_a_transaction_whose_marker_was_purged() -> Non
     log.roll()
     log.producers.committed(log.log_end_offset)
     list(log.producers.forget(lambda *_: True))
-    for _ in range(3):
-        clean(log, files, clock=clock)
-    assert not any(header.is_control for _, header in iterate_headers(read_all(log)))
+    return log, second_offset
 
+
+def with_a_purged_marker() -> tuple[Log, int]:
+    files = MemoryFiles()
+    log, second_offset = with_a_transaction_across_segments(files)
+    for _ in range(3):
+        clean(log, files)
+    assert not any(header.is_control for _, header in iterate_headers(read_all(log)))
+    return log, second_offset
+
+
+def test_a_replay_does_not_reopen_a_transaction_whose_marker_was_purged() -> None:
+    log, second_offset = with_a_purged_marker()
+
+    assert run(log.replay_from(second_offset))
+
+    assert not log.producers.transactions.starts
+
+
+def test_a_whole_copy_does_not_reopen_a_transaction_whose_marker_the_source_has_purged() -> None:
+    source, _ = with_a_purged_marker()
+    purged = read_all(source)
+    files = MemoryFiles()
+    log, second_offset = with_a_transaction_across_segments(files)
+    log.advance_log_start(second_offset)
+    assert log.delete_old_segments(T0, log.log_end_offset) == 1
+
+    async def copies(offsets):
+        for header, content in iterate_batches(purged):
+            if header.base_offset in offsets:
+                yield Salvaged(header, content)
+
+    how = Replacement(copies=copies, is_copied_whole=True)
+    run(SegmentRepairs(log, files, ManualClock()).replace(log.segments.holding(second_offset), how))
     assert run(log.replay_from(second_offset))
 
     assert not log.producers.transactions.starts
