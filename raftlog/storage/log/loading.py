@@ -122,6 +122,7 @@ class Loader:
     clean_shutdown: bool
     high_watermark: Offset | None = None
     cleaned_offset: Offset = 0  # The log is not known to be compacted beyond this offset.
+    is_compacted: bool = False  # By its config.
     is_taken_over: bool = False  # Apache Kafka or an earlier release has used the log last.
     topic_id: TopicId = NO_UUID
     # After a crash, the caller syncs the whole file system before the log is used.
@@ -150,6 +151,9 @@ class Loader:
         """
         names = set(await self._finish_replacing())
         await in_slices(self._find_files(names))
+        if self.is_compacted:
+            # Kafka and earlier releases keep snapshots whose transactions have lost their markers.
+            self.snapshots.remove_below(self.cleaned_offset)
         await self._remove_stray_segments()
         if DAMAGE_FILE in names:
             self.damage.load(self.directory)

@@ -491,6 +491,24 @@ def test_a_replay_does_not_reopen_a_transaction_whose_marker_was_purged() -> Non
     assert not log.producers.transactions.starts
 
 
+def test_a_start_ignores_a_snapshot_that_an_earlier_release_kept_before_a_purged_marker(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    files = MemoryFiles()
+    log, second_offset = with_a_transaction_across_segments(files)
+    monkeypatch.setattr(Log, "prepare_purge", lambda *_: True)
+    for _ in range(3):
+        clean(log, files)
+    end_offset = log.log_end_offset
+    run(log.close())
+
+    stopped = {"clean_shutdown": True, "recovery_point": end_offset, "cleaned_offset": end_offset}
+    log = open_log(files, config=log.config, **stopped)
+    assert run(log.replay_from(second_offset))
+
+    assert not log.producers.transactions.starts
+
+
 def test_a_whole_copy_does_not_reopen_a_transaction_whose_marker_the_source_has_purged() -> None:
     source, _ = with_a_purged_marker()
     purged = read_all(source)
