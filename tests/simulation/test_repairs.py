@@ -849,3 +849,21 @@ def test_a_gap_that_all_replicas_have_is_no_loss() -> None:
         await require_whole(cluster, COMPACTED)
 
     with_cluster(scenario)
+
+
+def test_a_start_removes_the_stale_snapshots_of_a_topic_that_its_own_config_compacts() -> None:
+    """A log is opened with the node's defaults, before its topic's config is known."""
+
+    async def scenario(cluster: Cluster) -> None:
+        log = cluster.log(1, COMPACTED)
+        assert log.compacted_offset > 0
+        await cluster.stop(1)
+        disk = cluster.disks[1]
+        newest = max(name for name in disk.list(log.directory) if name.endswith(".snapshot"))
+        stale = f"{log.directory}/{log.segments.bases[0]:020d}.snapshot"
+        disk.replace(stale, disk.read(f"{log.directory}/{newest}"))
+        cluster.start(1)
+        await cluster.wait_until_ready()
+        assert not disk.exists(stale)
+
+    with_cluster(scenario, nodes=1)

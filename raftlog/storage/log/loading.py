@@ -122,7 +122,6 @@ class Loader:
     clean_shutdown: bool
     high_watermark: Offset | None = None
     cleaned_offset: Offset = 0  # The log is not known to be compacted beyond this offset.
-    is_compacted: bool = False  # By its config.
     is_taken_over: bool = False  # Apache Kafka or an earlier release has used the log last.
     topic_id: TopicId = NO_UUID
     # After a crash, the caller syncs the whole file system before the log is used.
@@ -151,9 +150,7 @@ class Loader:
         """
         names = set(await self._finish_replacing())
         await in_slices(self._find_files(names))
-        if self.is_compacted:
-            # Kafka and earlier releases keep snapshots whose transactions have lost their markers.
-            self.snapshots.remove_below(self.cleaned_offset)
+        self._remove_stale_snapshots()
         await self._remove_stray_segments()
         if DAMAGE_FILE in names:
             self.damage.load(self.directory)
@@ -315,6 +312,16 @@ class Loader:
             {segment.base_offset for segment in self.segments},
             is_marked=flush_marks.FLUSH_MARK in names,
         )
+
+    def _remove_stale_snapshots(self) -> None:
+        """Remove the snapshots whose open transactions may have lost their markers to the cleaner.
+
+        Kafka and earlier releases keep them. The topic's config is not known yet, so the cleaner's
+        checkpoint decides. A log that may be tiered keeps the snapshot of its archived batches.
+        """
+        first_offset = self.segments[0].base_offset if self.segments else 0
+        pinned_offset = first_offset if self.log_start_offset < first_offset else None
+        self.snapshots.remove_below(self.cleaned_offset, kept_offset=pinned_offset)
 
     async def _remove_stray_segments(self) -> None:
         """Remove empty segments that begin inside an earlier segment.

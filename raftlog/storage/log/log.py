@@ -119,7 +119,6 @@ class Log(LogAppends, LogRebuilds, TieredLog):
             clean_shutdown=clean_shutdown,
             high_watermark=high_watermark,
             cleaned_offset=cleaned_offset,
-            is_compacted=config.compacts,
             is_taken_over=is_taken_over,
             is_synced_later=is_synced_later,
             is_start_unknown=is_start_unknown,

@@ -168,9 +168,9 @@ class ProducerSnapshots:
             if begun_offset > end_offset:
                 self._begun = None
 
-    def remove_below(self, end_offset: Offset) -> bool:
+    def remove_below(self, end_offset: Offset, *, kept_offset: Offset | None = None) -> bool:
         """Remove the snapshots below this offset. Return False if one of them is locked."""
-        older = [offset for offset in self._offsets if offset < end_offset]
+        older = [each for each in self._offsets if each < end_offset and each != kept_offset]
         if any(map(self._is_held, older)):
             return False
         self._remove(older)
