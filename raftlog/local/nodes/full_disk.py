@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from raftlog.config.variables import settings_in, variable_of
 from raftlog.datadir.full_disk import FreeingPlan, free_space
@@ -15,10 +16,11 @@ from raftlog.local.files.archive_options import URL, of_store, settings_of_store
 from raftlog.local.files.node_files import (
     CONFIG_FILE,
     directories_of,
-    log_directories,
     read_properties,
 )
 from raftlog.storage.stores.opening import open_store
+
+CLEANUP_POLICY: Final = "log.cleanup.policy"
 
 
 def free_disk(
@@ -31,12 +33,18 @@ def free_disk(
 ) -> FreeingPlan:
     """Call `free_space` with the settings of the node that owns the log directory.
 
-    Variables override the node's file.
+    The file beside the directory and the variables may each be what the node has used. So a
+    cleanup policy that forbids deletion counts in either of them.
     """
     directory = directory.absolute()
-    settings = {**_file_of(directory), **_variables_of(directory)}
-    others = [place for place in directories_of(settings) if place.resolve() != directory.resolve()]
-    policy = settings.get("log.cleanup.policy", "delete" if directories_of(settings) else None)
+    from_file = _file_of(directory)
+    variables = settings_in(os.environ)
+    own = next((each for each in (from_file, variables) if _names(each, directory)), {})
+    others = [place for place in directories_of(own) if place.resolve() != directory.resolve()]
+
+    policies = [each.get(CLEANUP_POLICY, "delete") for each in (from_file, variables)]
+    policy = next((each for each in policies if "delete" not in each), "delete" if own else None)
+    settings = {**from_file, **variables}
     return free_space(
         directory,
         topics,
@@ -51,22 +59,16 @@ def free_disk(
 
 def _file_of(directory: Path) -> Mapping[str, str]:
     """Return the settings beside a log directory, by whichever path it is named."""
-    real = directory.resolve()
-    for parent in (directory.parent, real.parent):
+    for parent in (directory.parent, directory.resolve().parent):
         config = parent / CONFIG_FILE
         settings = read_properties(config) if config.is_file() else {}
-        # The file may belong to another node.
-        if real in map(Path.resolve, directories_of(settings)):
+        if _names(settings, directory):  # The file may belong to another node.
             return settings
     return {}
 
 
-def _variables_of(directory: Path) -> Mapping[str, str]:
-    """Return the settings in the variables. Of another node's, only those of the store count."""
-    settings = settings_in(os.environ)
-    named = [place.resolve() for place in log_directories(settings)]
-    is_own = not named or directory.resolve() in named
-    return settings if is_own else of_store(settings)
+def _names(settings: Mapping[str, str], directory: Path) -> bool:
+    return directory.resolve() in map(Path.resolve, directories_of(settings))
 
 
 def _open_archive(settings: Mapping[str, str]) -> ObjectStore:

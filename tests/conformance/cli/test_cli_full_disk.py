@@ -322,3 +322,16 @@ def test_the_variables_of_another_node_do_not_hide_that_a_topic_is_compacted(
     monkeypatch.setenv("RAFTLOG_LOG_CLEANUP_POLICY", "delete")
     _, error = run_here("disk", "free", str(directory), "orders", "--execute", status=2)
     assert "is compacted" in error
+
+
+def test_variables_that_compact_count_although_they_name_the_directory_differently(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The node's volume may be mounted elsewhere, or its path may be relative."""
+    directory = log_directory(cluster, 1)
+    cluster.stop(1)
+    (directory.parent / "server.properties").unlink(missing_ok=True)
+    monkeypatch.setenv("RAFTLOG_LOG_DIRS", directory.name)
+    monkeypatch.setenv("RAFTLOG_LOG_CLEANUP_POLICY", "compact")
+    _, error = run_here("disk", "free", str(directory), "orders", "--execute", status=2)
+    assert "is compacted" in error
