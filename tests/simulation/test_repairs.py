@@ -816,6 +816,34 @@ def test_a_repair_does_not_copy_a_gap_while_another_replica_has_the_records() ->
     with_cluster(scenario)
 
 
+def test_a_destroyed_batch_is_a_loss_even_if_all_other_replicas_have_a_gap_there() -> None:
+    """Followers of an earlier release copy the gap of a damaged leader."""
+
+    async def scenario(cluster: Cluster) -> None:
+        paths = {n: cluster.log(n, PLAIN).segments.from_offset(0)[1].path() for n in (1, 2, 3)}
+        content = cluster.disks[1].read(paths[1])
+        batches = list(iterate_headers(content))[2:-1]
+        position, header = next(each for each in batches if each[1].producer_id < 0)
+        await cluster.stop_all()
+        for node_id in (2, 3):
+            with_gap = content[:position] + content[position + header.size_bytes :]
+            cluster.disks[node_id].replace(paths[node_id], with_gap)
+        await cluster.start_all()
+        await until(cluster.is_settled)
+        for node_id in (2, 3):
+            await cluster.scrub(node_id)
+
+        segment = cluster.log(1, PLAIN).segments.from_offset(0)[1]
+        segment.file.write_at(position + 62, (b"damage",))
+        await cluster.scrub(1)
+        await asyncio.sleep(60)
+        view = await cluster.view(1, PLAIN)
+        assert view.closed == (range(header.base_offset, header.end_offset),)
+        assert open_damage(cluster, 1)
+
+    with_cluster(scenario)
+
+
 def test_a_gap_that_all_replicas_have_is_no_loss() -> None:
     """A new replica of a formerly compacted topic has gaps, but no checksum of them yet."""
 

@@ -67,13 +67,10 @@ class RepairSources:
             offset = next_offset
 
     async def has_any(self, offsets: range) -> bool:
-        """True if a source has one of these offsets, or if one of them is a valid gap."""
-        missing_count = 0
         async for piece in self.pieces(offsets):
             if isinstance(piece, Salvaged):
                 return True
-            missing_count += len(piece)
-        return missing_count < len(offsets)
+        return False
 
     async def _first_batches(self, offsets: range) -> tuple[list[Salvaged] | None, Offset]:
         """Return the first batches that a source has, and the offset after them.
@@ -81,9 +78,9 @@ class RepairSources:
         If no source has the first offset, return None and the next offset that a source may have.
         """
         log = self._partition.log
-        is_dense = log.expected(log.segments.holding(offsets.start)).is_dense
+        segment = log.segments.holding(offsets.start)
+        is_dense = log.expected(segment).is_dense and not segment.has_copied_gaps
         next_offset = offsets.stop
-        gap_count = 0
         for node_id in self.node_ids:
             found = await self._ask(node_id, offsets)
             if found is None:
@@ -94,20 +91,17 @@ class RepairSources:
                     continue
                 if not is_dense:
                     return batches, found.next_offset
-                # No gap is known in this segment, so this source may lack records.
+                # This segment had no gaps. So a gap there means that the source lacks records.
                 if gapless := list(_up_to_gap(batches, offsets.start)):
                     return gapless, min(gapless[-1].header.end_offset, offsets.stop)
                 gap_end = batches[0].header.base_offset if batches else found.next_offset
                 if gap_end > offsets.start:
                     next_offset = min(next_offset, gap_end)
-                    gap_count += 1
             if found.error_code in _LACKS_OFFSETS and found.next_offset > offsets.start:
                 next_offset = min(next_offset, found.next_offset)
         if archived := await self._from_archive(offsets):
             return archived, archived[-1].header.end_offset
-        # A follower copies the gaps of a formerly compacted log without recording them.
-        is_gap_everywhere = 0 < gap_count == len(self.node_ids) and not self.obstacles
-        return ([] if is_gap_everywhere else None), next_offset
+        return None, next_offset
 
     async def _from_archive(self, offsets: range) -> list[Salvaged]:
         archive = self._hosted.archive

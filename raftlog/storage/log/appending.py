@@ -306,6 +306,7 @@ class LogAppends(LogState):
         group: list[_Placed] = []
         # Batches whose header understates their largest timestamp, or that have no records.
         unusual: list[BatchHeader] = []
+        after_gaps: list[Offset] = []
         now_ms = self._clock.wall_ms()
 
         while end - position >= HEADER_BYTES and position + size_at(view, position) <= end:
@@ -323,6 +324,8 @@ class LogAppends(LogState):
                 is_verified = base_offset + header[_LAST_OFFSET_DELTA] < verified_offset
                 if not is_verified:
                     break
+                if base_offset != next_offset:
+                    after_gaps.append(base_offset)
             next_offset = base_offset + header[_LAST_OFFSET_DELTA] + 1
 
             # Write the group if this batch can't be part of it.
@@ -358,6 +361,8 @@ class LogAppends(LogState):
             segment = self.segments.holding(header.base_offset)
             segment.note_times(header)
             segment.has_empty_batches |= not header.record_count
+        for base_offset in after_gaps:
+            self.segments.holding(base_offset).has_copied_gaps = True
 
         if not is_verified:
             raise UnverifiedBatch(

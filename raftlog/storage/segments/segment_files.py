@@ -90,6 +90,7 @@ class SegmentFiles:
         "ends_early",
         "first_timestamp_ms",
         "gaps_checked_ms",
+        "has_copied_gaps",
         "has_empty_batches",
         "has_stale_index_files",
         "has_understated_times",
@@ -160,6 +161,8 @@ class SegmentFiles:
         self.aborted = AbortedIndex()
         self.layout: Layout | None = None
         self.has_empty_batches = False  # Placeholders, or what compaction has left of a batch.
+        # This follower has copied gaps from its leader. An inspection records them in `layout`.
+        self.has_copied_gaps = False
         self.ends_early = False  # An inspection has found a valid gap before the next segment.
         # The monotonic time of the last inspection that has found valid gaps.
         self.gaps_checked_ms: int | None = None
