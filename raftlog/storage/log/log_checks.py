@@ -171,16 +171,33 @@ class LogChecks(LogState):
         if not segment.base_offset < offset < self.log_end_offset:
             return
         try:
-            position = run_blocking(segment, segment.start_for(offset - 1))
-            scan = Scan(position, segment.size_bytes, crc=True)
-            while (wanted := scan.wanted()) is not None:
-                found = scan.feed(segment.file.read_at(*wanted))
-                if any(header.end_offset >= offset for _, header, _ in found):
-                    return
+            problem = self._problem_at_cut(segment, offset)
         except StorageError as error:
             raise self.suspect(offset, str(error)) from error
-        if scan.problem is not None:
-            raise self.suspect(offset, scan.problem)
+        if problem is not None:
+            raise self.suspect(offset, problem)
+
+    def _problem_at_cut(self, segment: Segment, offset: Offset) -> str | None:
+        """Return what is wrong with the batches that lead up to `offset`, or None.
+
+        No CRC covers a base offset. A wrong one overlaps a neighbour or the segment's end, so the
+        batch after the last one is compared, too.
+        """
+        position = run_blocking(segment, segment.start_for(offset - 1))
+        scan = Scan(position, segment.size_bytes, crc=True)
+        segment_end = self.offsets_of(segment).stop
+        end_offset = segment.base_offset
+        is_reached = False
+        while (wanted := scan.wanted()) is not None:
+            for _, header, _ in scan.feed(segment.file.read_at(*wanted)):
+                if header.base_offset < end_offset or header.end_offset > segment_end:
+                    return f"a batch claims offset {header.base_offset} after {end_offset - 1}"
+                follows_directly = header.base_offset == end_offset
+                end_offset = header.end_offset
+                if is_reached or (end_offset >= offset and follows_directly):
+                    return None
+                is_reached = end_offset >= offset
+        return None if is_reached else scan.problem
 
     # --- whole segments ---
 

@@ -291,6 +291,20 @@ def test_retention_passes_a_closed_segment_without_batches() -> None:
     assert expire(log, T0 + 1000 + COUNT) == 1
 
 
+@pytest.mark.parametrize("claimed_offset", [0, 5, 67])
+def test_a_truncation_does_not_cut_at_a_damaged_base_offset(claimed_offset: int) -> None:
+    """It would remove committed records from a replica that is in sync."""
+    log = new_log(MemoryFiles())
+    for _ in range(7):
+        append(log, batch(timestamp_ms=T0))
+    file = log.segments.active.file
+    positions = [at for at, _ in iterate_headers(file.read_at(0, log.segments.size_bytes))]
+    log.check_cut(6)
+    file.write_at(positions[3], (claimed_offset.to_bytes(8),))
+    with pytest.raises(RecordsDamaged):
+        log.check_cut(6)
+
+
 def with_a_lost_young_segment(*, has_timestamps: bool = True) -> MemoryFiles:
     """Return the files of an old segment and the active one. The segment between them is gone."""
     files = MemoryFiles()
