@@ -14,6 +14,7 @@ import pytest
 from raftlog.broker.repair import scrubber
 from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.repair.scrubber import Selection
+from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.core.log.producers import EndMarker
 from raftlog.errors import RecordsLost, StorageError
 from raftlog.ids import TopicPartition
@@ -844,7 +845,10 @@ def test_a_destroyed_batch_is_a_loss_even_if_all_other_replicas_have_a_gap_there
     with_cluster(scenario)
 
 
-def test_a_gap_that_all_replicas_have_is_no_loss() -> None:
+@pytest.mark.parametrize("are_sources_late", [False, True])
+def test_a_gap_that_all_replicas_have_is_no_loss(
+    monkeypatch: pytest.MonkeyPatch, are_sources_late: bool
+) -> None:
     """A new replica of a formerly compacted topic has gaps, but no checksum of them yet."""
 
     async def scenario(cluster: Cluster) -> None:
@@ -865,14 +869,14 @@ def test_a_gap_that_all_replicas_have_is_no_loss() -> None:
 
         segment = cluster.log(3, COMPACTED).segments.holding(0)
         batches = list(iterate_headers(cluster.disks[3].read(segment.path())))
-        position = next(
-            position
-            for (_, before), (position, header) in pairwise(batches)
-            if before.end_offset < header.base_offset and header.record_count
-        )
-        segment.file.write_at(position + 62, (b"damage",))
-        await cluster.scrub(3)
-        await asyncio.sleep(120)
+        for (_, before), (position, header) in pairwise(batches):
+            if before.end_offset < header.base_offset:
+                segment.file.write_at(position + 30, (b"damage",))
+        with monkeypatch.context() as patch:
+            if are_sources_late:
+                patch.setattr(ReplicaReads, "can_ask", lambda *_: False)
+            await cluster.scrub(3)
+        await asyncio.sleep(600)
         assert not open_damage(cluster, 3)
         await require_whole(cluster, COMPACTED)
 

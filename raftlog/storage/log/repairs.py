@@ -120,7 +120,10 @@ class SegmentRepairs:
                     f"offsets {first.start} to {first.stop - 1} can't be read, "
                     "and have no other copy"
                 )
-            await writer.finish(segment.aborted, keeps_layout=log.config.compacts)
+            # Placeholders may cover all valid gaps. The next attempt must still know of them.
+            had_gaps = segment.layout is not None or segment.has_copied_gaps
+            keeps_layout = log.config.compacts or (had_gaps and bool(writer.missing))
+            await writer.finish(segment.aborted, keeps_layout=keeps_layout)
             self._require_unchanged(changes)
             # Retention uses this time for a segment without timestamps.
             modified_ms = self._files.modified_ms(segment.path())
