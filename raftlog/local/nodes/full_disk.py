@@ -16,6 +16,7 @@ from raftlog.local.files.archive_options import URL, of_store, settings_of_store
 from raftlog.local.files.node_files import (
     CONFIG_FILE,
     directories_of,
+    log_directories,
     read_properties,
 )
 from raftlog.storage.stores.opening import open_store
@@ -39,11 +40,15 @@ def free_disk(
     directory = directory.absolute()
     from_file = _file_of(directory)
     variables = settings_in(os.environ)
-    own = next((each for each in (from_file, variables) if _names(each, directory)), {})
-    others = [place for place in directories_of(own) if place.resolve() != directory.resolve()]
+    # Variables that name only other log directories may be another node's.
+    are_own = _names(variables, directory) or not log_directories(variables)
+    places = [*directories_of(from_file), *(directories_of(variables) if are_own else ())]
+    others = [place for place in places if place.resolve() != directory.resolve()]
+    is_known = any(_names(each, directory) for each in (from_file, variables))
 
     policies = [each.get(CLEANUP_POLICY, "delete") for each in (from_file, variables)]
-    policy = next((each for each in policies if "delete" not in each), "delete" if own else None)
+    default = "delete" if is_known else None
+    policy = next((each for each in policies if "delete" not in each), default)
     settings = {**from_file, **variables}
     return free_space(
         directory,

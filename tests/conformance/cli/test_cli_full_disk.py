@@ -335,3 +335,23 @@ def test_variables_that_compact_count_although_they_name_the_directory_different
     monkeypatch.setenv("RAFTLOG_LOG_CLEANUP_POLICY", "compact")
     _, error = run_here("disk", "free", str(directory), "orders", "--execute", status=2)
     assert "is compacted" in error
+
+
+def test_a_variable_may_name_the_metadata_directory_of_a_node_with_a_file(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    directory = log_directory(cluster, 1)
+    setting = ("configs", "set", "topic", "orders", "cleanup.policy=compact")
+    run_here(*setting, "--bootstrap-server", cluster.bootstrap_servers)
+    cluster.stop(1)
+    (directory / "cleaner-offset-checkpoint").unlink(missing_ok=True)
+    metadata = tmp_path / "metadata"
+    metadata.mkdir()
+    for log in directory.glob("__*metadata*"):
+        log.rename(metadata / log.name)
+    config = directory.parent / "server.properties"
+    config.unlink(missing_ok=True)
+    write_properties(config, {"log.dirs": str(directory)}, heading="")
+    monkeypatch.setenv("RAFTLOG_METADATA_LOG_DIR", str(metadata))
+    _, error = run_here("disk", "free", str(directory), "orders", "--execute", status=2)
+    assert "is compacted" in error
