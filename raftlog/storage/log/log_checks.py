@@ -181,9 +181,12 @@ class LogChecks(LogState):
         """Return what is wrong with the batches that lead up to `offset`, or None.
 
         No CRC covers a base offset. A wrong one overlaps a neighbour or the segment's end, so the
-        batch after the last one is compared, too.
+        batches before and after them are compared, too.
         """
         position = run_blocking(segment, segment.start_for(offset - 1))
+        if position:
+            first_offset, _ = segment.index.offsets_at(position)
+            position = run_blocking(segment, segment.start_for(first_offset - 1))
         scan = Scan(position, segment.size_bytes, crc=True)
         segment_end = self.offsets_of(segment).stop
         end_offset = segment.base_offset
@@ -192,10 +195,9 @@ class LogChecks(LogState):
             for _, header, _ in scan.feed(segment.file.read_at(*wanted)):
                 if header.base_offset < end_offset or header.end_offset > segment_end:
                     return f"a batch claims offset {header.base_offset} after {end_offset - 1}"
-                follows_directly = header.base_offset == end_offset
-                end_offset = header.end_offset
-                if is_reached or (end_offset >= offset and follows_directly):
+                if is_reached:
                     return None
+                end_offset = header.end_offset
                 is_reached = end_offset >= offset
         return None if is_reached else scan.problem
 

@@ -305,6 +305,22 @@ def test_a_truncation_does_not_cut_at_a_damaged_base_offset(claimed_offset: int)
         log.check_cut(6)
 
 
+@pytest.mark.parametrize("index_interval_bytes", [0, 4096])
+@pytest.mark.parametrize("damaged_offset", [5, 6])
+def test_a_truncation_checks_the_base_offsets_on_both_sides_of_the_cut(
+    index_interval_bytes: int, damaged_offset: int
+) -> None:
+    """The log would end at the damaged offset, below committed records."""
+    log = new_log(MemoryFiles(), index_interval_bytes=index_interval_bytes)
+    for _ in range(9):
+        append(log, batch(timestamp_ms=T0))
+    file = log.segments.active.file
+    positions = [at for at, _ in iterate_headers(file.read_at(0, log.segments.size_bytes))]
+    file.write_at(positions[damaged_offset], ((damaged_offset ^ 4).to_bytes(8),))
+    with pytest.raises(RecordsDamaged):
+        log.end_after_cut(6)
+
+
 def with_a_lost_young_segment(*, has_timestamps: bool = True) -> MemoryFiles:
     """Return the files of an old segment and the active one. The segment between them is gone."""
     files = MemoryFiles()
