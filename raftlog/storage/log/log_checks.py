@@ -107,6 +107,9 @@ class LogChecks(LogState):
         check = BatchCheck(batches, start_offset, self.epochs)
         try:
             await in_slices(check.in_slices())
+            # This damage looks like a gap, which an earlier inspection may have accepted.
+            if check.count and check.next_offset > self.log_end_offset:
+                raise CorruptMessage(f"offset {check.next_offset - 1} is beyond the log's end")
             if not checks_gaps:
                 return
             has_gaps = check.has_gaps or not await self._is_end_confirmed(check, end_offset)

@@ -321,6 +321,20 @@ def test_a_truncation_checks_the_base_offsets_on_both_sides_of_the_cut(
         log.end_after_cut(6)
 
 
+def test_a_batch_beyond_the_end_is_damage_although_gaps_were_accepted_before() -> None:
+    """A coordinator would replay it, find its position out of range, and begin again for ever."""
+    log = new_log(MemoryFiles(), cleanup_policy=("compact",))
+    for offset in (0, 2):
+        log.append_as_follower(offset.to_bytes(8) + bytes(batch(timestamp_ms=T0))[8:])
+    log.roll()
+    whole = {"size_bytes_max": 1000, "end_offset": log.log_end_offset}
+    _, (position, _) = iterate_headers(run(log.read_checked(0, **whole)))
+
+    log.segments.holding(0).file.write_at(position, ((34).to_bytes(8),))
+    with pytest.raises(RecordsDamaged):
+        run(log.read_checked(0, **whole))
+
+
 def with_a_lost_young_segment(*, has_timestamps: bool = True) -> MemoryFiles:
     """Return the files of an old segment and the active one. The segment between them is gone."""
     files = MemoryFiles()
