@@ -45,6 +45,17 @@ BROKERS_TOPICS: Final = INTERNAL_TOPICS | {REMOTE_METADATA_TOPIC}
 # The default topic of the schema registry. For brokers, it is an ordinary topic.
 SCHEMAS_TOPIC: Final = "_schemas"
 
+# Each job reports into the topic that has this prefix and the job's name.
+JOB_TOPIC_PREFIX: Final = "_jobs."
+
+# The topic configs of a mirror topic.
+MIRROR_SOURCE_CONFIG: Final = "mirror.source"
+MIRROR_CAUGHT_UP_CONFIG: Final = "mirror.caught.up.ms"
+# The transactional id that marks the produce requests of a mirror. No coordinator knows it.
+MIRROR_TRANSACTIONAL_ID: Final = "__raftlog_mirror"
+# The batches of one partition in such a request. More would hold a broker's event loop too long.
+MIRROR_BATCHES_MAX: Final = 1000
+
 MACHINE_SETTING: Final = "broker.machine"
 # This environment variable is set for the nodes of `raftlog up`. They place replicas as if each had
 # its own machine, but they share one clock. The name does not begin with RAFTLOG_, because earlier

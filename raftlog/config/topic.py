@@ -43,11 +43,16 @@ def of(setting: str, *more: Synonym, **own: Any) -> Any:
     return dataclasses.field(metadata={"synonyms": (Synonym(setting), *more), **own})
 
 
-def _switch(doc: str) -> Any:
-    """Declare a config that is off unless the topic turns it on. It has no broker setting."""
+def _own(kind: ConfigType, default: object, doc: str) -> Any:
+    """Declare a config that has no broker setting."""
     return dataclasses.field(
-        metadata={"doc": doc, "synonyms": (), "type": ConfigType.BOOLEAN, "default": False}
+        metadata={"doc": doc, "synonyms": (), "type": kind, "default": default}
     )
+
+
+def _switch(doc: str) -> Any:
+    """Declare a config that is off unless the topic turns it on."""
+    return _own(ConfigType.BOOLEAN, False, doc)
 
 
 def _throttled(rate: str) -> Any:
@@ -153,6 +158,18 @@ class TopicConfig:
     remote_log_delete_on_disable: bool = _switch(
         "Allow turning off remote.storage.enable, "
         "which deletes the records that only the archive has."
+    )
+    mirror_source: str = _own(
+        ConfigType.STRING,
+        "",
+        "The cluster and the topic that `raftlog mirror` copies into this one. Until "
+        "`raftlog mirror promote` removes it, the topic refuses all other producers.",
+    )
+    mirror_caught_up_ms: int = _own(
+        ConfigType.LONG,
+        -1,
+        "When the mirror began, or a later time at which it had all records of its source. "
+        "`raftlog mirror` sets it, to notice missed tombstones.",
     )
     leader_replication_throttled_replicas: tuple[str, ...] = _throttled(
         "leader.replication.throttled.rate"

@@ -47,6 +47,7 @@ from raftlog.core.metadata.features import (
     CASELESS_FEATURE,
     LOG_REPORTS_FEATURE,
     MACHINE_FEATURE_PREFIX,
+    MIRROR_FEATURE,
     MOMENTS_FEATURE,
     REPAIR_FEATURE,
     RESIGNS_FEATURE,
@@ -490,7 +491,7 @@ class BrokerRole:
 
     def _features(self) -> Mapping[str, tuple[int, int]]:
         """Return the features with which this broker registers, with their ranges of levels."""
-        names = [LOG_REPORTS_FEATURE, RESIGNS_FEATURE, REPAIR_FEATURE]
+        names = [LOG_REPORTS_FEATURE, RESIGNS_FEATURE, REPAIR_FEATURE, MIRROR_FEATURE]
         if any(directory.ignores_case for directory in self._logs.directories):
             names.append(CASELESS_FEATURE)
         if self.archive_manager is not None:

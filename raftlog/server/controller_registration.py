@@ -16,7 +16,7 @@ from raftlog.background import repeat
 from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.config.node import Endpoint, Settings
 from raftlog.core.metadata.entities import BrokerEndpoint, ControllerRegistration, FeatureRange
-from raftlog.core.metadata.features import ARCHIVE_FEATURE, MACHINE_FEATURE_PREFIX
+from raftlog.core.metadata.features import ARCHIVE_FEATURE, MACHINE_FEATURE_PREFIX, MIRROR_FEATURE
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
 from raftlog.errors import ErrorCode, error_for
@@ -25,7 +25,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.quorum.membership.controllers import Controllers
 from raftlog.server.features import NODE_FEATURES
 
-FEATURES: Final = {**NODE_FEATURES, ARCHIVE_FEATURE: (0, 1)}
+FEATURES: Final = {**NODE_FEATURES, ARCHIVE_FEATURE: (0, 1), MIRROR_FEATURE: (0, 1)}
 CHECK_INTERVAL_MS: Final = 2_000
 REQUEST_TIMEOUT_MS: Final = 10_000
 

@@ -435,6 +435,21 @@ class ReplicaManager:
             return appended
         return hosted.wait_for_acks(appended, timeout_ms=timeout_ms)
 
+    def append_mirrored(
+        self, partition: TopicPartition, records: Buffer, *, timeout_ms: int
+    ) -> Appended | asyncio.Future[Appended]:
+        """Append a mirror's batches, with acks=all. See `append`, `Partition.append_mirrored`."""
+        hosted = self._hosted.find(partition)
+        try:
+            appended = hosted.append_mirrored(
+                records, now_ms=self._clock.monotonic_ms(), brokers=self._hosted.image.brokers
+            )
+        except (StorageError, KafkaStorageError) as error:
+            raise self.storage_failed(hosted, error) from error
+        if appended.last_offset < hosted.high_watermark:
+            return appended
+        return hosted.wait_for_acks(appended, timeout_ms=timeout_ms)
+
     def append_gathered(
         self, partition: Partition, batches: Sequence[CheckedBatch], now_ms: int, now_wall_ms: int
     ) -> Appended:
@@ -493,6 +508,9 @@ class ReplicaManager:
         """
         hosted = self._hosted.by_name.get(partition)
         if hosted is not None and hosted.leading is not None:
+            if hosted.intake.is_mirror:
+                # It has refused the producer's records, and a marker would take an offset.
+                return _done(hosted.log.nothing_appended())
             try:
                 hosted.log.producers.check_marker(
                     producer_id, producer_epoch, marker, transaction_version=transaction_version
@@ -526,11 +544,7 @@ class ReplicaManager:
             )
         except ApiError as error:
             return _failed(error)
-        if isinstance(result, asyncio.Future):
-            return result
-        done: asyncio.Future[Appended] = asyncio.get_running_loop().create_future()
-        done.set_result(result)
-        return done
+        return result if isinstance(result, asyncio.Future) else _done(result)
 
     # --- Deleting ---
 
@@ -909,6 +923,12 @@ class ReplicaManager:
                 await action()
 
         self._background.spawn(lasting(repeat, name))
+
+
+def _done(appended: Appended) -> asyncio.Future[Appended]:
+    done: asyncio.Future[Appended] = asyncio.get_running_loop().create_future()
+    done.set_result(appended)
+    return done
 
 
 def _failed(error: ApiError) -> asyncio.Future[Appended]:

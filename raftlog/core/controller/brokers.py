@@ -16,7 +16,7 @@ from collections.abc import Generator
 from typing import Any
 
 from raftlog.config.node import Settings
-from raftlog.core.controller import archive
+from raftlog.core.controller import archive, mirrors
 from raftlog.core.controller.elections import (
     Witness,
     changes_of_resignation,
@@ -200,6 +200,7 @@ def _checked_features(image: MetadataImage, request: Any) -> tuple[r.RecordFeatu
                 f"version 0 of {name}."
             )
     archive.check_broker(image, request.broker_id, ranges)
+    mirrors.check_broker(image, request.broker_id, ranges)
     return tuple(
         r.RecordFeature(name=name, min_supported_version=low, max_supported_version=high)
         for name, (low, high) in ranges.items()

@@ -16,7 +16,7 @@ from raftlog.config.node import ONLY_OVERRIDES, Settings, connection_overrides
 from raftlog.config.topic import KEYS as TOPIC_KEYS
 from raftlog.config.topic import check, check_together
 from raftlog.config.types import ConfigKey
-from raftlog.core.controller import archive
+from raftlog.core.controller import archive, mirrors
 from raftlog.core.controller.config_changes import (
     Changes,
     changes_of,
@@ -83,6 +83,7 @@ def _decide(
             changes = changes_of(resource, present, CONFIG_KEYS[kind], incremental=incremental)
             if kind == r.RESOURCE_TOPIC:
                 changes = archive.staying_tiered(image, present, changes, incremental=incremental)
+                changes = changes if incremental else mirrors.staying_mirror(changes)
             _CHECKS[kind](image, settings, name, changes)
             records.extend(
                 r.ConfigRecord(resource_type=kind, resource_name=name, name=config, value=value)
@@ -146,6 +147,7 @@ def _check_topic(image: MetadataImage, settings: Settings, name: str, changes: C
     check_together(after)
     if name not in image.topics:
         raise UnknownTopicOrPartition(f"The topic '{name}' does not exist.")
+    mirrors.check_change(before=before, after=after)
     if name == REMOTE_METADATA_TOPIC or archive.ENABLE in {**before, **after}:
         archive.check_configs(
             image,

@@ -17,7 +17,7 @@ from typing import Any, Final
 from raftlog.config.node import Settings
 from raftlog.config.topic import KEYS, check, check_together
 from raftlog.config.types import text_of
-from raftlog.core.controller import archive
+from raftlog.core.controller import archive, mirrors
 from raftlog.core.controller.placement import Rng, place
 from raftlog.core.decision import Deciding, Decision, gathered
 from raftlog.core.metadata import records as r
@@ -140,6 +140,7 @@ def _create(
     _check_new_name(image, topic.name)
     configs = archive.with_default(image, in_force, topic.name, _checked_configs(topic.configs))
     archive.check_configs(image, in_force, topic.name, before={}, after=configs)
+    mirrors.check_new_topic(image, topic.name, configs)
 
     if topic.assignments:
         placements = yield from _manual_assignments(image, topic)

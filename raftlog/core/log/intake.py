@@ -73,10 +73,11 @@ class Intake:
     def __init__(self, config: TopicConfig) -> None:
         is_stamped = config.message_timestamp_type == "LogAppendTime"
         # The largest batch that the log may append unchanged. With LogAppendTime there is none,
-        # because the log writes its own time into each batch.
-        self.unchanged_bytes_max = (
-            0 if is_stamped else min(config.max_message_bytes, config.segment_bytes)
-        )
+        # because the log writes its own time into each batch. A mirror topic takes none at all.
+        self.is_mirror = bool(config.mirror_source)
+        self.unchanged_bytes_max = min(config.max_message_bytes, config.segment_bytes)
+        if is_stamped or self.is_mirror:
+            self.unchanged_bytes_max = 0
         self.segment_bytes = config.segment_bytes
         self._before_ms_max = INT64_MAX if is_stamped else config.message_timestamp_before_max_ms
         self._after_ms_max = INT64_MAX if is_stamped else config.message_timestamp_after_max_ms

@@ -8,6 +8,8 @@ A request is handled in these steps:
    coordinator has confirmed the transaction (KIP-890). Meanwhile the connection handles no other
    request, so a producer's batches are appended in the order in which it sent them.
 3. The response is sent when every partition has the acks that the request asks for, or an error.
+
+A mirror's request has its own transactional id, and its own rule: see `core/log/mirrored.py`.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ from raftlog.errors import (
     UnsupportedCompressionType,
     error_for,
 )
-from raftlog.ids import NodeId, TopicName, TopicPartition
+from raftlog.ids import MIRROR_TRANSACTIONAL_ID, NodeId, TopicName, TopicPartition
 from raftlog.network.connection import RequestContext, Response
 from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
@@ -134,6 +136,8 @@ class ProduceHandler:
         then asks for new metadata.
         """
         request = parse_produce_request(body, context.api_version)
+        if request.transactional_id == MIRROR_TRANSACTIONAL_ID:
+            return self._append_mirrored(context, request)
         topics: _ProducedTopics = []
         waiting: list[_Waiting] = []
         late: list[_Late] = []
@@ -183,6 +187,39 @@ class ProduceHandler:
         if request.acks == 0:
             _check_unacknowledged(topics)
             return None
+        return [self.encode(context, topics)]
+
+    def _append_mirrored(
+        self, context: RequestContext, request: ProduceRequest
+    ) -> Response | Awaitable[Response]:
+        """Append the batches of a mirror. They always wait for all in-sync replicas."""
+        if request.acks != -1:
+            raise MalformedFrame("the Produce request of a mirror must have acks=all")
+        topics: _ProducedTopics = []
+        waiting: list[_Waiting] = []
+        for topic, partitions in request.topics:
+            outcomes: list[ProducedPartition] = []
+            topics.append((topic, outcomes))
+            for index, records in partitions:
+                try:
+                    name = self._name(topic, index)
+                    if self._access is not None:
+                        # WRITE alone would let a producer choose offsets.
+                        for operation in (Operation.WRITE, Operation.ALTER):
+                            self._access.require(context, operation, ResourceType.TOPIC, name.topic)
+                    appended = self._replicas.append_mirrored(
+                        name, records or b"", timeout_ms=request.timeout_ms
+                    )
+                except Exception as error:
+                    outcomes.append(self.refused(topic, index, error))
+                    continue
+                if isinstance(appended, asyncio.Future):
+                    waiting.append(((outcomes, len(outcomes)), name, appended))
+                    outcomes.append(ProducedPartition(index, _OK))
+                else:
+                    outcomes.append(_produced(name, appended))
+        if waiting:
+            return self._wait_for_acks(context, topics, waiting)
         return [self.encode(context, topics)]
 
     def _name(self, topic: Topic, index: int) -> TopicPartition:

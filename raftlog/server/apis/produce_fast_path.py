@@ -25,7 +25,7 @@ from raftlog.broker.replication.joint_appends import GATHERED_BYTES_MAX, JointAp
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.environment import Clock
-from raftlog.ids import INTERNAL_TOPICS, NO_TIMESTAMP, Offset, TopicName
+from raftlog.ids import INTERNAL_TOPICS, MIRROR_TRANSACTIONAL_ID, NO_TIMESTAMP, Offset, TopicName
 from raftlog.network.connection import RequestContext, ServerConnection, Slot
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.frames import FRAME_LENGTH, MalformedFrame
@@ -289,6 +289,8 @@ class ProduceFastPath:
         except MalformedFrame:
             return None
         if request.acks not in (-1, 1) or not request.topics:
+            return None
+        if request.transactional_id == MIRROR_TRANSACTIONAL_ID:
             return None
         context = RequestContext(
             connection,

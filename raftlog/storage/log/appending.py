@@ -268,6 +268,11 @@ class LogAppends(LogState):
             (first_offset, base_offset - 1, NO_TIMESTAMP, size_bytes, self.earliest_offset, False),
         )
 
+    def nothing_appended(self) -> Appended:
+        """Return the result of an append that was not needed."""
+        end_offset = self.log_end_offset
+        return Appended(end_offset, end_offset - 1, NO_TIMESTAMP, 0, self.earliest_offset)
+
     def _as_appended(self, duplicate: AppendedBatch, *, stamps_time: bool) -> Appended:
         time_ms = duplicate.max_timestamp_ms if stamps_time else NO_TIMESTAMP
         return Appended(

@@ -39,6 +39,7 @@ from raftlog.broker.replication.partitions.reads import (
 )
 from raftlog.config.topic import TopicConfig
 from raftlog.core.log.intake import Intake
+from raftlog.core.log.mirrored import place_mirrored
 from raftlog.core.log.transactions import Verification
 from raftlog.core.metadata.history import NO_ELECTIONS
 from raftlog.core.metadata.image import Partition as PartitionImage
@@ -406,17 +407,19 @@ class Partition:
     ) -> Appended:
         """Append records, after any gathered batches, and wake the waiting fetches.
 
-        Raises the errors of `Log.append_as_leader`, and NotEnoughReplicas if acks is -1 and the ISR
-        is too small.
+        Raises the errors of `Log.append_as_leader`, NotEnoughReplicas if acks is -1 and the ISR is
+        too small, and PolicyViolation in a mirror topic.
         """
         if self.gathered is not None:
             self.gathered.append()
         leading = self.require_leader()
-        if acks == -1 and not leading.has_enough_replicas(self.min_insync_replicas):
-            raise NotEnoughReplicas(
-                f"the ISR {sorted(leading.isr)} of {self.name} has fewer than "
-                f"{self.min_insync_replicas} members"
+        if self.intake.is_mirror:
+            raise PolicyViolation(
+                f"{self.name.topic} is a mirror of a topic in another cluster, and accepts no "
+                "records until `raftlog mirror promote`"
             )
+        if acks == -1 and not leading.has_enough_replicas(self.min_insync_replicas):
+            raise self._too_few_replicas(leading)
         origin = AppendOrigin.COORDINATOR if internal else AppendOrigin.CLIENT
         is_new_leader = now_ms - leading.elected_ms < NEW_LEADER_MS and leading.leader_epoch > 0
         appended = self.log.append_as_leader(
@@ -430,6 +433,37 @@ class Partition:
         if not appended.duplicate:
             self._after_append(leading, appended, now_ms, brokers)
         return appended
+
+    def append_mirrored(self, records: Buffer, *, now_ms: int, brokers: Brokers) -> Appended:
+        """Append a mirror's batches at their own offsets, and wake the waiting fetches.
+
+        Raises as `require_leader` and `place_mirrored`, NotEnoughReplicas, KafkaStorageError, and
+        PolicyViolation unless this is a mirror topic.
+        """
+        leading = self.require_leader()
+        if not self.intake.is_mirror:
+            raise PolicyViolation(f"{self.name.topic} is not a mirror topic, or was promoted")
+        if not leading.has_enough_replicas(self.min_insync_replicas):
+            raise self._too_few_replicas(leading)
+
+        log = self.log
+        first_offset = log.log_end_offset
+        epoch = leading.leader_epoch
+        batches = place_mirrored(records, log_end_offset=first_offset, leader_epoch=epoch)
+        log.append_as_follower(batches.content, leader_epoch=epoch)
+        appended = Appended(
+            first_offset, log.log_end_offset - 1, NO_TIMESTAMP, len(records), log.earliest_offset
+        )
+        self._after_append(leading, appended, now_ms, brokers)
+        # `_after_append` has counted all offsets, also those without a record.
+        self.records_in -= appended.end_offset - first_offset - batches.record_count
+        return appended
+
+    def _too_few_replicas(self, leading: LeaderState) -> NotEnoughReplicas:
+        return NotEnoughReplicas(
+            f"the ISR {sorted(leading.isr)} of {self.name} has fewer than "
+            f"{self.min_insync_replicas} members"
+        )
 
     def append_gathered(
         self, batches: Sequence[CheckedBatch], now_ms: int, now_wall_ms: int, brokers: Brokers
