@@ -1,0 +1,1 @@
+"""The runtime of long-running tools: mirrors and sinks."""

@@ -1,0 +1,40 @@
+"""What a long-running tool, such as a mirror or a sink, has in common with the job runtime."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol, TypeAlias
+
+from raftlog.client.errors import ClientError
+
+
+class PossibleLoss(ClientError):
+    """Continuing could lose or repeat records. The message has the reason, and what to do."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class WorkReport:
+    """How the work is doing. A value that is None is not known, which is not the same as zero."""
+
+    copied_count: int = 0  # The records that this process has delivered.
+    lag_records: int | None = None
+    lag_s: float | None = None  # All that the source had this long ago is delivered.
+    # How long it takes until the source's retention may delete records that are not delivered.
+    retention_left_s: float | None = None
+    error: str | None = None  # What is failing at the moment. It is retried.
+    losses: tuple[str, ...] = ()  # Parts of the work that have stopped at a possible loss.
+    warnings: tuple[str, ...] = ()
+
+
+OnReport: TypeAlias = Callable[[WorkReport], object]
+
+
+class Work(Protocol):
+    """Work that keeps its position in its destination, so that it can start again at any time."""
+
+    def __call__(self, is_stopped: Callable[[], bool], report: OnReport) -> object:
+        """Work until it is done or `is_stopped` returns True, and report every few seconds.
+
+        Raises PossibleLoss, and ClientError for anything that another attempt may get past.
+        """
