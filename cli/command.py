@@ -101,7 +101,7 @@ def command(
 
         def run(context: typer.Context, **options: Any) -> int | None:
             given = given_to(context)
-            session = CommandSession("", as_json=given.as_json) if is_local else make_session(given)
+            session = _without_cluster(given) if is_local else make_session(given)
             # Name the profile's cluster before a change, so that users notice a wrong one.
             if session.profile is not None and name not in READ_ONLY_COMMANDS:
                 print_text(
@@ -131,6 +131,11 @@ def command(
         return function
 
     return register
+
+
+def _without_cluster(given: Given) -> CommandSession:
+    timeout_s = TIMEOUT_S_DEFAULT if given.timeout_s is None else given.timeout_s
+    return CommandSession("", as_json=given.as_json, timeout_s=timeout_s)
 
 
 def make_session(given: Given) -> CommandSession:

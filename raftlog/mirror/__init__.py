@@ -1,1 +1,29 @@
-"""Mirrors."""
+"""Copies topics from one Kafka cluster to another, each committed record exactly once.
+
+Start with mirror.py. The target always holds the position, so a mirror keeps no state of its own
+and may be killed at any time.
+
+    options.py       what to copy, and under which names
+    mirror.py        one run: looks at both clusters regularly, and starts and stops partitions
+    topics.py        what is known of a mirrored topic and its partitions
+    copier.py        the loop that fetches from the source, checks, and writes to the target
+    losses.py        the reasons for which a topic stops
+    reporting.py     the lag, and the warnings
+    promotion.py     ends a mirror, and opens its topics for producers
+    checks.py        finds missing rights beforehand
+
+The two clusters
+    source.py        the topics and offsets of the source
+    target.py        what a mirror needs from a target
+    targets.py       chooses between the two kinds of targets
+    same_offsets.py  a raftlog cluster, whose mirror topics keep the offsets
+    batches.py       PURE: turns fetched batches into those of a mirror topic
+    last_records.py  finds the last record of a mirror topic
+    new_offsets.py   any other target, written with transactions
+
+What follows the records
+    followers.py     calls the next three
+    groups.py        the committed offsets of groups
+    schemas.py       schemas, with their ids
+    acls.py          ACLs, and the list of users that need a password
+"""

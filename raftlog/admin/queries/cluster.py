@@ -9,7 +9,7 @@ from typing import Any, Final
 from raftlog.admin.queries.quorum import describe_controllers
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.client.wire import check
+from raftlog.client.wire import CLIENT_SOFTWARE, check
 from raftlog.codes import ApiKey
 from raftlog.ids import MACHINE_CONFIG_PREFIX
 
@@ -31,6 +31,20 @@ def registered_brokers(brokers: Brokers) -> list[Any]:
         return list(answer.brokers)
 
     return brokers.retry(ask)
+
+
+def is_raftlog(brokers: Brokers) -> bool:
+    """True if the cluster is raftlog. This needs no right. Raises ClientError.
+
+    Apache Kafka supports much older metadata versions than any raftlog, and others have none.
+    """
+    from raftlog.core.metadata.records import METADATA_VERSION_FEATURE, METADATA_VERSION_MIN
+
+    answer = brokers.retry(lambda: brokers.ask(ApiKey.API_VERSIONS, CLIENT_SOFTWARE))
+    return any(
+        feature.name == METADATA_VERSION_FEATURE and feature.min_version >= METADATA_VERSION_MIN
+        for feature in answer.supported_features or ()
+    )
 
 
 def knows_fenced_brokers(brokers: Brokers) -> bool:

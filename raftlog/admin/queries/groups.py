@@ -6,7 +6,7 @@ The offsets of share groups are in shares.py.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, Refused
@@ -291,13 +291,25 @@ def committed_offsets(brokers: Brokers, name: str) -> dict[TopicPartition, int]:
     return _offsets(_fetched(brokers, name))
 
 
-def committed_metadata(brokers: Brokers, name: str) -> set[str]:
-    """Return the different metadata of all committed offsets of a group. Raises ClientError."""
+class Commit(NamedTuple):
+    """A committed offset, and the string that its consumer has stored with it."""
+
+    offset: int
+    metadata: str
+
+
+def commits_of(brokers: Brokers, name: str) -> dict[TopicPartition, Commit]:
+    """Return all committed offsets of a group, with their metadata. Raises ClientError."""
     return {
-        item.metadata or ""
-        for _, item in partitions_in(_fetched(brokers, name).topics)
+        key: Commit(item.committed_offset, item.metadata or "")
+        for key, item in partitions_in(_fetched(brokers, name).topics)
         if item.committed_offset >= 0
     }
+
+
+def committed_metadata(brokers: Brokers, name: str) -> set[str]:
+    """Return the different metadata of all committed offsets of a group. Raises ClientError."""
+    return {commit.metadata for commit in commits_of(brokers, name).values()}
 
 
 def _fetched(brokers: Brokers, name: str) -> Fields:
@@ -372,14 +384,25 @@ def _offsets(group: Fields) -> dict[TopicPartition, int]:
 
 
 def commit_offsets(
-    brokers: Brokers, name: str, offsets: Mapping[TopicPartition, int], metadata: str = ""
+    brokers: Brokers,
+    name: str,
+    offsets: Mapping[TopicPartition, int],
+    metadata: str | Mapping[TopicPartition, str] = "",
 ) -> dict[TopicPartition, ClientError | None]:
     """Commit offsets for a group without members.
 
     Returns the error of each partition, None for success.
     """
-    fixed = {"committed_leader_epoch": -1, "committed_metadata": metadata}
-    topics = topics_with(sorted(offsets), lambda key: {"committed_offset": offsets[key], **fixed})
+    texts = dict.fromkeys(offsets, metadata) if isinstance(metadata, str) else metadata
+
+    def fields_of(key: TopicPartition) -> dict[str, Any]:
+        return {
+            "committed_offset": offsets[key],
+            "committed_leader_epoch": -1,
+            "committed_metadata": texts[key],
+        }
+
+    topics = topics_with(sorted(offsets), fields_of)
     request = {
         "group_id": name,
         "generation_id_or_member_epoch": NO_GENERATION,

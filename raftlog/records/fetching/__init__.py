@@ -6,6 +6,7 @@ fetch_session.py   the position in each partition, and the incremental fetch ses
 leaders.py         tracks the leaders, and refreshes the metadata
 broker_threads.py  a connection and a thread for each broker
 batch_order.py     finds damage in the header fields that the CRC does not cover
+request_size.py    fits the size of requests to the speed of a link
 stalls.py          finds partitions that get no records although they have some
 unpacking.py       turns one batch at a time into records
 old_formats.py     reads messages from before Kafka 0.11

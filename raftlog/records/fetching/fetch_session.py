@@ -50,7 +50,8 @@ Wanted: TypeAlias = Mapping[TopicPartition, tuple[Leader, Position]]
 class FetchSession:
     """The session with one broker. If the broker grants none, each request names all partitions."""
 
-    def __init__(self) -> None:
+    def __init__(self, partition_bytes_max: int = PARTITION_BYTES_MAX) -> None:
+        self._partition_bytes_max = partition_bytes_max
         self._id = NO_SESSION
         self._epoch = 0
         self._sent: Wanted = {}
@@ -79,13 +80,25 @@ class FetchSession:
             "session_id": self._id,
             "session_epoch": self._epoch,
             "topics": [
-                topic | {"partitions": [_partition(key, *wanted[key]) for key in keys]}
+                topic | {"partitions": [self._partition(key, *wanted[key]) for key in keys]}
                 for topic, keys in _by_topic(changed, wanted)
             ],
             "forgotten_topics_data": [
                 topic | {"partitions": [key.partition for key in keys]}
                 for topic, keys in _by_topic(forgotten, sent)
             ],
+        }
+
+    def _partition(self, key: TopicPartition, leader: Leader, position: Position) -> dict[str, int]:
+        # Send no epoch while a batch is confirmed: the epoch may end in the gap before that batch,
+        # and the broker would report a truncation.
+        last_epoch = position.epoch if position.unconfirmed is None else NO_LEADER_EPOCH
+        return {
+            "partition": key.partition,
+            "current_leader_epoch": leader.epoch,
+            "fetch_offset": position.fetch_offset,
+            "last_fetched_epoch": last_epoch,
+            "partition_max_bytes": self._partition_bytes_max,
         }
 
     def answered(self, session_id: int) -> None:
@@ -121,15 +134,3 @@ def _by_topic(
 
     runs = groupby(keys, topic_of)
     return [({"topic": name, "topic_id": topic_id}, list(some)) for (name, topic_id), some in runs]
-
-
-def _partition(key: TopicPartition, leader: Leader, position: Position) -> dict[str, int]:
-    return {
-        "partition": key.partition,
-        "current_leader_epoch": leader.epoch,
-        "fetch_offset": position.fetch_offset,
-        # Send no epoch while a batch is confirmed: the epoch may end in the gap before that batch,
-        # and the broker would report a truncation.
-        "last_fetched_epoch": position.epoch if position.unconfirmed is None else NO_LEADER_EPOCH,
-        "partition_max_bytes": PARTITION_BYTES_MAX,
-    }

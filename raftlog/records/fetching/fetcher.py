@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Mapping
 from itertools import groupby
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from raftlog.client.errors import Refused
+from raftlog.client.errors import ClientError, Refused
 from raftlog.client.lookups import BY_NAME_VERSION_MAX, EARLIEST, FETCH_WAIT_MS
 from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import error_of
@@ -26,7 +26,8 @@ from .batch_order import Order, begins_with, check_order
 from .broker_threads import Address, BrokerThreads, Request
 from .fetch_session import FetchSession, Position, Wanted
 from .leaders import DOUBT_S, PASSING_CODES, SLOW_S, Leader, Leaders
-from .single_fetch import ANSWER_BYTES_MAX
+from .request_size import BYTES_MAX, RequestSize
+from .single_fetch import ANSWER_BYTES_MAX, PARTITION_BYTES_MAX
 from .stalls import Stalls
 from .unpacking import Batches, scrub_advice, unreadable
 
@@ -126,8 +127,17 @@ class Fetcher:
         *,
         is_committed: bool,
         on_outage: Callable[[], None],
+        on_failure: Callable[[TopicPartition, ClientError], None] | None = None,
+        size: RequestSize | None = None,
     ) -> None:
-        """Raises Unreachable if no bootstrap server accepts a connection."""
+        """Raises Unreachable if no bootstrap server accepts a connection.
+
+        With `on_failure`, the error of one partition ends only its own fetching, and is not raised.
+        With `size`, responses fit the link, and one partition may fill a whole response.
+        """
+        self._on_failure = on_failure
+        self._size = size
+        partition_bytes_max = PARTITION_BYTES_MAX if size is None else BYTES_MAX
         self._broker_threads = BrokerThreads(session)
         self._leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
         self._is_committed = is_committed
@@ -141,7 +151,9 @@ class Fetcher:
         self._is_searching = False
         # The brokers of the plan that have a new position. Their requests do not wait for records.
         self._hurried: set[Address] = set()
-        self._sessions: dict[Address, FetchSession] = defaultdict(FetchSession)
+        self._sessions: dict[Address, FetchSession] = defaultdict(
+            lambda: FetchSession(partition_bytes_max)
+        )
         self._fetching: dict[Address, float] = {}  # When each open Fetch or ListOffsets was sent.
         self._ready: deque[Fetched] = deque()
         # Since when each position has had storage errors, or is stalled.
@@ -177,9 +189,14 @@ class Fetcher:
         for session in self._sessions.values():
             session.restart()
 
-    def seek(self, key: TopicPartition, offset: int) -> None:
-        """Fetch a partition again after it was Lost or Recreated."""
-        self._move(key, Position(offset))
+    def seek(self, key: TopicPartition, offset: int, topic_id: TopicId = NO_UUID) -> None:
+        """Fetch a partition that is new, or was Lost or Recreated."""
+        self._move(key, Position(offset, topic_id=topic_id))
+
+    def drop(self, key: TopicPartition) -> None:
+        """Stop fetching a partition, and forget what was fetched of it."""
+        self._move(key, None)
+        self._ready = deque(fetched for fetched in self._ready if fetched.key != key)
 
     def next(self, wait_s: float) -> Fetched | None:
         """Return what was fetched next, or None if nothing arrives in time. Raises ClientError."""
@@ -260,7 +277,7 @@ class Fetcher:
         fields |= {
             "max_wait": 0 if is_hurried else FETCH_WAIT_MS,
             "min_bytes": 1,
-            "max_bytes": min(size_bytes, ANSWER_BYTES_MAX),
+            "max_bytes": min(size_bytes, self._size.bytes_max if self._size else ANSWER_BYTES_MAX),
         }
         fields |= self._sessions[address].fields(wanted)
         has_ids = (
@@ -275,12 +292,14 @@ class Fetcher:
             self._leaders.accept(request, answer)
             self._plan = None
             return
-        del self._fetching[request.address]
+        sent_s = self._fetching.pop(request.address)
 
         wanted = request.subject
         session = self._sessions[request.address]
         is_fetch = request.api_key == ApiKey.FETCH
         code = 0 if not is_fetch or isinstance(answer, Exception) else answer.error_code
+        if self._size is not None and is_fetch:
+            self._size.took(time.monotonic() - sent_s, size_bytes=_records_bytes(answer))
         if code in SESSION_CODES:
             session.restart()
         elif not self._leaders.accept(request, error_of(code) or answer):
@@ -295,7 +314,17 @@ class Fetcher:
                 name = topic.topic or self._leaders.names.get(topic.topic_id, "")
                 self._read(name, topic.partitions, wanted, self._advance)
             if len(wanted) == 1 and not answer.throttle_time:
-                self._check_stall(wanted, answer)
+                (key,) = wanted
+                try:
+                    self._check_stall(wanted, answer)
+                except ClientError as error:
+                    self._fail(key, error)
+
+    def _fail(self, key: TopicPartition, error: ClientError) -> None:
+        if self._on_failure is None:
+            raise error
+        self.drop(key)
+        self._on_failure(key, error)
 
     def _check_stall(self, wanted: Wanted, answer: Any) -> None:
         """Report damage if a stalled partition got no whole batch when it was fetched alone.
@@ -337,13 +366,17 @@ class Fetcher:
             if position is not self._positions.get(key) or leader != self._leaders.current.get(key):
                 # The answer is outdated. A new session repeats what still matters.
                 self._sessions[leader.address].restart()
-            elif item.error_code:
-                self._refused(key, leader, position, item.error_code)
-            else:
+                continue
+            try:
+                if item.error_code:
+                    self._refused(key, leader, position, item.error_code)
+                    continue
                 if position.topic_id != leader.topic_id:
                     position = position._replace(topic_id=leader.topic_id)
                     self._move(key, position)
                 take(key, position, item)
+            except ClientError as error:
+                self._fail(key, error)
 
     def _refused(self, key: TopicPartition, leader: Leader, position: Position, code: int) -> None:
         """Handle the error of one partition. Raises ClientError if a retry can't help."""
@@ -483,6 +516,11 @@ class Fetcher:
         self._move(
             key, position._replace(unconfirmed=None, refuted=position.unconfirmed, is_new=True)
         )
+
+
+def _records_bytes(answer: Any) -> int:
+    topics = () if isinstance(answer, Exception) else answer.responses
+    return sum(len(item.records or b"") for topic in topics for item in topic.partitions)
 
 
 def _is_other_topic(known: TopicId, current: TopicId) -> bool:

@@ -21,6 +21,9 @@ from raftlog.protocol.batches import (
     MAGIC_POSITION,
     TRANSACTIONAL,
     BatchHeader,
+    Record,
+    encode_batch,
+    parse_header,
     read_varint,
     verify,
 )
@@ -81,6 +84,37 @@ class Packed(NamedTuple):
             raise unreadable(self.key, self.start, error, self.broker) from None
 
 
+class CommittedBatches(NamedTuple):
+    """Batches with records, as they were fetched. The response goes on to `end_offset`.
+
+    `compacted_offset` is the last offset whose record is gone, or -1 if there is none.
+    """
+
+    batches: list[tuple[BatchHeader, bytes | memoryview]]
+    end_offset: int
+    compacted_offset: int
+    size_bytes: int
+
+
+class _Aborts:
+    """Follows the aborted transactions through the batches of a response."""
+
+    def __init__(self, aborted: Sequence[tuple[int, int]]) -> None:
+        self._later = sorted(aborted, reverse=True)  # The next one to begin is at the end.
+        self._producers: set[int] = set()  # Those that are within an aborted transaction.
+
+    def is_hidden(self, header: BatchHeader) -> bool:
+        """True for a marker and for an aborted batch. Call this for each batch, in their order."""
+        later = self._later
+        while later and later[-1][0] < header.end_offset:
+            _, producer_id = later.pop()
+            self._producers.add(producer_id)
+        if header.attributes & CONTROL:  # The marker ends the producer's transaction.
+            self._producers.discard(header.producer_id)
+            return True
+        return bool(header.attributes & TRANSACTIONAL) and header.producer_id in self._producers
+
+
 class Batches:
     """The records in some batches of a partition, from an offset on.
 
@@ -121,6 +155,52 @@ class Batches:
         with self._as_client_errors():
             yield from self._opened(end, BATCH_BYTES_MAX)
 
+    def committed(self) -> CommittedBatches:
+        """Return the committed batches, checked but not unpacked. Raises ClientError.
+
+        Each message from before Kafka 0.11 becomes a batch. If a header is damaged, only the
+        batches before it are returned, and fetching from there raises.
+        """
+        data = memoryview(self._data)
+        aborts = _Aborts(self._aborted)
+        batches: list[tuple[BatchHeader, bytes | memoryview]] = []
+        next_offset = self.offset
+        compacted_offset = -1
+        position = 0
+        with self._as_client_errors():
+            while position < self._order.size_bytes:
+                if data[position + MAGIC_POSITION] < MAGIC:
+                    size_bytes = message_size_at(self._data, position)
+                    found = self._converted(data[position : position + size_bytes])
+                else:
+                    header = verify(data, position)
+                    size_bytes = header.size_bytes
+                    found = [(header, data[position : position + size_bytes])]
+                position += size_bytes
+
+                for header, batch in found:
+                    # A marker without a producer is what raftlog sends in place of empty batches.
+                    is_skip = header.is_control and header.producer_id < 0
+                    if header.record_count <= header.last_offset_delta or is_skip:
+                        compacted_offset = header.last_offset
+                    elif header.base_offset > next_offset:
+                        compacted_offset = header.base_offset - 1
+                    next_offset = max(next_offset, header.end_offset)
+                    if not aborts.is_hidden(header) and header.record_count:
+                        batches.append((header, batch))
+            if self._order.problem is not None and not position:
+                raise CorruptMessage(self._order.problem)
+        return CommittedBatches(batches, next_offset, compacted_offset, position)
+
+    def _converted(self, message: memoryview) -> list[tuple[BatchHeader, bytes | memoryview]]:
+        found: list[tuple[BatchHeader, bytes | memoryview]] = []
+        for old in old_records(message, self.key, size_bytes_max=BATCH_BYTES_MAX):
+            timestamp_ms = -1 if old.timestamp_ms is None else old.timestamp_ms
+            record = Record(old.offset, timestamp_ms, old.key, old.value)
+            batch = encode_batch([record], base_offset=old.offset)
+            found.append((parse_header(batch), batch))
+        return found
+
     @contextmanager
     def _as_client_errors(self) -> Iterator[None]:
         try:
@@ -152,9 +232,7 @@ class Batches:
         data = self._data
         position = 0
         size_bytes = self._order.size_bytes
-        # The aborted transactions that begin later, with the next one at the end.
-        later_aborts = sorted(self._aborted, reverse=True)
-        aborting: set[int] = set()  # The producers that are within an aborted transaction.
+        aborts = _Aborts(self._aborted)
         while position < size_bytes:
             start = position
             if data[start + MAGIC_POSITION] < MAGIC:
@@ -169,20 +247,9 @@ class Batches:
             position += header.size_bytes
             self.leader_epoch = header.leader_epoch
             self.end_offset = header.base_offset + header.last_offset_delta + 1
-            while later_aborts:
-                first_offset, producer_id = later_aborts[-1]
-                if first_offset >= self.end_offset:
-                    break
-                later_aborts.pop()
-                aborting.add(producer_id)
-
-            attributes = header.attributes
-            is_aborted = attributes & TRANSACTIONAL and header.producer_id in aborting
-            if attributes & CONTROL:  # The marker ends the producer's transaction.
-                aborting.discard(header.producer_id)
-            elif self.end_offset > self.offset and not is_aborted:
+            if not aborts.is_hidden(header) and self.end_offset > self.offset:
                 content = data[start + HEADER_BYTES : position]
-                if compression := attributes & COMPRESSION_MASK:
+                if compression := header.attributes & COMPRESSION_MASK:
                     content = bytes(
                         decompress_bounded(content, compression, size_bytes_max=size_bytes_max)
                     )

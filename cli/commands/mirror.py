@@ -1,0 +1,315 @@
+"""`raftlog mirror`: copy topics from one cluster to another, and promote them."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from raftlog.admin.checked_calls import seconds_of
+from raftlog.admin.queries.configs import value_of
+from raftlog.client.brokers import Brokers
+from raftlog.client.default_cluster import choose_cluster
+from raftlog.client.errors import InvalidArgument
+from raftlog.client.pairs import parse_pairs
+from raftlog.client.profiles import read_profiles
+from raftlog.client.session import Session
+from raftlog.jobs.work import WorkReport
+from raftlog.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
+from raftlog.text.display import counted
+from raftlog.text.numbers import parse_size
+
+from ..command import CommandSession, command
+from ..exits import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK
+from ..options import YesOption
+from ..terminal.output import confirm, print_json, print_text, print_warning, progress_bar
+from ..terminal.signals import noting_signals
+
+if TYPE_CHECKING:
+    from raftlog.mirror.promotion import Promotion
+
+PROMOTE: Final = "promote"
+INTERVAL_S_MAX: Final = 3600
+
+
+def _option(name: str, metavar: str | None, text: str) -> Any:
+    return typer.Option(name, metavar=metavar, help=text)
+
+
+def register(app: typer.Typer) -> None:
+    command(
+        app,
+        "mirror",
+        "mirror --from old --to new 'orders.*' --groups --schemas --acls",
+        "mirror promote --from old --to new",
+        "mirror --from edge --to centre readings --prefix site1. --rate 64KiB",
+        "mirror --from 127.0.0.1:19092 --to 127.0.0.1:9092 orders --as orders.old --until-end",
+        is_local=True,
+    )(mirror)
+
+
+def mirror(
+    session: CommandSession,
+    patterns: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="[promote] TOPIC...",
+            help="Topics of the source, or patterns such as 'orders.*'.",
+        ),
+    ],
+    target: Annotated[str, _option("--to", "CLUSTER", "The target: a profile, or HOST:PORT.")],
+    source: Annotated[
+        str | None, _option("--from", "CLUSTER", "The source: a profile, or HOST:PORT.")
+    ] = None,
+    source_config: Annotated[
+        Path | None, _option("--from-config", "FILE", "The client properties of the source.")
+    ] = None,
+    target_config: Annotated[
+        Path | None, _option("--to-config", "FILE", "The client properties of the target.")
+    ] = None,
+    groups: Annotated[bool, _option("--groups", None, "Also copy the offsets of groups.")] = False,
+    acls: Annotated[bool, _option("--acls", None, "Also copy the ACLs of the topics.")] = False,
+    schemas: Annotated[
+        bool, _option("--schemas", None, "Also copy the topics' schemas, with their ids.")
+    ] = False,
+    source_registry: Annotated[
+        str | None, _option("--from-registry", "URL", "The source's schema registry.")
+    ] = None,
+    target_registry: Annotated[
+        str | None, _option("--to-registry", "URL", "The target's schema registry.")
+    ] = None,
+    deletions: Annotated[
+        bool, _option("--deletions", None, "Delete records on the target when the source does.")
+    ] = False,
+    prefix: Annotated[
+        str | None, _option("--prefix", "TEXT", "Put this before the names on the target.")
+    ] = None,
+    new_name: Annotated[
+        str | None, _option("--as", "TOPIC", "The name of a single topic on the target.")
+    ] = None,
+    into: Annotated[
+        str | None,
+        _option("--into", "TOPIC", "Add the records to this topic, with new offsets."),
+    ] = None,
+    topic_config: Annotated[
+        list[str] | None,
+        _option(
+            "--topic-config",
+            "NAME=VALUE",
+            "A config of the target's topics that overrides the source's. Can be repeated.",
+        ),
+    ] = None,
+    rate: Annotated[
+        str | None, _option("--rate", "SIZE", "Copy at most this much per second, such as 1MiB.")
+    ] = None,
+    interval: Annotated[
+        float,
+        _option("--interval", "SECONDS", "How often to look for topics, configs and groups."),
+    ] = INTERVAL_S_DEFAULT,
+    until_end: Annotated[
+        bool, _option("--until-end", None, "End when the records that exist now are copied.")
+    ] = False,
+    accept_loss: Annotated[
+        bool, _option("--accept-loss", None, "Continue topics that have stopped at a loss.")
+    ] = False,
+    force: Annotated[
+        bool, _option("--force", None, "With promote: the source is gone, so do not ask it.")
+    ] = False,
+    yes: YesOption = False,
+) -> int:
+    """Copy topics from any Kafka cluster, each committed record once and at its own offset.
+
+    It runs until it is stopped, unless --until-end is given. Consumers can read the target's topics
+    at any time. They refuse producers until `raftlog mirror promote`, which waits until nothing is
+    missing, and copies the groups a last time.
+
+    With --into, or if the target is not raftlog, the records get new offsets. `raftlog docs
+    mirror-reference` has the details.
+    """
+    is_promotion = patterns[0] == PROMOTE
+    topics = tuple(patterns[1:] or ["*"]) if is_promotion else tuple(patterns)
+    if is_promotion:
+        given = {
+            "--prefix": prefix,
+            "--as": new_name,
+            "--into": into,
+            "--topic-config": topic_config,
+        }
+        _refuse_options(given | {"--until-end": until_end}, "is not an option of promote")
+    else:
+        _refuse_options({"--force": force}, "is only an option of promote")
+    if sum(name is not None for name in (prefix, new_name, into)) > 1:
+        raise InvalidArgument("give only one of --prefix, --as and --into")
+    if new_name is not None and (len(topics) > 1 or any(sign in topics[0] for sign in "*?[")):
+        raise InvalidArgument("--as needs the name of one topic; --prefix renames several")
+    if "" in (new_name, into):
+        raise InvalidArgument("the name of the target's topic is empty")
+
+    options = MirrorOptions(
+        patterns=topics,
+        prefix=prefix or "",
+        names={} if new_name is None else {topics[0]: new_name},
+        into=into,
+        topic_configs={
+            name: value_of(name, text)
+            for name, text in parse_pairs(topic_config, "--topic-config").items()
+        },
+        follows_deletions=deletions,
+        copies_groups=groups,
+        copies_acls=acls,
+        copies_schemas=schemas,
+        source_registry=source_registry,
+        target_registry=target_registry,
+        bytes_per_s_max=None if rate is None else _parse_rate(rate),
+        interval_s=seconds_of(interval, "--interval", minimum=0.05, maximum=INTERVAL_S_MAX),
+        until_end=until_end,
+        accepts_loss=accept_loss,
+    )
+    target_session = _session_of(target, target_config, "--to", session)
+    if force:
+        return _promote_by_force(session, target_session, options, yes=yes)
+    if source is None:
+        raise InvalidArgument("name the source with --from")
+    source_session = _session_of(source, source_config, "--from", session)
+    if is_promotion:
+        return _promote(session, source_session, target_session, options)
+    return _copy(session, source_session, target_session, options)
+
+
+def _refuse_options(given: Mapping[str, object], problem: str) -> None:
+    for name, value in given.items():
+        if value:
+            raise InvalidArgument(f"{name} {problem}")
+
+
+def _parse_rate(text: str) -> int:
+    try:
+        size_bytes = parse_size(text.removesuffix("/s"))
+    except ValueError as error:
+        raise InvalidArgument(f"--rate: {error}") from None
+    if size_bytes <= 0:
+        raise InvalidArgument("--rate must be more than 0")
+    return size_bytes
+
+
+def _session_of(cluster: str, config: Path | None, option: str, common: Session) -> Session:
+    """Return the session of a profile or an address.
+
+    The default login of other commands is not used: it belongs to at most one of the two clusters.
+    """
+    is_address = cluster not in read_profiles().by_name and ":" in cluster
+    servers = cluster
+    if not is_address:
+        try:
+            servers, config, _ = choose_cluster(None, config, cluster)
+        except InvalidArgument as error:
+            raise InvalidArgument(f"{option} needs HOST:PORT or a profile: {error}") from None
+    return Session(
+        servers, timeout_s=common.timeout_s, config=config, config_argument=f"{option}-config"
+    )
+
+
+def _copy(session: CommandSession, source: Session, target: Session, options: MirrorOptions) -> int:
+    from raftlog.mirror.mirror import Mirror
+
+    with noting_signals() as is_stopped, _showing_reports() as view:
+        is_done = Mirror(source, target, options, say=view.say).run(is_stopped, view.show)
+    if session.as_json:
+        print_json({"records": view.copied_count, "complete": is_done})
+    else:
+        print_text(f"copied {counted(view.copied_count, 'record')}")
+    return EXIT_INTERRUPTED if options.until_end and not is_done else EXIT_OK
+
+
+def _promote(
+    session: CommandSession, source: Session, target: Session, options: MirrorOptions
+) -> int:
+    from raftlog.mirror.promotion import promote
+
+    with Brokers(source) as old, Brokers(target) as new, _showing_reports() as view:
+        result = promote(old, new, options, say=view.say, report=view.show)
+    _print_promotion(session, target, result)
+    return EXIT_FAILED if result.missing else EXIT_OK
+
+
+def _promote_by_force(
+    session: CommandSession, target: Session, options: MirrorOptions, *, yes: bool
+) -> int:
+    from raftlog.mirror.promotion import promote_by_force
+
+    def ask(planned: Promotion) -> None:
+        topics = ", ".join(planned.topics)
+        confirm(f"Promote {topics}, without the records that only the source has?", yes=yes)
+
+    with Brokers(target) as brokers:
+        _print_promotion(session, target, promote_by_force(brokers, options, confirm=ask))
+    return EXIT_OK
+
+
+def _print_promotion(session: CommandSession, target: Session, result: Promotion) -> None:
+    if session.as_json:
+        ends = [
+            {"topic": key.topic, "partition": key.partition, "end_offset": offset}
+            for key, offset in sorted(result.ends.items())
+        ]
+        texts = {"groups": result.groups, "missing": result.missing, "notes": result.notes}
+        print_json({"partitions": ends, **texts})
+        return
+    print_text(f"promoted {', '.join(result.topics)}")
+    if result.groups:
+        print_text(f"copied the offsets of {', '.join(result.groups)}")
+    for text in result.missing:
+        print_warning(text)
+    for text in result.notes:
+        print_text(f"note: {text}")
+    print_text(
+        f"next: start the clients with bootstrap.servers={target.bootstrap_servers}, "
+        "and remove these topics from their mirror or job"
+    )
+
+
+class _View:
+    """Prints events, and shows a progress bar on a terminal while the mirror catches up."""
+
+    def __init__(self, bar: ExitStack) -> None:
+        self.copied_count = 0
+        self._bar = bar
+        self._move_bar: Callable[[float, str], None] | None = None
+        self._first_lag: int | None = None
+        self._last = WorkReport()
+
+    def say(self, text: str) -> None:
+        print_text(text, file=sys.stderr)
+
+    def show(self, report: WorkReport) -> None:
+        if report.error is not None and self._last.error is None:
+            print_warning(f"{report.error}; trying again")
+        elif report.error is None and self._last.error is not None:
+            self.say("the mirror works again")
+        for text in report.warnings:
+            if text not in self._last.warnings:
+                print_warning(text)
+        self._last = report
+        self.copied_count = report.copied_count
+        if report.lag_records is not None:
+            self._show_lag(report.lag_records)
+
+    def _show_lag(self, lag: int) -> None:
+        if self._first_lag is None:
+            self._first_lag = lag
+            self._move_bar = self._bar.enter_context(progress_bar(total=lag)) if lag else None
+        if self._move_bar is not None:
+            self._move_bar(max(self._first_lag - lag, 0), f"{lag:,} offsets left")
+        if lag == 0:
+            self._move_bar = None
+            self._bar.close()
+
+
+@contextmanager
+def _showing_reports() -> Iterator[_View]:
+    with ExitStack() as bar:
+        yield _View(bar)

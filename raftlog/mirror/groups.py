@@ -1,0 +1,126 @@
+"""Copies the committed offsets of groups. They stay valid, because the records keep their offsets.
+
+An offset is never beyond the end of the target, where a consumer would start all over again. It has
+no leader epoch, because the target has its own epochs.
+
+The mirror's commits carry a mark, and follow the source in both directions. An offset without the
+mark is the work of a consumer on the target, so the mirror only moves it forward.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Container, Mapping
+from typing import Final, TypeAlias
+
+from raftlog.admin.queries.groups import (
+    SHARE,
+    WITHOUT_MEMBERS,
+    Commit,
+    commit_offsets,
+    commits_of,
+    committed_by_name,
+    list_groups,
+)
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.ids import GroupId, Offset, TopicPartition
+
+from .source import asking
+
+MARK: Final = "raftlog mirror"
+# Unchanged offsets are committed again after this time, so that they do not expire on the target.
+REFRESH_S: Final = 3600.0
+
+# For each mirrored partition of the source: its partition on the target, and the end there.
+Ends: TypeAlias = Mapping[TopicPartition, tuple[TopicPartition, Offset]]
+
+
+def groups_of(
+    source: Brokers, partitions: Container[TopicPartition]
+) -> dict[GroupId, dict[TopicPartition, Offset]]:
+    """Return the groups with committed offsets in these partitions. Raises ClientError."""
+    names = [group.name for group in list_groups(source) if group.type != SHARE]
+    found = {
+        name: {key: offset for key, offset in offsets.items() if key in partitions}
+        for name, offsets in committed_by_name(source, names).items()
+    }
+    return {name: offsets for name, offsets in found.items() if offsets}
+
+
+def groups_with_members(brokers: Brokers) -> set[GroupId]:
+    """Raises ClientError."""
+    return {group.name for group in list_groups(brokers) if group.state not in WITHOUT_MEMBERS}
+
+
+class GroupCopier:
+    """Copies the offsets that have changed since its last call."""
+
+    def __init__(self, source: Brokers, target: Brokers) -> None:
+        self._source = source
+        self._target = target
+        self._copied: dict[GroupId, Mapping[TopicPartition, Offset]] = {}
+        self._refreshed_s = time.monotonic()
+
+    def copy(self, ends: Ends) -> list[str]:
+        """Return a warning for each group that was not copied. Raises ClientError."""
+        if time.monotonic() - self._refreshed_s > REFRESH_S:
+            self._copied = {}
+            self._refreshed_s = time.monotonic()
+        with asking("source"):
+            groups = groups_of(self._source, ends)
+        with asking("target"):
+            busy = groups_with_members(self._target)
+
+        warnings = []
+        for name, offsets in groups.items():
+            wanted = _on_target(
+                {key: Commit(offset, MARK) for key, offset in offsets.items()}, ends
+            )
+            positions = {key: commit.offset for key, commit in wanted.items()}
+            if name in busy:
+                warnings.append(f"the group {name} has members on the target, and is not copied")
+            elif positions != self._copied.get(name):
+                try:
+                    _commit(self._target, name, wanted)
+                    self._copied[name] = positions
+                except ClientError as error:
+                    warnings.append(f"the group {name} is not copied: {error}")
+        return warnings
+
+
+def copy_for_good(source: Brokers, target: Brokers, name: GroupId, ends: Ends) -> None:
+    """Copy a group with its own metadata in place of the mark. Raises ClientError."""
+    with asking("source"):
+        commits = {key: commit for key, commit in commits_of(source, name).items() if key in ends}
+    with asking(f"target: group {name}"):
+        _commit(target, name, _on_target(commits, ends))
+
+
+def _on_target(
+    commits: Mapping[TopicPartition, Commit], ends: Ends
+) -> dict[TopicPartition, Commit]:
+    found = {}
+    for key, commit in commits.items():
+        target_key, end_offset = ends[key]
+        found[target_key] = commit._replace(offset=min(commit.offset, end_offset))
+    return found
+
+
+def _commit(target: Brokers, name: GroupId, wanted: Mapping[TopicPartition, Commit]) -> None:
+    """Commit those offsets that are not a consumer's own, newer ones. Raises ClientError."""
+    present = commits_of(target, name)
+    changed = {
+        key: commit
+        for key, commit in wanted.items()
+        if key not in present
+        or present[key].metadata == MARK
+        or present[key].offset < commit.offset
+    }
+    if not changed:
+        return
+    offsets = {key: commit.offset for key, commit in changed.items()}
+    metadata = {key: commit.metadata for key, commit in changed.items()}
+    for key, error in commit_offsets(target, name, offsets, metadata).items():
+        if error is not None:
+            raise ClientError(f"{key}: {error}")

@@ -1,0 +1,48 @@
+"""The reasons for which a mirror stops a topic, each with the way to continue."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftlog.ids import Offset, TopicName
+from raftlog.jobs.work import PossibleLoss
+from raftlog.text.display import duration_text, offsets_text
+from raftlog.text.shell import shell_command
+
+from .topics import MirroredPartition
+
+ACCEPT: Final = "run the mirror of this topic once with --accept-loss --until-end"
+
+
+def new_copy(name: TopicName) -> str:
+    """Return the advice for a topic of the target that can't be continued."""
+    delete = shell_command("raftlog", "topics", "delete", names=[name])
+    return (
+        "For a new copy, choose another name with --as or --prefix, "
+        f"or give up the target's records with `{delete}`"
+    )
+
+
+def deleted_records(partition: MirroredPartition, *, offset: Offset, start: Offset) -> PossibleLoss:
+    return PossibleLoss(
+        f"{partition.key}: the source has deleted the offsets {offsets_text(offset, start)} before "
+        f"they were copied. To continue without them, {ACCEPT}"
+    )
+
+
+def other_log(partition: MirroredPartition, problem: str) -> PossibleLoss:
+    """The advice skips records, because the target's offsets can't be used a second time."""
+    return PossibleLoss(
+        f"{partition.key}: the source {problem}, so it has lost records or was restored. "
+        f"{new_copy(partition.topic.target_name)}. To keep them, and skip the source's new records "
+        f"up to the target's position, {ACCEPT}"
+    )
+
+
+def missed_tombstones(partition: MirroredPartition, *, behind_ms: int) -> PossibleLoss:
+    return PossibleLoss(
+        f"{partition.key}: the mirror is {duration_text(behind_ms / 1000)} behind, which is more "
+        "than the source's delete.retention.ms, and compaction has removed records meanwhile. Keys "
+        f"that were deleted could stay on the target. {new_copy(partition.topic.target_name)}. "
+        f"To keep such keys, {ACCEPT}"
+    )

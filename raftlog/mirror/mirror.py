@@ -1,0 +1,391 @@
+"""One run of a mirror. It looks at both clusters regularly, and starts and stops partitions.
+
+Invariant: each partition of the target is a prefix of its source's committed records, unless the
+user has accepted a loss. A topic for which that is in doubt stops, and the others continue.
+
+There are three threads, so that a slow request delays neither the records nor the reports:
+
+- The copier fetches and writes records: see copier.py.
+- The surveyor repeats `_survey`, and gives the copier each partition that waits for its position.
+- The caller's thread reports, and decides when the run ends.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from typing import Final
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.client.session import Session
+from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.work import OnReport, PossibleLoss, WorkReport
+from raftlog.records.fetching.leaders import DOUBT_S
+
+from .copier import Copier
+from .followers import Followers
+from .losses import deleted_records, other_log
+from .options import MirrorOptions
+from .reporting import HeldBack, summarize
+from .source import Bounds, SourceTopic, asking, bounds_in, cluster_id_of, describe_topics
+from .target import Position, Promoted, Target, TargetTopic
+from .targets import open_target
+from .topics import MirroredPartition, MirroredTopic, wall_ms
+
+TICK_S: Final = 0.02
+REPORT_S: Final = 0.25
+STOP_S_MAX: Final = 2.0
+# With `until_end`, the mirror gives up after an error has stopped all progress for this long.
+RETRY_S_MAX: Final = 30.0
+# The target's copy of `caught_up_ms` may be older by this share of `delete.retention.ms`.
+STORED_AGE_SHARE: Final = 0.1
+
+
+class Mirror:
+    """Copies the topics that match. Call `run` once.
+
+    `say` gets what the user should read once, such as a new topic or a warning.
+    """
+
+    def __init__(
+        self,
+        source: Session,
+        target: Session,
+        options: MirrorOptions,
+        *,
+        say: Callable[[str], object],
+    ) -> None:
+        self._source_session = source
+        self._target_session = target
+        self._options = options
+        self._say = say
+        self._said: set[str] = set()
+        self._source = Brokers(source)
+        self._held_back = HeldBack(self._source)
+        # The surveyor replaces these two, and never changes them in place.
+        self.topics: Mapping[TopicName, MirroredTopic] = {}
+        self._refusals: Mapping[TopicName, ClientError] = {}  # Of topics that are not in `topics`.
+        self._promoted: set[TopicName] = set()
+        self._error: ClientError | None = None  # Of the last survey.
+        self._ended = threading.Event()
+        self._is_done = False
+        self._crash: Exception | None = None
+
+    def run(self, is_stopped: Callable[[], bool], report: OnReport) -> bool:
+        """Copy until the end, or until all topics are promoted. Return False if it was stopped.
+
+        Raises:
+            PossibleLoss: All topics have stopped, or, with `until_end`, any of them.
+            ClientError: A cluster can't be used at the start, or, with `until_end`, for long.
+        """
+        with (
+            self._source,
+            Brokers(self._target_session) as brokers,
+            closing(open_target(brokers, self._source, self._options, self._say)) as target,
+            closing(Followers(self._source, brokers, self._options)) as followers,
+        ):
+            self._target: Target = target
+            self._followers = followers
+            self._target_id = cluster_id_of(brokers)
+            self._copier = Copier(self._source_session, target, self._options, warn=self._say_once)
+            self._survey()
+            self._check_start()
+            with self._running(self._keep_surveying), self._running(self._copier.run):
+                return self._watch(is_stopped, report)
+
+    def _check_start(self) -> None:
+        """Raise ClientError if there is nothing to copy, which is most likely a mistake."""
+        if not self.topics and self._refusals:
+            raise next(iter(self._refusals.values()))
+        if not self.topics:
+            problem = f"no topic of the source matches {', '.join(self._options.patterns)}"
+            if self._options.until_end:
+                raise ClientError(problem)
+            self._say(f"{problem}; waiting for one")
+
+    @contextmanager
+    def _running(self, work: Callable[[threading.Event], None]) -> Iterator[None]:
+        def run() -> None:
+            try:
+                work(self._ended)
+            except Exception as error:
+                self._crash = self._crash or error
+                self._ended.set()
+
+        thread = threading.Thread(target=run, name="raftlog-mirror", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            self._ended.set()
+            # A request that hangs may be left behind: the target has the position.
+            thread.join(STOP_S_MAX)
+
+    # --- the caller's thread ---
+
+    def _watch(self, is_stopped: Callable[[], bool], report: OnReport) -> bool:
+        progress = None
+        progress_s = time.monotonic()
+        while True:
+            has_ended = self._ended.wait(REPORT_S)
+            current = self._report()
+            report(current)
+            if not has_ended or len(current.losses) > 1:
+                for text in current.losses:
+                    self._say_once(text)
+            if self._crash is not None:
+                raise self._crash
+            if has_ended and current.losses:
+                count = len(current.losses)
+                raise PossibleLoss(
+                    current.losses[0] if count == 1 else f"{count} topics have stopped"
+                )
+            if has_ended or is_stopped():
+                return self._is_done
+
+            if current.error is None or current.copied_count != progress:
+                progress = current.copied_count
+                progress_s = time.monotonic()
+            elif self._options.until_end and time.monotonic() - progress_s > RETRY_S_MAX:
+                raise ClientError(current.error)
+
+    def _report(self) -> WorkReport:
+        problems = [*filter(None, [self._error]), *self._refusals.values()]
+        warnings = [*self._held_back.warnings, *self._followers.warnings]
+        return summarize(
+            self.topics.values(), problems, warnings, copied_count=self._copier.copied_count
+        )
+
+    def _say_once(self, text: str) -> None:
+        if text not in self._said:
+            self._said.add(text)
+            self._say(text)
+
+    # --- the surveyor ---
+
+    def _keep_surveying(self, ended: threading.Event) -> None:
+        due_s = time.monotonic() + self._options.interval_s
+        while not ended.wait(TICK_S):
+            try:
+                self._start_waiting()
+                is_at_end = self._is_at_end()
+                if time.monotonic() >= due_s or (is_at_end and self._error is None):
+                    due_s = time.monotonic() + self._options.interval_s
+                    self._survey()
+                    self._error = None
+                    if is_at_end and self._is_at_end():
+                        self._is_done = True
+                        ended.set()
+            except PossibleLoss:
+                raise
+            except ClientError as error:
+                self._error = error
+                for partition in self._partitions():
+                    partition.bounds = None
+
+    def _is_at_end(self) -> bool:
+        """True if no topic has anything left to do."""
+        if any(not isinstance(error, PossibleLoss) for error in self._refusals.values()):
+            return False
+        if self._options.until_end:
+            return all(each.has_reached(each.goal_offset) for each in self._partitions())
+        has_topics = bool(self.topics or self._refusals or self._promoted)
+        return has_topics and not any(topic.is_active for topic in self.topics.values())
+
+    def _partitions(self) -> list[MirroredPartition]:
+        active = (topic for topic in self.topics.values() if topic.is_active)
+        return [partition for topic in active for partition in topic.partitions]
+
+    def _survey(self) -> None:
+        """Follow the changes of the source. Raises ClientError."""
+        with asking("source"):
+            found = describe_topics(self._source, self._is_wanted)
+        # A topic that came from the target would go round in circles.
+        found = {
+            name: topic
+            for name, topic in found.items()
+            if isinstance(topic, ClientError) or not _came_from(topic, self._target_id)
+        }
+        # Consumers need a schema before its first record arrives.
+        self._followers.before_records(found.keys())
+        self._follow_topics(found)
+        self._observe(self._partitions())
+        self._held_back.observe(self._partitions())
+        with asking("target"):
+            for topic in self.topics.values():
+                if topic.is_active:
+                    self._store_progress(topic)
+        self._followers.after_records([each for each in self.topics.values() if each.is_active])
+
+    def _is_wanted(self, name: TopicName) -> bool:
+        return self._options.matches(name) and name not in self._promoted
+
+    def _follow_topics(self, found: Mapping[TopicName, SourceTopic | ClientError]) -> None:
+        sources = [topic for topic in found.values() if isinstance(topic, SourceTopic)]
+        with asking("target"):
+            targets = self._target.prepare(sources) if sources else {}
+
+        topics: dict[TopicName, MirroredTopic] = {}
+        refusals: dict[TopicName, ClientError] = {}
+        for name, source in found.items():
+            target = source if isinstance(source, ClientError) else targets[name]
+            if isinstance(target, Promoted) and name in self.topics:
+                self._promoted.add(name)
+                self._say(f"{self.topics[name].target_name} is promoted")
+            elif isinstance(target, ClientError):
+                refusals[name] = target
+            else:
+                assert isinstance(source, SourceTopic)
+                topics[name] = self._followed(source, target)
+
+        for name, topic in self.topics.items():
+            topic.is_dropped = topics.get(name) is not topic
+            if name not in found:
+                self._say(f"the source no longer has {name}; the target keeps {topic.target_name}")
+        self._refusals = refusals
+        self.topics = topics
+
+    def _followed(self, source: SourceTopic, target: TargetTopic) -> MirroredTopic:
+        """Return the state of a topic, which is new if one of its two ends is."""
+        topic = self.topics.get(source.name)
+        is_stopped = topic is not None and topic.loss is not None
+        if topic is not None and is_stopped and (target.caught_up_ms or 0) > (topic.stored_ms or 0):
+            topic = None  # Another mirror has accepted the loss.
+        if topic is None or topic.target_identity != target.identity:
+            name = self._options.target_name(source.name)
+            caught_up_ms = target.caught_up_ms or wall_ms()
+            topic = MirroredTopic(source, name, target.identity, caught_up_ms, target.caught_up_ms)
+            how = "at the same offsets" if self._target.keeps_offsets else "at new offsets"
+            renamed = "" if name == source.name else f" into {name}"
+            self._say_once(f"mirroring {source.name}{renamed}, {how}")
+        topic.source = source
+        topic.warning = target.warning
+        topic.stored_ms = max(filter(None, (target.caught_up_ms, topic.stored_ms)), default=None)
+        topic.caught_up_ms = max(topic.caught_up_ms, topic.stored_ms or 0)
+        topic.add_partitions()
+        return topic
+
+    def _observe(
+        self, partitions: Iterable[MirroredPartition]
+    ) -> dict[TopicPartition, ClientError]:
+        """Get the source's offsets, and return the errors of those that are not known."""
+        by_key = {partition.key: partition for partition in partitions}
+        time_ms = wall_ms()
+        errors = {}
+        with asking("source"):
+            found = bounds_in(self._source, by_key)
+        for key, bounds in found.items():
+            if isinstance(bounds, Bounds):
+                by_key[key].observe(bounds, time_ms=time_ms)
+            else:
+                by_key[key].bounds = None
+                errors[key] = bounds
+        return errors
+
+    def _store_progress(self, topic: MirroredTopic) -> None:
+        """Move the target's start, and store when the topic was complete. Raises ClientError."""
+        partitions = topic.partitions
+        is_new = topic.stored_ms is None
+        if is_new and not all(each.has_reached(each.skip_offset) for each in partitions):
+            return
+        starts = {each: self._wanted_start(each) for each in partitions}
+        if starts := {each: start for each, start in starts.items() if start > each.deleted_offset}:
+            self._target.delete_before({each.key: start for each, start in starts.items()})
+            for partition, start in starts.items():
+                partition.deleted_offset = start
+
+        complete_ms = min(each.complete_ms or 0 for each in partitions)
+        topic.caught_up_ms = max(topic.caught_up_ms, complete_ms)
+        age_ms = topic.caught_up_ms - (topic.stored_ms or 0)
+        is_old = (
+            topic.source.compacts and age_ms > STORED_AGE_SHARE * topic.source.delete_retention_ms
+        )
+        # A new value also tells a stopped mirror to look at the topic again.
+        has_accepted = self._options.accepts_loss and self._options.until_end and age_ms > 0
+        if is_new or is_old or has_accepted:
+            self._target.note_caught_up(topic.source.name, topic.caught_up_ms)
+            topic.stored_ms = topic.caught_up_ms
+
+    def _wanted_start(self, partition: MirroredPartition) -> Offset:
+        start = partition.first_offset
+        if self._options.follows_deletions and partition.bounds is not None:
+            start = partition.bounds.start
+        return min(start, partition.offset or 0) if partition.unconfirmed is None else 0
+
+    def _start_waiting(self) -> None:
+        """Find the positions of the partitions that are not being copied, and start them."""
+        now_s = time.monotonic()
+        waiting = [
+            each for each in self._partitions() if not each.is_copied and each.retry_s <= now_s
+        ]
+        if not waiting:
+            return
+        try:
+            # The target comes first. Another mirror can move it past any older end of the source.
+            with asking("target"):
+                positions = self._target.positions([partition.key for partition in waiting])
+            for partition in waiting:
+                partition.offset = None
+            errors = self._observe(waiting)
+        except ClientError as error:
+            for partition in waiting:
+                partition.fail(error, None)
+            raise
+
+        for partition in waiting:
+            position = positions[partition.key]
+            if isinstance(position, ClientError):
+                partition.fail(position, "target")
+            elif partition.key in errors:
+                partition.fail(errors[partition.key], "source")
+            else:
+                self._start(partition, position)
+
+    def _start(self, partition: MirroredPartition, position: Position) -> None:
+        """Give a partition to the copier, unless the source's offsets show a loss."""
+        bounds = partition.bounds
+        assert bounds is not None
+        topic = partition.topic
+        last = position.last
+        accepts_loss = self._options.accepts_loss
+        # The records that the source had deleted before the mirror began are no loss.
+        is_first = topic.stored_ms is None and last is None
+
+        if position.offset > bounds.end:
+            self._note_short_source(partition, bounds)
+            return
+        if position.offset < bounds.start and not is_first:
+            if not accepts_loss:
+                topic.loss = deleted_records(partition, offset=position.offset, start=bounds.start)
+                return
+            self._say(f"{partition.key}: continuing at offset {bounds.start}, after a loss")
+
+        is_comparable = last is not None and last.offset >= bounds.start and not accepts_loss
+        partition.unconfirmed = last if is_comparable else None
+        partition.is_last_seen = False
+        partition.has_records = last is not None
+        partition.last_timestamp_ms = -1 if last is None else last.timestamp_ms
+        partition.skip_offset = bounds.start
+        partition.first_offset = bounds.start if is_first else partition.first_offset
+        partition.short_s = None
+        partition.offset = position.offset
+        self._copier.start(partition)
+
+    def _note_short_source(self, partition: MirroredPartition, bounds: Bounds) -> None:
+        """Stop a topic whose source ends before the target, once that has lasted.
+
+        A leader that is being replaced may not know the real end.
+        """
+        problem = f"ends at offset {bounds.end}, before the target"
+        partition.short_s = partition.short_s or time.monotonic()
+        if self._options.accepts_loss or time.monotonic() - partition.short_s < DOUBT_S:
+            partition.fail(ClientError(f"it {problem}"), "source")
+        else:
+            partition.topic.loss = other_log(partition, problem)
+
+
+def _came_from(topic: SourceTopic, cluster_id: str) -> bool:
+    return topic.mirrored_from is not None and topic.mirrored_from.cluster_id == cluster_id

@@ -1,0 +1,336 @@
+"""Ends a mirror, and opens its topics for producers.
+
+A planned promotion loses and repeats nothing, if the clients of the source have stopped:
+
+1. Refuse while a transaction is open, or a group of the topics has members.
+2. Copy what is missing. A mirror that is running meanwhile does no harm.
+3. Refuse if the source has changed since step 1.
+4. Copy the offsets of the groups a last time.
+5. Remove `mirror.source` from the topics.
+6. Look at the source again, because nothing keeps a forgotten client from writing there.
+
+Until step 5, nothing has changed that a mirror would not change. After an interruption, a second
+call promotes the remaining topics.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+from raftlog.admin.queries.configs import (
+    DELETE,
+    RESOURCE_TYPES,
+    SET,
+    TOPIC,
+    Change,
+    Resource,
+    alter_configs,
+)
+from raftlog.admin.queries.groups import SHARE, describe_groups, list_groups
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.session import RETRY_PAUSE_S
+from raftlog.codes import ApiKey
+from raftlog.ids import (
+    MIRROR_CAUGHT_UP_CONFIG,
+    MIRROR_SOURCE_CONFIG,
+    GroupId,
+    Offset,
+    TopicName,
+    TopicPartition,
+)
+from raftlog.jobs.work import OnReport, WorkReport
+from raftlog.records.text.lines import Consumed
+from raftlog.text.display import counted, iso_time
+
+from .groups import Ends, copy_for_good, groups_of, groups_with_members
+from .last_records import last_records
+from .mirror import Mirror
+from .options import MirrorOptions, matches
+from .source import (
+    Bounds,
+    Origin,
+    asking,
+    bounds_in,
+    cluster_id_of,
+    describe_topics,
+    name_open_transaction,
+)
+from .topics import wall_ms
+
+# The source must not change for this long before a promotion, and it is watched as long after it.
+QUIET_S: Final = 2.0
+NAMED_MAX: Final = 5
+
+
+@dataclass(frozen=True, kw_only=True)
+class Promotion:
+    """The result of a promotion.
+
+    `ends` has the offset at which new records begin in each partition of the target. `missing` says
+    what the target lacks or may lack, and `notes` what else the operator should know.
+    """
+
+    ends: Mapping[TopicPartition, Offset]
+    groups: tuple[GroupId, ...] = ()
+    missing: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
+
+    @property
+    def topics(self) -> list[TopicName]:
+        return sorted({key.topic for key in self.ends})
+
+
+class _Activity(NamedTuple):
+    """All that clients can change in the mirrored topics of the source."""
+
+    bounds: Mapping[TopicPartition, Bounds]
+    groups: Mapping[GroupId, Mapping[TopicPartition, Offset]]
+
+
+def promote(
+    source: Brokers,
+    target: Brokers,
+    options: MirrorOptions,
+    *,
+    say: Callable[[str], object],
+    report: OnReport,
+) -> Promotion:
+    """Promote the mirrors of the source's topics that match. Raises ClientError."""
+    with asking("source"):
+        cluster_id = cluster_id_of(source)
+    mirrors = _mirrors(target, options, cluster_id=cluster_id)
+    names = {origin.topic: name for name, origin in mirrors.items()}
+    if len(names) < len(mirrors):
+        raise InvalidArgument("the target has two mirrors of one topic; name the one to promote")
+    before = _activity(source, names)
+    seen_s = time.monotonic()
+    _refuse_clients(source, target, before, names)
+
+    catching_up = replace(
+        options, patterns=tuple(names), names=names, until_end=True, follows_configs=False
+    )
+    mirror = Mirror(source.session, target.session, catching_up, say=lambda _text: None)
+    warnings: dict[str, None] = {}
+
+    def note(progress: WorkReport) -> None:
+        warnings.clear()
+        warnings.update(dict.fromkeys(progress.warnings))
+        report(progress)
+
+    mirror.run(lambda: False, note)
+    time.sleep(max(seen_s + QUIET_S - time.monotonic(), 0))
+    ends = _require_same_ends(source, target, before, names)
+
+    for group in before.groups:
+        copy_for_good(source, target, group, ends)
+    _open_topics(target, mirrors)
+    say(f"promoted {counted(len(mirrors), 'topic')}; watching the source for {QUIET_S:g} s")
+
+    time.sleep(QUIET_S)
+    try:
+        missing = tuple(_changes(before, _activity(source, names)))
+        notes = tuple(_not_copied(source, names, options))
+    except ClientError as error:
+        missing = (f"the source could not be checked again: {error}",)
+        notes = ()
+    return Promotion(
+        ends=dict(ends.values()),
+        groups=tuple(sorted(before.groups)),
+        missing=missing,
+        notes=(*warnings, *notes),
+    )
+
+
+def promote_by_force(
+    target: Brokers, options: MirrorOptions, *, confirm: Callable[[Promotion], object]
+) -> Promotion:
+    """Promote mirror topics without their source. `confirm` may raise. Raises ClientError."""
+    mirrors = _mirrors(target, options, cluster_id=None)
+    if len({origin.cluster_id for origin in mirrors.values()}) > 1 and options.patterns == ("*",):
+        raise InvalidArgument("the target has mirrors of several clusters; name the topics")
+    confirm(_forced(target, mirrors))
+    _open_topics(target, mirrors)
+    return _forced(target, mirrors)
+
+
+def _mirrors(
+    target: Brokers, options: MirrorOptions, *, cluster_id: str | None
+) -> dict[TopicName, Origin]:
+    """Return the mirror topics whose name, here or on the source, matches. Raises ClientError."""
+    with asking("target"):
+        topics = describe_topics(target, lambda _name: True)
+    found = {}
+    for name, topic in topics.items():
+        if isinstance(topic, ClientError):
+            continue  # Without the right to see its configs, it can't be promoted either.
+        origin = topic.mirrored_from
+        if origin is not None and cluster_id in (None, origin.cluster_id):
+            is_named = options.matches(name) or options.matches(origin.topic)
+            if is_named or options.patterns == ("*",):
+                found[name] = origin
+    if not found:
+        of_source = "" if cluster_id is None else " of this source"
+        raise ClientError(f"the target has no such mirror topic{of_source}, or it is promoted")
+    return found
+
+
+def _required_bounds(
+    brokers: Brokers, topics: Collection[TopicName]
+) -> dict[TopicPartition, Bounds]:
+    partitions = list(brokers.leaders(topics))
+    for name in set(topics) - {key.topic for key in partitions}:
+        raise ClientError(f"there is no topic {name}; --force promotes its mirror as it is")
+    found = {}
+    for key, bounds in bounds_in(brokers, partitions, retry_s=brokers.retry_s).items():
+        if isinstance(bounds, ClientError):
+            raise ClientError(f"{key}: {bounds}")
+        found[key] = bounds
+    return found
+
+
+def _activity(source: Brokers, topics: Collection[TopicName]) -> _Activity:
+    with asking("source"):
+        bounds = _required_bounds(source, topics)
+        return _Activity(bounds, groups_of(source, bounds))
+
+
+def _refuse_clients(
+    source: Brokers, target: Brokers, activity: _Activity, topics: Collection[TopicName]
+) -> None:
+    """Raise ClientError if a client is still at work."""
+    held = [key for key, each in activity.bounds.items() if each.stable_end < each.end]
+    problems = [
+        f"{name_open_transaction(source, key)} is open in {key}" for key in held[:NAMED_MAX]
+    ]
+    with asking("source"):
+        busy = describe_groups(source, sorted(groups_with_members(source)))
+    for name, group in busy.items():
+        read = {key.topic for member in group.members for key in member.assigned}
+        if group.members and (name in activity.groups or not read.isdisjoint(topics)):
+            problems.append(f"the group {name} has members on the source")
+    with asking("target"):
+        problems += (
+            f"the group {name} has members on the target"
+            for name in sorted(groups_with_members(target) & activity.groups.keys())
+        )
+    _refuse(problems)
+
+
+def _refuse(problems: list[str]) -> None:
+    if problems:
+        more = f"; and {len(problems) - NAMED_MAX} more" if len(problems) > NAMED_MAX else ""
+        raise ClientError(
+            f"nothing was promoted: {'; '.join(problems[:NAMED_MAX])}{more}. "
+            "Stop these clients, and try again"
+        )
+
+
+def _changes(before: _Activity, after: _Activity) -> Iterator[str]:
+    for key, bounds in after.bounds.items():
+        end_offset = before.bounds[key].end if key in before.bounds else 0
+        if bounds.end != end_offset:
+            yield f"the end of {key} on the source has moved from {end_offset} to {bounds.end}"
+    for name, offsets in after.groups.items():
+        if offsets != before.groups.get(name):
+            yield f"the group {name} has committed new offsets on the source"
+
+
+def _require_same_ends(
+    source: Brokers, target: Brokers, before: _Activity, names: Mapping[TopicName, TopicName]
+) -> Ends:
+    """Return the ends of the target. Raises ClientError unless they are those of a quiet source."""
+    now = _activity(source, names)
+    _refuse(list(_changes(before, now)))
+    _refuse_clients(source, target, now, names)
+    with asking("target"):
+        copied = _required_bounds(target, names.values())
+    ends = {}
+    for key, bounds in now.bounds.items():
+        target_key = TopicPartition(names[key.topic], key.partition)
+        if target_key not in copied or copied[target_key].end != bounds.end:
+            raise ClientError(f"nothing was promoted: {key} is not copied to its end; try again")
+        ends[key] = target_key, bounds.end
+    return ends
+
+
+def _open_topics(target: Brokers, topics: Collection[TopicName]) -> None:
+    """Remove `mirror.source`, and wait until the brokers know it. Raises ClientError."""
+    changes = [
+        Change(MIRROR_SOURCE_CONFIG, DELETE, None),
+        # This config stays, and tells a running mirror that the topic was promoted.
+        Change(MIRROR_CAUGHT_UP_CONFIG, SET, str(wall_ms())),
+    ]
+    outcomes = alter_configs(target, {Resource(TOPIC, name): changes for name in topics})
+    for resource, error in outcomes.items():
+        if error is not None:
+            raise ClientError(f"target: {resource} may not be promoted: {error}; try again")
+
+    # A producer does not retry the refusal of a leader that still sees a mirror topic.
+    deadline_s = time.monotonic() + target.timeout_s
+    while _is_still_mirror(target, topics) and time.monotonic() < deadline_s:
+        time.sleep(RETRY_PAUSE_S)
+
+
+def _is_still_mirror(target: Brokers, topics: Collection[TopicName]) -> bool:
+    """True unless all live brokers have answered that none of the topics is a mirror."""
+    resources = [
+        {
+            "resource_type": RESOURCE_TYPES[TOPIC],
+            "resource_name": name,
+            "configuration_keys": [MIRROR_SOURCE_CONFIG],
+        }
+        for name in topics
+    ]
+    try:
+        answers = [
+            target.ask(ApiKey.DESCRIBE_CONFIGS, {"resources": resources}, node_id=node_id)
+            for node_id in target.node_ids()
+        ]
+    except ClientError:
+        return True
+    results = (result for answer in answers for result in answer.results)
+    return any(config.value for result in results for config in result.configs)
+
+
+def _not_copied(
+    source: Brokers, promoted: Collection[TopicName], options: MirrorOptions
+) -> Iterator[str]:
+    """Yield what the source has that users may expect on the target. Raises ClientError."""
+    names = [topic.name for topic in source.metadata().topics]
+    others = sorted(
+        name for name in names if matches(name, options.patterns) and name not in promoted
+    )
+    if others:
+        listed = ", ".join(others[:NAMED_MAX]) + (", …" if len(others) > NAMED_MAX else "")
+        count = counted(len(others), "topic")
+        yield f"this promotion did not include {count} of the source: {listed}"
+    for group in list_groups(source):
+        if group.type == SHARE:
+            yield f"the share group {group.name} is not copied; set its start on the target"
+
+
+def _forced(target: Brokers, topics: Collection[TopicName]) -> Promotion:
+    """Return what the target has, and what a forced promotion may lose."""
+    with asking("target"):
+        bounds = _required_bounds(target, topics)
+        records = last_records(
+            target, {key: range(each.start, each.end) for key, each in bounds.items()}
+        )
+    missing = []
+    for key in sorted(bounds):
+        last = records[key]
+        newest = ""
+        if isinstance(last, Consumed) and last.timestamp_ms is not None:
+            newest = f"; its last record is from {iso_time(last.timestamp_ms)}"
+        missing.append(f"{key} lacks what the source had from offset {bounds[key].end} on{newest}")
+    notes = (
+        "a transaction may be here with its records in only some of its partitions",
+        "groups may be some seconds behind, and then read records again",
+        "new records take offsets that may mean other records on the source",
+    )
+    ends = {key: each.end for key, each in bounds.items()}
+    return Promotion(ends=ends, missing=tuple(missing), notes=notes)

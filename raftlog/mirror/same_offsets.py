@@ -1,0 +1,322 @@
+"""A raftlog cluster as a target. Its mirror topics keep the offsets of the source.
+
+The end of a partition is its position, and its leader refuses batches that begin anywhere else. So
+nothing needs to be fenced: of two mirrors that send the same records, one is refused.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Collection, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from raftlog.admin.queries.configs import SET, TOPIC, Change, Resource, alter_configs
+from raftlog.admin.queries.offsets import delete_records
+from raftlog.admin.queries.topics import create_partitions, create_topics
+from raftlog.client.brokers import NO_LEADER, Brokers
+from raftlog.client.errors import AlreadyExists, ClientError, Refused
+from raftlog.client.lookups import ALL_IN_SYNC, addresses_in
+from raftlog.client.session import Session
+from raftlog.client.wire import error_of
+from raftlog.codes import ApiKey, Code
+from raftlog.errors import RaftlogError
+from raftlog.ids import (
+    MIRROR_BATCHES_MAX,
+    MIRROR_CAUGHT_UP_CONFIG,
+    MIRROR_SOURCE_CONFIG,
+    MIRROR_TRANSACTIONAL_ID,
+    Offset,
+    TopicId,
+    TopicName,
+    TopicPartition,
+)
+from raftlog.jobs.work import PossibleLoss
+from raftlog.records.fetching.broker_threads import ANSWER_S_MAX, Address, BrokerThreads, Request
+from raftlog.records.fetching.request_size import RequestSize
+
+from .batches import Piece, pieces_of
+from .last_records import last_records
+from .losses import new_copy
+from .options import MirrorOptions
+from .source import (
+    RECORD_CONFIGS,
+    TUNING_CONFIGS,
+    Bounds,
+    Config,
+    Origin,
+    SourceTopic,
+    bounds_in,
+    topic_configs,
+)
+from .target import Chunk, LastRecord, Overtaken, Position, Promoted, TargetTopic
+
+if TYPE_CHECKING:
+    from raftlog.protocol.messages import Fields
+
+# With more partitions, one request would hold the leader's event loop for too long.
+REQUEST_PARTITIONS_MAX: Final = 100
+REPLICATION_TIMEOUT_MS: Final = 20_000
+
+
+class _Route(NamedTuple):
+    """Where the batches of a partition go. The topic's id protects another topic of its name."""
+
+    address: Address
+    topic_id: TopicId
+    partition: int
+
+
+class SameOffsets:
+    """See `Target`."""
+
+    keeps_offsets = True
+
+    def __init__(self, session: Session, options: MirrorOptions) -> None:
+        self._options = options
+        self._brokers = Brokers(session)
+        self._writers = BrokerThreads(session)
+        self._answer_s_max = max(session.timeout_s, ANSWER_S_MAX)
+        self._size = RequestSize(bytes_per_s_max=options.bytes_per_s_max)
+        self._topic_ids: dict[TopicName, TopicId] = {}  # Of the targets that `prepare` accepted.
+        self._routes: dict[TopicPartition, _Route] = {}
+
+    def close(self) -> None:
+        self._writers.close()
+        self._brokers.close()
+
+    # --- topics ---
+
+    def prepare(
+        self, topics: Sequence[SourceTopic]
+    ) -> Mapping[TopicName, TargetTopic | ClientError]:
+        names = {topic.name: self._options.target_name(topic.name) for topic in topics}
+        found: dict[TopicName, TargetTopic | ClientError] = {}
+        existing = self._existing(names.values())
+        missing = [topic for topic in topics if names[topic.name] not in existing]
+        for topic in missing:
+            if (error := self._create(topic, names[topic.name])) is not None:
+                found[topic.name] = error
+        if missing:
+            existing = self._existing(names.values())
+
+        own = (MIRROR_SOURCE_CONFIG, MIRROR_CAUGHT_UP_CONFIG, *self._options.topic_configs)
+        configs = topic_configs(self._brokers, existing, (*own, *RECORD_CONFIGS, *TUNING_CONFIGS))
+        for topic in topics:
+            name = names[topic.name]
+            present = configs.get(name, ClientError(f"the target does not show {name} yet"))
+            try:
+                if isinstance(present, ClientError):
+                    raise present
+                found[topic.name] = self._update(topic, existing[name], present)
+            except ClientError as error:
+                found.setdefault(topic.name, error)
+        return found
+
+    def _existing(self, names: Collection[TopicName]) -> dict[TopicName, Fields]:
+        metadata = self._brokers.retry(lambda: self._brokers.metadata(sorted(set(names))))
+        return {topic.name: topic for topic in metadata.topics if topic.partitions}
+
+    def _wanted_configs(self, topic: SourceTopic) -> dict[str, str]:
+        return {**topic.configs, **self._options.topic_configs}
+
+    def _create(self, topic: SourceTopic, name: TopicName) -> ClientError | None:
+        configs = {**self._wanted_configs(topic), MIRROR_SOURCE_CONFIG: str(topic.origin)}
+        error = create_topics(
+            self._brokers, [name], partitions=topic.partition_count, configs=configs
+        )[name]
+        if error is None or isinstance(error, AlreadyExists):  # Another mirror was faster.
+            return None
+        return Refused(error.code, f"can't create {name} on the target: {error}")
+
+    def _update(
+        self, topic: SourceTopic, target: Fields, present: Mapping[str, Config]
+    ) -> TargetTopic:
+        """Give a mirror topic the partitions and configs of its source. Raises ClientError."""
+        name = target.name
+        values = {key: config.value for key, config in present.items()}
+        stored_ms = int(values.get(MIRROR_CAUGHT_UP_CONFIG, -1))
+        _check_origin(topic, name, values.get(MIRROR_SOURCE_CONFIG), was_mirror=stored_ms >= 0)
+        self._topic_ids[topic.name] = target.topic_id
+
+        count = topic.partition_count
+        is_short = len(target.partitions) < count
+        if is_short and (error := create_partitions(self._brokers, [name], count)[name]):
+            raise Refused(error.code, f"can't add partitions to {name}: {error}")
+        wanted = self._wanted_configs(topic) if self._options.follows_configs else {}
+        problem = self._set_configs(
+            name, {key: value for key, value in wanted.items() if values.get(key) != value}
+        )
+        warning = f"{name} does not have the configs of its source: {problem}" if problem else None
+        return TargetTopic(target.topic_id, stored_ms if stored_ms >= 0 else None, warning)
+
+    def _set_configs(self, name: TopicName, values: Mapping[str, str]) -> ClientError | None:
+        if not values:
+            return None
+        resource = Resource(TOPIC, name)
+        changes = [Change(key, SET, value) for key, value in values.items()]
+        return alter_configs(self._brokers, {resource: changes})[resource]
+
+    def note_caught_up(self, topic: TopicName, time_ms: int) -> None:
+        name = self._options.target_name(topic)
+        if error := self._set_configs(name, {MIRROR_CAUGHT_UP_CONFIG: str(time_ms)}):
+            raise ClientError(f"can't set {MIRROR_CAUGHT_UP_CONFIG} of {name}: {error}")
+
+    def delete_before(self, offsets: Mapping[TopicPartition, Offset]) -> None:
+        wanted = {self._on_target(key): offset for key, offset in offsets.items()}
+        for key, outcome in delete_records(self._brokers, wanted).items():
+            # A compacted topic has no start to move.
+            is_compacted = isinstance(outcome, Refused) and outcome.code == Code.POLICY_VIOLATION
+            if isinstance(outcome, ClientError) and not is_compacted:
+                raise ClientError(f"can't move the start of {key} on the target: {outcome}")
+
+    def _on_target(self, key: TopicPartition) -> TopicPartition:
+        return TopicPartition(self._options.target_name(key.topic), key.partition)
+
+    # --- positions ---
+
+    def positions(
+        self, partitions: Collection[TopicPartition]
+    ) -> Mapping[TopicPartition, Position | ClientError]:
+        self._find_routes(partitions)
+        targets = {key: self._on_target(key) for key in partitions}
+        bounds = bounds_in(self._brokers, targets.values())
+        offsets = {
+            key: range(each.start, each.end)
+            for key, each in bounds.items()
+            if isinstance(each, Bounds)
+        }
+        records = last_records(self._brokers, offsets)
+
+        found: dict[TopicPartition, Position | ClientError] = {}
+        for key, target in targets.items():
+            last = records.get(target, bounds[target])
+            if isinstance(last, ClientError):
+                found[key] = last
+            elif key not in self._routes:
+                found[key] = NO_LEADER
+            else:
+                assert not isinstance(last, Bounds)
+                found[key] = Position(offsets[target].stop, last and LastRecord.of(last))
+        return found
+
+    def _find_routes(self, partitions: Collection[TopicPartition]) -> None:
+        names = {self._options.target_name(key.topic) for key in partitions}
+        metadata = self._brokers.retry(lambda: self._brokers.metadata(sorted(names)))
+        addresses = addresses_in(metadata)
+        leaders = {
+            (topic.topic_id, partition.partition_index): addresses.get(partition.leader_id)
+            for topic in metadata.topics
+            for partition in topic.partitions
+        }
+        for key in partitions:
+            topic_id = self._topic_ids[key.topic]
+            if (address := leaders.get((topic_id, key.partition))) is None:
+                self._routes.pop(key, None)
+            else:
+                self._routes[key] = _Route(address, topic_id, key.partition)
+
+    # --- records ---
+
+    def write(self, chunks: Sequence[Chunk]) -> Mapping[TopicPartition, ClientError]:
+        """Send to all leaders at once. Each has one open request, so pieces keep their order."""
+        errors: dict[TopicPartition, ClientError] = {}
+        queues: dict[Address, dict[TopicPartition, deque[Piece]]] = {}
+        for chunk in chunks:
+            try:
+                pieces = pieces_of(chunk, size_bytes_max=self._size.bytes_max)
+            except RaftlogError as error:
+                errors[chunk.key] = ClientError(str(error))
+                continue
+            queues.setdefault(self._routes[chunk.key].address, {})[chunk.key] = deque(pieces)
+
+        open_count = sum(self._send(address, queue) for address, queue in queues.items())
+        while open_count:
+            received = self._writers.receive(self._answer_s_max)
+            if received is None:
+                continue  # Each request ends with its own timeout.
+            request, answer = received
+            queue = queues[request.address]
+            failed = self._failures(request, answer)
+            if isinstance(answer, ClientError):
+                failed = dict.fromkeys([*failed, *queue], answer)
+            errors |= failed
+            for key in failed:
+                queue.pop(key, None)
+            open_count += self._send(request.address, queue) - 1
+        return errors
+
+    def _send(self, address: Address, queue: dict[TopicPartition, deque[Piece]]) -> bool:
+        """Send the next piece of as many partitions as fit. Return False if none is left."""
+        topics: dict[TopicId, list[dict[str, Any]]] = {}
+        keys: dict[tuple[TopicId, int], TopicPartition] = {}
+        size_bytes = batch_count = 0
+        for key, pieces in list(queue.items()):
+            size_bytes += len(pieces[0].content)
+            batch_count += pieces[0].batch_count
+            is_full = size_bytes > self._size.bytes_max or batch_count > MIRROR_BATCHES_MAX
+            if keys and (is_full or len(keys) == REQUEST_PARTITIONS_MAX):
+                break
+            _, topic_id, number = self._routes[key]
+            item = {"index": number, "records": pieces.popleft().content}
+            topics.setdefault(topic_id, []).append(item)
+            keys[topic_id, number] = key
+            if not pieces:
+                del queue[key]
+        if not keys:
+            return False
+        fields = {
+            "transactional_id": MIRROR_TRANSACTIONAL_ID,
+            "acks": ALL_IN_SYNC,
+            "timeout": REPLICATION_TIMEOUT_MS,
+            "topic_data": [
+                {"topic_id": topic_id, "partition_data": items}
+                for topic_id, items in topics.items()
+            ],
+        }
+        subject = _Sent(keys, size_bytes, time.monotonic())
+        self._writers.send(Request(address, ApiKey.PRODUCE, fields, subject))
+        return True
+
+    def _failures(self, request: Request, answer: Any) -> dict[TopicPartition, ClientError]:
+        sent: _Sent = request.subject
+        self._size.took(time.monotonic() - sent.time_s, size_bytes=sent.size_bytes)
+        if isinstance(answer, ClientError):
+            return dict.fromkeys(sent.keys.values(), answer)
+        if isinstance(answer, Exception):
+            raise answer
+        failed: dict[TopicPartition, ClientError] = {}
+        for topic in answer.responses:
+            for item in topic.partition_responses:
+                key = sent.keys[topic.topic_id, item.index]
+                if item.error_code == Code.OFFSET_OUT_OF_RANGE:
+                    failed[key] = Overtaken(item.error_message)
+                elif error := error_of(item.error_code, item.error_message):
+                    failed[key] = error
+        return failed
+
+
+class _Sent(NamedTuple):
+    keys: Mapping[tuple[TopicId, int], TopicPartition]  # By the target's topic id and partition.
+    size_bytes: int
+    time_s: float
+
+
+def _check_origin(
+    topic: SourceTopic, name: TopicName, stored: str | None, *, was_mirror: bool
+) -> None:
+    """Raise PossibleLoss unless the target's topic is a mirror of exactly this source topic."""
+    origin = Origin.parse(stored)
+    if origin == topic.origin:
+        return
+    if origin is None and was_mirror:
+        raise Promoted(
+            f"{name} was promoted, so it takes no records from a mirror. {new_copy(name)}"
+        )
+    if origin is None:
+        problem = f"{name} exists on the target, and a mirror begins only in a new topic"
+    elif (origin.cluster_id, origin.topic) == (topic.cluster_id, topic.name):
+        problem = f"{topic.name} was deleted and created again on the source"
+    else:
+        problem = f"{name} is a mirror of {origin.topic} in the cluster {origin.cluster_id}"
+    raise PossibleLoss(f"{problem}. {new_copy(name)}")

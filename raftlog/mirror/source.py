@@ -1,0 +1,214 @@
+"""The topics of a source cluster, with their configs and offsets."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from raftlog.admin.queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource, describe_several
+from raftlog.admin.queries.offsets import OffsetAt, list_offsets
+from raftlog.admin.queries.transactions import open_transactions, owners_of
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.client.lookups import EARLIEST, LATEST
+from raftlog.ids import MIRROR_SOURCE_CONFIG, NO_UUID, Offset, TopicId, TopicName, TopicPartition
+from raftlog.jobs.work import PossibleLoss
+
+# These configs say what happens to records. The target gets their values even if they are defaults
+# of the source's brokers: its own defaults could delete records that the source keeps.
+RECORD_CONFIGS: Final = (
+    "cleanup.policy",
+    "retention.ms",
+    "retention.bytes",
+    "delete.retention.ms",
+    "min.compaction.lag.ms",
+    "max.compaction.lag.ms",
+    "max.message.bytes",
+    "message.timestamp.type",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.after.max.ms",
+    "compression.type",
+)
+# These only tune a topic, so they are copied only if the topic sets them itself.
+TUNING_CONFIGS: Final = ("segment.bytes", "segment.ms", "min.cleanable.dirty.ratio")
+DELETE_RETENTION_MS_DEFAULT: Final = 86_400_000
+
+
+class Origin(NamedTuple):
+    """Where the records of a mirror topic come from. `str()` is the value of `mirror.source`."""
+
+    cluster_id: str
+    topic: TopicName
+    topic_id: str
+
+    def __str__(self) -> str:
+        return "/".join(self)
+
+    @classmethod
+    def parse(cls, text: str | None) -> Origin | None:
+        """Return None for a topic that is no mirror."""
+        if not text:
+            return None
+        rest, _, topic_id = text.rpartition("/")
+        cluster_id, _, topic = rest.rpartition("/")
+        return cls(cluster_id, topic, topic_id)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SourceTopic:
+    """A topic of the source. `configs` are those that its copy needs."""
+
+    cluster_id: str
+    name: TopicName
+    topic_id: TopicId  # NO_UUID before Kafka 2.8.
+    partition_count: int
+    configs: Mapping[str, str]
+    mirrored_from: Origin | None = None  # Set if the topic is itself a mirror.
+
+    @property
+    def origin(self) -> Origin:
+        return Origin(self.cluster_id, self.name, self.topic_id.hex)
+
+    @property
+    def partitions(self) -> list[TopicPartition]:
+        return [TopicPartition(self.name, number) for number in range(self.partition_count)]
+
+    @property
+    def compacts(self) -> bool:
+        return "compact" in self.configs.get("cleanup.policy", "")
+
+    @property
+    def delete_retention_ms(self) -> int:
+        return int(self.configs.get("delete.retention.ms", DELETE_RETENTION_MS_DEFAULT))
+
+    @property
+    def retention_ms(self) -> int | None:
+        """The age at which records are deleted, or None if they are not deleted by age."""
+        age_ms = int(self.configs.get("retention.ms", -1))
+        return (
+            age_ms if age_ms >= 0 and "delete" in self.configs.get("cleanup.policy", "") else None
+        )
+
+
+class Bounds(NamedTuple):
+    """The offsets of a partition. Committed records end at `stable_end`."""
+
+    start: Offset
+    stable_end: Offset
+    end: Offset
+
+
+def cluster_id_of(brokers: Brokers) -> str:
+    """Raises ClientError."""
+    return str(brokers.retry(lambda: brokers.metadata(())).cluster_id or "")
+
+
+def describe_topics(
+    brokers: Brokers, is_wanted: Callable[[TopicName], bool]
+) -> dict[TopicName, SourceTopic | ClientError]:
+    """Return the wanted topics, or the error of each. Raises ClientError."""
+    metadata = brokers.retry(brokers.metadata)
+    wanted = {
+        topic.name: topic
+        for topic in metadata.topics
+        if topic.partitions and not topic.name.startswith("__") and is_wanted(topic.name)
+    }
+    names = (*RECORD_CONFIGS, *TUNING_CONFIGS, MIRROR_SOURCE_CONFIG)
+    found: dict[TopicName, SourceTopic | ClientError] = {}
+    for name, configs in topic_configs(brokers, wanted, names).items():
+        if isinstance(configs, ClientError):
+            found[name] = configs
+            continue
+        needed = {
+            key: config.value
+            for key, config in configs.items()
+            if key in RECORD_CONFIGS or (key in TUNING_CONFIGS and config.is_own)
+        }
+        mirror_source = configs.get(MIRROR_SOURCE_CONFIG)
+        found[name] = SourceTopic(
+            cluster_id=metadata.cluster_id or "",
+            name=name,
+            topic_id=wanted[name].topic_id or NO_UUID,
+            partition_count=len(wanted[name].partitions),
+            configs=needed,
+            mirrored_from=None if mirror_source is None else Origin.parse(mirror_source.value),
+        )
+    return found
+
+
+class Config(NamedTuple):
+    """The value of a topic config. It `is_own` unless it is a default."""
+
+    value: str
+    is_own: bool
+
+
+def topic_configs(
+    brokers: Brokers, topics: Collection[TopicName], names: Sequence[str]
+) -> dict[TopicName, dict[str, Config] | ClientError]:
+    """Return those of these configs that have a value, for each topic. Raises ClientError."""
+    if not topics:
+        return {}
+    resources = [Resource(TOPIC, topic) for topic in sorted(topics)]
+    found: dict[TopicName, dict[str, Config] | ClientError] = {}
+    for resource, configs in describe_several(
+        brokers, resources, names, with_synonyms=False
+    ).items():
+        if isinstance(configs, ClientError):
+            found[resource.name] = configs
+        else:
+            found[resource.name] = {
+                config.name: Config(config.value, SOURCES.get(config.config_source) == TOPIC_SOURCE)
+                for config in configs
+                if config.value is not None
+            }
+    return found
+
+
+def bounds_in(
+    brokers: Brokers, partitions: Collection[TopicPartition], *, retry_s: float = 0
+) -> dict[TopicPartition, Bounds | ClientError]:
+    """Return the offsets of each partition, or its error. Raises ClientError."""
+    if not partitions:
+        return {}
+    leaders = brokers.leaders({key.topic for key in partitions})
+    offsets: dict[TopicPartition, list[Offset]] = {key: [] for key in partitions}
+    errors: dict[TopicPartition, ClientError] = {}
+    # The offsets only grow, so this order gives start <= end even in a busy partition.
+    for time_ms, is_committed in ((EARLIEST, False), (LATEST, True), (LATEST, False)):
+        times = {key: time_ms for key in partitions if key not in errors}
+        answers = list_offsets(
+            brokers, times, leaders=leaders, retry_s=retry_s, is_committed=is_committed
+        )
+        for key, answer in answers.items():
+            if isinstance(answer, OffsetAt):
+                offsets[key].append(answer.offset)
+            else:
+                errors[key] = answer
+    return {key: errors.get(key) or Bounds(*offsets[key]) for key in partitions}
+
+
+def name_open_transaction(brokers: Brokers, key: TopicPartition) -> str:
+    """Describe the oldest open transaction of a partition, as far as the user may see it."""
+    try:
+        found = open_transactions(brokers, [key])[key]
+        if isinstance(found, ClientError) or not found:
+            return "a transaction"
+        oldest = min(found, key=lambda each: each.start_offset)
+        owner = owners_of(brokers, [oldest]).get(oldest)
+    except ClientError:
+        return "a transaction"
+    return f"the transaction of {owner or f'producer {oldest.producer_id}'}"
+
+
+@contextmanager
+def asking(cluster: str) -> Iterator[None]:
+    """Say in an error which of the two clusters it came from. The error keeps its type."""
+    try:
+        yield
+    except ClientError as error:
+        if not isinstance(error, PossibleLoss):
+            error.args = (f"{cluster}: {error.args[-1]}",)
+        raise

@@ -1,0 +1,117 @@
+"""What a running mirror knows of its topics and their partitions.
+
+Two threads share this state. A partition belongs to the copier while it `is_copied`, and to the
+mirror's own thread otherwise. Only its owner changes its position.
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, field
+from typing import Final
+
+from raftlog.backoff import Backoff
+from raftlog.client.errors import ClientError
+from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.work import PossibleLoss
+
+from .source import Bounds, SourceTopic
+from .target import LastRecord, Overtaken
+
+RETRY_MS_FIRST: Final = 50
+RETRY_MS_MAX: Final = 5000
+
+
+def wall_ms() -> int:
+    return int(time.time() * 1000)
+
+
+@dataclass(eq=False)
+class MirroredTopic:
+    """One topic of the source, while it and its target stay the same topics."""
+
+    source: SourceTopic
+    target_name: TopicName
+    target_identity: object
+    # When the mirror began, or last had all records. The tombstones of the records that it has
+    # copied were not cleaned before that.
+    caught_up_ms: int
+    stored_ms: int | None  # The target's copy of `caught_up_ms`. None until the mirror has begun.
+    partitions: list[MirroredPartition] = field(default_factory=list)
+    is_dropped: bool = False
+    loss: PossibleLoss | None = None
+    warning: str | None = None
+
+    @property
+    def is_active(self) -> bool:
+        return not self.is_dropped and self.loss is None
+
+    def add_partitions(self) -> None:
+        new = self.source.partitions[len(self.partitions) :]
+        self.partitions = [*self.partitions, *(MirroredPartition(key, self) for key in new)]
+
+
+@dataclass(eq=False)
+class MirroredPartition:
+    """One partition of the source."""
+
+    key: TopicPartition
+    topic: MirroredTopic
+    is_copied: bool = False
+    offset: Offset | None = None  # The target has all committed records below it.
+    has_records: bool = False  # The target has at least one.
+    # The copier reads this record again first, to prove that the source still has the same log.
+    unconfirmed: LastRecord | None = None
+    is_last_seen: bool = False
+    # The source no longer has the offsets below this one, and the target is to skip them.
+    skip_offset: Offset = 0
+    first_offset: Offset = 0  # The start of the source when the mirror began.
+    deleted_offset: Offset = 0  # The target has deleted the records below it.
+
+    bounds: Bounds | None = None  # On the source, if the last request for them has succeeded.
+    goal_offset: Offset | None = None  # The end of the committed records, when first seen.
+    # The end of the committed records at some time, which the position has not reached yet.
+    next_mark: tuple[Offset, int] | None = None
+    complete_ms: int | None = None  # The target has all that was committed at this time.
+    last_timestamp_ms: int = -1  # Of the last record that was copied.
+
+    error: str | None = None
+    short_s: float | None = None  # Since when the source has ended before the target.
+    retry_s: float = 0.0
+    backoff: Backoff = field(
+        default_factory=lambda: Backoff(first_ms=RETRY_MS_FIRST, max_ms=RETRY_MS_MAX)
+    )
+
+    def fail(self, error: ClientError, cluster: str | None) -> None:
+        """Give the partition back to the mirror, which finds its position again after a pause.
+
+        `cluster` says where the error came from, unless the error says it.
+        """
+        if not isinstance(error, Overtaken):
+            self.error = str(error) if cluster is None else f"{cluster}: {self.key}: {error}"
+        self.retry_s = time.monotonic() + self.backoff.next_pause_ms() / 1000
+        self.is_copied = False
+
+    def succeed(self) -> None:
+        self.error = None
+        self.backoff.reset()
+
+    def observe(self, bounds: Bounds, *, time_ms: int) -> None:
+        """Take the source's offsets. `time_ms` is from before they were requested."""
+        self.bounds = bounds
+        if self.goal_offset is None:
+            self.goal_offset = bounds.stable_end
+        self._reach_mark()
+        self.next_mark = self.next_mark or (bounds.stable_end, time_ms)
+        self._reach_mark()
+
+    def _reach_mark(self) -> None:
+        if self.next_mark is not None and self.has_reached(self.next_mark[0]):
+            _, self.complete_ms = self.next_mark
+            self.next_mark = None
+
+    def has_reached(self, offset: Offset | None) -> bool:
+        """True if the target is known to have the source's records below this offset."""
+        if self.offset is None or offset is None or self.unconfirmed is not None:
+            return False
+        return self.offset >= offset

@@ -1,0 +1,263 @@
+"""Records arrive once and at their own offsets, or their topic stops."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+from confluent_kafka import Producer
+from mirror_helpers import (
+    Pair,
+    create,
+    delete_records,
+    offsets,
+    read,
+    send,
+    transact,
+    transactional,
+)
+
+from raftlog.jobs.work import PossibleLoss
+from raftlog.mirror import reporting
+from tests.in_process import run_here
+from tests.waiting import WAIT_S, eventually
+
+COMPACTED = {
+    "cleanup.policy": "compact",
+    "min.cleanable.dirty.ratio": "0",
+    "segment.ms": "1",
+}
+
+
+def config(servers: str, topic: str, name: str) -> str:
+    return run_here("configs", "get", "topic", topic, name, "-b", servers)[0]
+
+
+def compact_until(pair: Pair, topic: str, condition) -> None:
+    """Roll the source's segments until the cleaner has done what the test needs."""
+    producer = Producer({"bootstrap.servers": pair.source})
+
+    def is_done() -> bool:
+        producer.produce(topic, "roll", "roll", partition=0)
+        producer.flush(WAIT_S)
+        return condition(read(pair.source, topic))
+
+    eventually(is_done, "compaction")
+
+
+@pytest.mark.parametrize("codec", ["none", "gzip", "zstd", "lz4"])
+def test_records_keep_all_their_fields(pair: Pair, topic: str, codec: str) -> None:
+    create(pair.source, topic, 2)
+    settings = {"compression.type": codec, "enable.idempotence": True}
+    send(pair.source, topic, 300, partition=1, **settings)
+    send(pair.source, topic, 3, value=None)
+    printed = pair.copy(topic)
+    assert f"mirroring {topic}, at the same offsets" in printed
+    assert "copied 303 records" in printed
+    pair.assert_same(topic, 0)
+    pair.assert_same(topic, 1)
+    assert "copied 0 records" in pair.copy(topic)
+
+
+def test_append_times_are_those_of_the_source(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"message.timestamp.type": "LogAppendTime"})
+    send(pair.source, topic, 5)
+    pair.copy(topic)
+    pair.assert_same(topic)
+
+
+def test_only_committed_records_arrive_and_the_ends_are_equal(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    first, second = (transactional(pair.source, f"{topic}-{n}") for n in range(2))
+    transact(first, topic, ["a", "b"], end=None)
+    transact(second, topic, ["aborted"] * 3, end="abort")
+    first.commit_transaction(WAIT_S)
+    transact(second, topic, ["aborted"] * 500, end="abort")
+    eventually(lambda: offsets(pair.source, topic).stop == 508)
+    pair.copy(topic)
+    assert offsets(pair.target, topic) == range(508)
+
+    transact(first, topic, ["c"])
+    eventually(lambda: len(read(pair.source, topic)) == 3)
+    pair.copy(topic)
+    pair.assert_same(topic)
+
+
+def test_an_open_transaction_is_named(pair: Pair, topic: str, monkeypatch) -> None:
+    monkeypatch.setattr(reporting, "HELD_BACK_S", 0)
+    create(pair.source, topic)
+    producer = transactional(pair.source, "slow")
+    transact(producer, topic, ["a"], end=None)
+    with pair.running(topic) as mirror:
+        eventually(lambda: "the transaction of slow is open" in str(mirror.report.warnings))
+        eventually(lambda: mirror.report.lag_records == 1)
+        producer.commit_transaction(WAIT_S)
+        eventually(lambda: mirror.report.lag_records == 0 and not mirror.report.warnings)
+    pair.assert_same(topic)
+
+
+@pytest.mark.parametrize("codec", ["none", "zstd"])
+def test_deleted_records_of_the_first_batch_do_not_return(pair, topic, codec) -> None:
+    create(pair.source, topic)
+    send(pair.source, topic, 200, **{"compression.type": codec})
+    delete_records(pair.source, topic, 130)
+    assert "copied 70 records" in pair.copy(topic)
+    pair.assert_same(topic)
+    assert offsets(pair.target, topic) == range(130, 200)
+
+
+def test_later_deletions_are_copied_only_on_request(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    send(pair.source, topic, 10)
+    pair.copy(topic)
+    delete_records(pair.source, topic, 4)
+    pair.copy(topic)
+    assert offsets(pair.target, topic) == range(10)
+    pair.copy(topic, "--deletions")
+    assert offsets(pair.target, topic) == range(4, 10)
+
+
+def test_a_compacted_topic_keeps_its_gaps_and_tombstones(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **COMPACTED)
+    send(pair.source, topic, 100, keys=10)
+    send(pair.source, topic, 2, value=None)
+    compact_until(pair, topic, lambda records: records[0][0] > 90)
+    run_here("configs", "set", "topic", topic, "min.compaction.lag.ms=1000000", "-b", pair.source)
+    pair.copy(topic)
+    assert read(pair.target, topic)[:10] == read(pair.source, topic)[:10]
+    assert [record[2] for record in read(pair.target, topic)[8:10]] == [None, None]
+
+
+def test_new_topics_partitions_and_configs_follow(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"min.insync.replicas": "1", "max.message.bytes": "3000000"})
+    with pair.running(f"{topic}*", topic_configs={"retention.bytes": "12345678"}):
+        create(pair.source, f"{topic}.late")
+        send(pair.source, f"{topic}.late", 3)
+        run_here("topics", "alter", topic, "--partitions", "2", "-b", pair.source)
+        run_here("configs", "set", "topic", topic, "retention.ms=-1", "-b", pair.source)
+        send(
+            pair.source,
+            topic,
+            1,
+            value="x" * 2_000_000,
+            partition=1,
+            **{"message.max.bytes": 10**7},
+        )
+        pair.wait_for(f"{topic}.late")
+        pair.wait_for(topic, 1)
+        eventually(lambda: "-1" in config(pair.target, topic, "retention.ms"))
+    pair.assert_same(topic, 1)
+    assert "12345678" in config(pair.target, topic, "retention.bytes")
+    assert "3000000" in config(pair.target, topic, "max.message.bytes")
+
+
+def test_a_second_mirror_does_no_harm(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    with pair.running(topic) as first, pair.running(topic) as second:
+        for _ in range(10):
+            send(pair.source, topic, 20, **{"linger.ms": 0})
+        pair.wait_for(topic)
+    assert (first.outcome, second.outcome) == (False, False)
+    pair.assert_same(topic)
+
+
+def test_a_cluster_does_not_mirror_its_own_mirrors(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    send(pair.source, topic, 3)
+    itself = Pair(pair.source, pair.source)
+    for _ in range(2):
+        assert itself.copy(f"*{topic}", "--prefix", "a.").count("mirroring") == 1
+    assert read(pair.source, f"a.{topic}") == read(pair.source, topic)
+
+
+def test_the_rate_is_limited(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    send(pair.source, topic, 150, value="x" * 1000, **{"batch.size": 5000})
+    started_s = time.monotonic()
+    pair.copy(topic, "--rate", "100KiB")
+    assert time.monotonic() - started_s > 0.5
+    pair.assert_same(topic)
+
+
+# --- what stops a topic ---
+
+
+def test_a_mirror_begins_only_in_a_new_topic(pair: Pair, topic: str) -> None:
+    for servers in (pair.source, pair.target):
+        create(servers, topic)
+    send(pair.source, topic, 3)
+    assert "begins only in a new topic" in pair.copy(topic, status=1)
+    pair.copy(topic, "--as", f"{topic}.copy")
+    assert read(pair.target, f"{topic}.copy") == read(pair.source, topic)
+
+
+@pytest.mark.parametrize("copied_count", [0, 5])
+def test_deleted_records_stop_only_their_topic(pair: Pair, topic: str, copied_count: int) -> None:
+    other = f"{topic}.other"
+    for name in (topic, other):
+        create(pair.source, name)
+    send(pair.source, topic, copied_count)
+    pair.copy(f"{topic}*")
+    for name in (topic, other):
+        send(pair.source, name, 10)
+    delete_records(pair.source, topic, 8)
+
+    with pair.running(f"{topic}*") as mirror:
+        (loss,) = eventually(lambda: mirror.report.losses)
+        assert f"deleted the offsets {copied_count} to 7" in loss
+        assert mirror.report.lag_records is None
+        pair.wait_for(other)
+        assert offsets(pair.target, topic).stop == copied_count
+
+        assert "after a loss" in pair.copy(topic, "--accept-loss")
+        eventually(lambda: not mirror.report.losses)
+        send(pair.source, topic, 1)
+        pair.wait_for(topic)
+    assert read(pair.target, topic)[copied_count:] == read(pair.source, topic)
+
+
+def test_a_source_that_was_created_again_stops(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    send(pair.source, topic, 3)
+    pair.copy(topic)
+    run_here("topics", "delete", topic, "-y", "-b", pair.source)
+    create(pair.source, topic)
+    send(pair.source, topic, 9, value="other")
+    assert "deleted and created again" in pair.copy(topic, "--accept-loss", status=1)
+    assert len(read(pair.target, topic)) == 3
+
+    run_here("topics", "delete", topic, "-y", "-b", pair.target)
+    pair.copy(topic)
+    pair.assert_same(topic)
+
+
+def test_a_missed_tombstone_stops(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **COMPACTED, **{"delete.retention.ms": "200"})
+    send(pair.source, topic, 2)
+    pair.copy(topic)
+    send(pair.source, topic, 1, value=None)
+    compact_until(pair, topic, lambda records: all(key != b"k0" for _, key, *_ in records))
+    with pair.running(topic) as mirror:
+        eventually(lambda: mirror.outcome)
+    assert isinstance(mirror.outcome, PossibleLoss)
+    assert "delete.retention.ms" in str(mirror.outcome)
+    assert offsets(pair.target, topic).stop == 2
+
+
+@pytest.mark.parametrize(
+    ("arguments", "problem"),
+    [
+        (("__consumer_offsets",), "internal topics"),
+        (("a*", "--as", "b"), "the name of one topic"),
+        (("a", "--as", "b", "--prefix", "c"), "only one of"),
+        (("a", "--rate", "fast"), "--rate"),
+        (("a", "--force"), "only an option of promote"),
+        (("a", "--into", "b", "--groups"), "need the same offsets"),
+    ],
+)
+def test_wrong_options_get_one_error(pair: Pair, arguments: tuple[str, ...], problem: str) -> None:
+    assert problem in pair.copy(*arguments, status=2)
+
+
+def test_a_missing_topic_is_an_error(pair: Pair) -> None:
+    assert "no topic of the source matches nothing" in pair.copy("nothing", status=1)

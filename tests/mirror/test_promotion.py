@@ -1,0 +1,161 @@
+"""Groups follow the records, and a promotion loses and repeats nothing."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from mirror_helpers import Pair, create, offsets, read, send, transact, transactional
+
+from raftlog.mirror import promotion
+from tests.in_process import run_here
+from tests.waiting import WAIT_S, eventually
+
+
+@pytest.fixture(autouse=True)
+def short_watch(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(promotion, "QUIET_S", 0)
+
+
+def consumer_of(servers: str, group: str) -> closing[Consumer]:
+    settings = {"group.id": group, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
+    return closing(Consumer({"bootstrap.servers": servers, **settings}))
+
+
+def commit(servers: str, topic: str, offset: int, metadata: str = "own") -> None:
+    """The group has the name of its topic."""
+    with consumer_of(servers, topic) as consumer:
+        position = TopicPartition(topic, 0, offset, metadata=metadata, leader_epoch=7)
+        consumer.commit(offsets=[position], asynchronous=False)
+
+
+def committed(servers: str, topic: str) -> TopicPartition:
+    with consumer_of(servers, topic) as consumer:
+        return consumer.committed([TopicPartition(topic, 0)], WAIT_S)[0]
+
+
+def join(consumer: Consumer, topic: str) -> None:
+    consumer.subscribe([topic])
+    assert consumer.poll(WAIT_S).error() is None
+
+
+def produce_one(servers: str, topic: str):
+    """Return the error, or the offset."""
+    outcomes = []
+    producer = Producer({"bootstrap.servers": servers})
+    producer.produce(
+        topic, "new", on_delivery=lambda error, sent: outcomes.append(error or sent.offset())
+    )
+    producer.flush(WAIT_S)
+    return outcomes[0]
+
+
+@pytest.fixture
+def mirrored(pair: Pair, topic: str) -> str:
+    create(pair.source, topic)
+    send(pair.source, topic, 10)
+    pair.copy(topic)
+    return topic
+
+
+def test_a_group_follows_in_both_directions_and_without_an_epoch(pair: Pair, mirrored: str) -> None:
+    for offset in (7, 3):
+        commit(pair.source, mirrored, offset)
+        pair.copy(mirrored, "--groups")
+        position = committed(pair.target, mirrored)
+        assert (position.offset, position.leader_epoch) == (offset, None)
+
+
+def test_a_group_is_not_moved_past_the_end(pair: Pair, mirrored: str) -> None:
+    commit(pair.source, mirrored, 50)
+    pair.copy(mirrored, "--groups")
+    assert committed(pair.target, mirrored).offset == 10
+
+
+def test_a_group_that_has_moved_to_the_target_is_not_set_back(pair: Pair, mirrored: str) -> None:
+    commit(pair.source, mirrored, 2)
+    with consumer_of(pair.target, mirrored) as member:
+        join(member, mirrored)
+        assert "has members on the target" in pair.copy(mirrored, "--groups")
+        assert "has members on the target" in pair.command("promote", mirrored, status=1)
+        assert committed(pair.target, mirrored).offset < 0
+    commit(pair.target, mirrored, 9)
+    pair.copy(mirrored, "--groups")
+    assert committed(pair.target, mirrored).offset == 9
+
+
+def test_a_promotion_copies_the_rest_and_opens_the_topic(pair: Pair, mirrored: str) -> None:
+    assert produce_one(pair.target, mirrored).name() == "POLICY_VIOLATION"
+    transact(transactional(pair.source, mirrored), mirrored, ["last"])
+    eventually(lambda: len(read(pair.source, mirrored)) == 11)
+    commit(pair.source, mirrored, 12)  # After the marker.
+
+    clusters = ("--from", pair.source, "--to", pair.target)
+    result = json.loads(run_here("mirror", "promote", mirrored, *clusters, "--json")[0])
+    assert result["partitions"] == [{"topic": mirrored, "partition": 0, "end_offset": 12}]
+    assert result["missing"] == []
+    pair.assert_same(mirrored)
+    assert committed(pair.target, mirrored).metadata == "own"
+
+    assert produce_one(pair.target, mirrored) == 12
+    with consumer_of(pair.target, mirrored) as consumer:
+        consumer.subscribe([mirrored])
+        assert consumer.poll(WAIT_S).value() == b"new"
+    assert "was promoted" in pair.copy(mirrored, status=1)
+    assert "or it is promoted" in pair.command("promote", mirrored, status=1)
+
+
+def test_a_running_mirror_ends_at_the_promotion(pair: Pair, mirrored: str) -> None:
+    with pair.running(mirrored, copies_groups=True) as mirror:
+        eventually(lambda: mirror.report.lag_records == 0)
+        assert "next: start the clients" in pair.command("promote", mirrored)
+        eventually(lambda: mirror.outcome)
+    assert mirror.outcome is True
+
+
+def test_a_promotion_refuses_an_open_transaction(pair: Pair, mirrored: str) -> None:
+    producer = transactional(pair.source, "forgotten")
+    transact(producer, mirrored, ["open"], end=None)
+    assert "transaction of forgotten is open" in pair.command("promote", mirrored, status=1)
+    producer.abort_transaction(WAIT_S)
+
+
+def test_a_promotion_refuses_a_member_that_has_not_committed(pair: Pair, mirrored: str) -> None:
+    with consumer_of(pair.source, mirrored) as member:
+        join(member, mirrored)
+        assert "has members on the source" in pair.command("promote", mirrored, status=1)
+
+
+@pytest.mark.parametrize(
+    ("step", "is_promoted"), [("_require_same_ends", False), ("_open_topics", True)]
+)
+def test_a_forgotten_producer_is_noticed(pair, mirrored, monkeypatch, step, is_promoted) -> None:
+    right = getattr(promotion, step)
+
+    def after_a_record(*arguments):
+        send(pair.source, mirrored, 1)
+        return right(*arguments)
+
+    monkeypatch.setattr(promotion, step, after_a_record)
+    assert "has moved from 10 to 11" in pair.command("promote", mirrored, status=1)
+    assert (produce_one(pair.target, mirrored) == 10) == is_promoted
+
+
+def test_a_forced_promotion_says_what_may_be_missing(pair: Pair, mirrored: str) -> None:
+    printed = run_here("mirror", "promote", mirrored, "--to", pair.target, "--force", "--yes")
+    assert "lacks what the source had from offset 10 on" in "".join(printed)
+    assert produce_one(pair.target, mirrored) == 10
+
+
+def test_the_way_back_is_a_new_mirror(pair: Pair, mirrored: str) -> None:
+    pair.command("promote", mirrored)
+    send(pair.target, mirrored, 5)
+    back = Pair(pair.target, pair.source)
+    assert "begins only in a new topic" in back.copy(mirrored, status=1)
+    run_here("topics", "delete", mirrored, "-y", "-b", pair.source)
+    back.copy(mirrored)
+    back.command("promote", mirrored)
+    back.assert_same(mirrored)
+    assert offsets(pair.source, mirrored) == range(15)
