@@ -24,7 +24,7 @@ def create(servers: str, topic: str, partitions: int = 1, **configs: str) -> Non
 
 
 def delete_records(servers: str, topic: str, offset: int) -> None:
-    run_here("topics", "delete-records", topic, "--to-offset", str(offset), "-y", "-b", servers)
+    run_here("topics", "delete-records", topic, "--offset", str(offset), "-y", "-b", servers)
 
 
 def send(servers: str, topic: str, count: int, *, value="v", partition=0, keys=None, **settings):

@@ -133,7 +133,7 @@ def test_new_topics_partitions_and_configs_follow(pair: Pair, topic: str) -> Non
     with pair.running(f"{topic}*", topic_configs={"retention.bytes": "12345678"}):
         create(pair.source, f"{topic}.late")
         send(pair.source, f"{topic}.late", 3)
-        run_here("topics", "alter", topic, "--partitions", "2", "-b", pair.source)
+        run_here("topics", "add-partitions", topic, "--to", "2", "-b", pair.source)
         run_here("configs", "set", "topic", topic, "retention.ms=-1", "-b", pair.source)
         send(
             pair.source,
