@@ -82,6 +82,18 @@ class LogChecks(LogState):
             self.on_damage(self.topic_partition)
         return self.damage.error_for(offsets, reason, self.topic_partition)
 
+    def suspect_read(self, start_offset: Offset, reason: str) -> ApiError:
+        """As `suspect`, for each segment that a read from `start_offset` may have used.
+
+        A read that begins in the gap at the end of a segment gets the batches of a later one.
+        """
+        if self.segments.holding(start_offset).ends_early:
+            for segment in self.segments.from_offset(start_offset)[1:]:
+                if segment.size_bytes:
+                    self.suspect(segment.base_offset, reason)
+                    break
+        return self.suspect(start_offset, reason)
+
     def offsets_of(self, segment: Segment) -> range:
         return range(segment.base_offset, self.segments.end_of(segment, self.log_end_offset))
 
@@ -115,7 +127,7 @@ class LogChecks(LogState):
             has_gaps = check.has_gaps or not await self._is_end_confirmed(check, end_offset)
         except (CorruptMessage, UnsupportedForMessageFormat) as error:
             if changes == self.segments.changes:
-                raise self.suspect(start_offset, str(error)) from None
+                raise self.suspect_read(start_offset, str(error)) from None
             return
 
         is_nothing_found = not len(batches) and start_offset < min(end_offset, self.log_end_offset)

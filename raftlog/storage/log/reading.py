@@ -42,7 +42,7 @@ class LogReads(LogChecks):
         try:
             return self.segments.read(start_offset, size_bytes_max, bound, minimum_one_batch)
         except (StorageError, CorruptMessage) as error:
-            raise self.suspect(start_offset, str(error)) from error
+            raise self.suspect_read(start_offset, str(error)) from error
 
     async def read_cold(
         self,
@@ -79,7 +79,7 @@ class LogReads(LogChecks):
                 continue
             except (StorageError, CorruptMessage) as error:
                 if changes == self.segments.changes:
-                    raise self.suspect(start_offset, str(error)) from error
+                    raise self.suspect_read(start_offset, str(error)) from error
                 continue
             if changes == self.segments.changes:
                 return data

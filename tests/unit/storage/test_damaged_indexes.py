@@ -335,6 +335,24 @@ def test_a_batch_beyond_the_end_is_damage_although_gaps_were_accepted_before() -
         run(log.read_checked(0, **whole))
 
 
+@pytest.mark.parametrize("damaged_byte", [6, 30], ids=["base offset", "under the CRC"])
+def test_a_read_from_a_gap_between_segments_closes_the_damaged_one(damaged_byte: int) -> None:
+    """Apache Kafka's cleaner leaves such gaps. The repair inspects only what is closed."""
+    files = MemoryFiles()
+    log = new_log(files, cleanup_policy=("compact",))
+    for offset in (0, 5, 6):
+        log.append_as_follower(offset.to_bytes(8) + bytes(batch(timestamp_ms=T0))[8:])
+        log.segments.roll(5 if offset == 0 else offset + 1)
+    limits = {"size_bytes_max": 1000, "end_offset": log.log_end_offset}
+    assert parse_header(run(log.read_checked(1, **limits))).base_offset == 5
+
+    log.segments.holding(5).gaps_checked_ms = None
+    log.segments.holding(5).file.write_at(damaged_byte, (b"\x01",))
+    with pytest.raises(RecordsDamaged):
+        run(log.read_checked(1, **limits))
+    assert log.damage.covers(range(5, 6))
+
+
 def with_a_lost_young_segment(*, has_timestamps: bool = True) -> MemoryFiles:
     """Return the files of an old segment and the active one. The segment between them is gone."""
     files = MemoryFiles()
