@@ -41,7 +41,7 @@ from raftlog.datadir.stored import (
 from raftlog.datadir.stored_catalog import stored_catalog
 from raftlog.datadir.uploads import Upload, unconfirmed_uploads
 from raftlog.environment import ObjectStore
-from raftlog.errors import WrongDirectory
+from raftlog.errors import StorageError, WrongDirectory
 from raftlog.ids import BROKERS_TOPICS, METADATA_TOPIC, SCHEMAS_TOPIC, Offset, TopicPartition
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
@@ -124,6 +124,7 @@ def free_space(
     Args:
         size_bytes: How much to free. The default is DEFAULT_SHARE of the disk.
         metadata_directories: Other directories in which the node may have its metadata log.
+            Those of another cluster are ignored.
         default_policy: The node's `log.cleanup.policy`, or None if its settings were not found.
         open_store: Returns the store of the node's archive, or raises ConfigError.
         on_plan: Called before anything changes.
@@ -142,7 +143,9 @@ def free_space(
             f"a node is using {directory}: stop it, or use `raftlog topics delete-records`"
         ) from None
     try:
-        places = (directory, *metadata_directories)
+        cluster_id = _cluster_of(directory)
+        others = (each for each in metadata_directories if _cluster_of(each) in (cluster_id, None))
+        places = (directory, *others)
         image = max((read_metadata(place).image for place in places), key=lambda each: each.offset)
         _require_expendable(directory, topics, image, default_policy or "delete")
         catalog = stored_catalog(OsFiles(), list(map(str, places)))
@@ -160,6 +163,15 @@ def free_space(
         raise file_error(error.filename or directory, error) from None
     finally:
         unlock()
+
+
+def _cluster_of(directory: Path) -> str | None:
+    """Return the id of the cluster that owns a directory, or None if that can't be read."""
+    path = str(directory / checkpoints.META_PROPERTIES)
+    try:
+        return checkpoints.read(OsFiles(), path, checkpoints.MetaProperties.parse).cluster_id
+    except StorageError:
+        return None
 
 
 def _plan(

@@ -355,3 +355,20 @@ def test_a_variable_may_name_the_metadata_directory_of_a_node_with_a_file(
     monkeypatch.setenv("RAFTLOG_METADATA_LOG_DIR", str(metadata))
     _, error = run_here("disk", "free", str(directory), "orders", "--execute", status=2)
     assert "is compacted" in error
+
+
+def test_the_metadata_log_of_another_cluster_does_not_hide_that_a_topic_is_compacted(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    directory = log_directory(cluster, 1)
+    setting = ("configs", "set", "topic", "orders", "cleanup.policy=compact")
+    run_here(*setting, "--bootstrap-server", cluster.bootstrap_servers)
+    cluster.stop(1)
+    config = directory.parent / "server.properties"
+    config.unlink(missing_ok=True)
+    write_properties(config, {"log.dirs": str(directory)}, heading="")
+    with Cluster(1, directory=str(tmp_path / "other")) as other:
+        other.create_topic("orders", partitions=30, config={"cleanup.policy": "delete"})
+        monkeypatch.setenv("RAFTLOG_METADATA_LOG_DIR", str(log_directory(other, 1)))
+    _, error = run_here("disk", "free", str(directory), "orders", "--execute", status=2)
+    assert "is compacted" in error
