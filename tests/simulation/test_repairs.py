@@ -817,6 +817,32 @@ def test_a_repair_does_not_copy_a_gap_while_another_replica_has_the_records() ->
     with_cluster(scenario)
 
 
+def test_a_lost_first_segment_is_not_repaired_with_the_gap_of_another_replica() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        paths = {n: cluster.log(n, PLAIN).segments.from_offset(0)[0].path() for n in (1, 2)}
+        content = cluster.disks[2].read(paths[2])
+        batches = list(iterate_headers(content))[8:-1]
+        position, header = next(each for each in batches if each[1].producer_id < 0)
+        await cluster.stop_all()
+        with_gap = content[:position] + content[position + header.size_bytes :]
+        cluster.disks[2].replace(paths[2], with_gap)
+        await cluster.start_all()
+        await until(cluster.is_settled)
+        await cluster.scrub(2)
+
+        await cluster.stop(1)
+        cluster.disks[1].remove(paths[1])
+        cluster.start(1)
+        await cluster.wait_until_ready()
+        await until(cluster.is_settled)
+        await asyncio.sleep(120)
+        assert not open_damage(cluster, 1)
+        view = await cluster.view(1, PLAIN)
+        assert sorted(view.records) == sorted(lived(3).views[PLAIN].records)
+
+    with_cluster(scenario)
+
+
 def test_a_destroyed_batch_is_a_loss_even_if_all_other_replicas_have_a_gap_there() -> None:
     """Followers of an earlier release copy the gap of a damaged leader."""
 

@@ -146,17 +146,18 @@ class SegmentRepairs:
         # If the new segment has become full, the next attempt puts the rest into another one.
         rest = range(writer.end_offset, offsets.stop)
         if rest:
-            await self.insert_missing(rest)
+            await self.insert_missing(rest, had_gaps=had_gaps)
             return [*writer.missing, rest]
         return writer.missing
 
-    async def insert_missing(self, offsets: range) -> None:
+    async def insert_missing(self, offsets: range, *, had_gaps: bool = False) -> None:
         """Add a segment with a placeholder for offsets that no segment has."""
         changes = self._log.segments.changes
         writer = self._begin(offsets, timestamp_ms=self._clock.wall_ms())
         try:
             writer.append_placeholder(Placeholder.MISSING, offsets)
-            await writer.finish(AbortedIndex(), keeps_layout=True)
+            # With a layout, the repair accepts the gaps of another replica.
+            await writer.finish(AbortedIndex(), keeps_layout=had_gaps or self._log.config.compacts)
             self._require_unchanged(changes)
             self._log.segments.insert(writer.segment)
         finally:
