@@ -1,13 +1,48 @@
-"""The status of jobs, as the cluster has it."""
+"""The status of jobs, as the cluster has it.
+
+Each job has a compacted topic with one partition. Its status is the last record with the key
+`status`: a JSON object with a `version` and the fields of `JobStatus`, except the name and the
+time. Later releases may add fields, and records with other keys. They raise the version only if
+this reader would misunderstand the record.
+
+The time of a report is the record's. The broker sets it, so the job's own clock does not matter.
+"""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Literal, TypeAlias
+import json
+import math
+import time
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from typing import Any, Final, Literal, TypeAlias, get_args
 
+from raftlog.admin.queries.records import PartitionClient
+from raftlog.admin.queries.topics import create_topics
 from raftlog.client.brokers import Brokers
+from raftlog.client.errors import AlreadyExists, ClientError
+from raftlog.client.wire import check
+from raftlog.codes import Code
+from raftlog.errors import RaftlogError
+from raftlog.ids import JOB_TOPIC_PREFIX, TopicPartition
+from raftlog.protocol.batches import Compression, Record, iterate_records
 
 JobState: TypeAlias = Literal["running", "retrying", "stuck", "stopped", "dead", "ended"]
+
+VERSION: Final = 1
+KEY: Final = b"status"
+REPORT_INTERVAL_S: Final = 10.0
+DEAD_AFTER_S: Final = 45.0  # A few reports may fail while the leader of the topic changes.
+# A job in one of these states has said why it does no work, so it needs no further reports.
+FINAL_STATES: Final = ("stopped", "ended")
+LAST_RECORDS_MAX: Final = 20  # How far from the end of the topic a status is looked for.
+BATCH_BYTES_MAX: Final = 1 << 20
+UNKNOWN: Final = "unknown"
+TOPIC_CONFIGS: Final = {
+    "cleanup.policy": "compact",
+    "message.timestamp.type": "LogAppendTime",
+    "segment.ms": str(24 * 3600 * 1000),  # Only closed segments are compacted.
+}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -17,6 +52,8 @@ class JobStatus:
     Only the state `running` is healthy. A job is `retrying` after an error, `stuck` if it lags and
     makes no progress, and `stopped` at a possible loss. It is `dead` if it has stopped reporting,
     and `ended` if it was asked to stop.
+
+    A job without a readable report is `dead`, and its `reported_ms` is 0.
     """
 
     name: str
@@ -31,6 +68,144 @@ class JobStatus:
     warnings: tuple[str, ...] = ()
 
 
+def job_topic(name: str) -> str:
+    """Return the name of a job's topic, which is also the name of its group."""
+    return JOB_TOPIC_PREFIX + name
+
+
+def ensure_job_topic(brokers: Brokers, name: str) -> None:
+    """Create the topic of a job unless it exists. Raises ClientError."""
+    topic = job_topic(name)
+    (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
+    if found.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION:
+        check(found.error_code, about=f"topic {topic}")
+        return
+    error = create_topics(brokers, [topic], partitions=1, configs=TOPIC_CONFIGS)[topic]
+    if error is not None and not isinstance(error, AlreadyExists):
+        check(error.code, str(error), about=f"topic {topic}")
+
+
+class StatusWriter:
+    """Writes the reports of one job. It creates the job's topic if that is missing."""
+
+    def __init__(self, brokers: Brokers) -> None:
+        self._brokers = brokers
+        self._partition: PartitionClient | None = None
+
+    def write(self, status: JobStatus) -> None:
+        """Append a report. Raises ClientError."""
+        # After an error, the topic may be gone, and the producer's next sequence is not known.
+        partition = self._partition
+        self._partition = None
+        if partition is None:
+            ensure_job_topic(self._brokers, status.name)
+            partition = PartitionClient(self._brokers, TopicPartition(job_topic(status.name), 0))
+        partition.write([Record(0, status.reported_ms, KEY, encode(status))], Compression.NONE)
+        self._partition = partition
+
+
+def write_status(brokers: Brokers, status: JobStatus) -> None:
+    """Write one report. Raises ClientError."""
+    StatusWriter(brokers).write(status)
+
+
 def list_jobs(brokers: Brokers) -> list[JobStatus]:
     """Return the jobs that the user may see, sorted by name. Raises ClientError."""
-    return []
+    topics = sorted(topic.name for topic in brokers.retry(brokers.metadata).topics)
+    return [
+        read_status(brokers, topic.removeprefix(JOB_TOPIC_PREFIX))
+        for topic in topics
+        if topic.startswith(JOB_TOPIC_PREFIX)
+    ]
+
+
+def read_status(brokers: Brokers, name: str) -> JobStatus:
+    """Return the status of one job. If it can't be read, the job is dead, with the reason."""
+    try:
+        status = _last_report(brokers, name)
+    except (ClientError, RaftlogError) as error:
+        return _unknown(name, f"its status can't be read: {error}")
+    if status is None:
+        return _unknown(name, f"the topic {job_topic(name)} has no status that this release reads")
+    return as_seen_at(status, now_ms=int(time.time() * 1000))
+
+
+def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:
+    """Return the status, as dead if the report is too old to say anything about the present."""
+    age_s = (now_ms - status.reported_ms) / 1000
+    if abs(age_s) <= DEAD_AFTER_S:
+        return status
+    warnings = status.warnings
+    if age_s < 0:
+        # Such a report would otherwise look fresh for as long as the clocks differ.
+        warnings += ("its report is from the future: this machine's or a broker's clock is wrong",)
+    return replace(
+        status,
+        state=status.state if status.state in FINAL_STATES else "dead",
+        lag_records=None,
+        lag_s=None,
+        retention_left_s=None,
+        warnings=warnings,
+    )
+
+
+def encode(status: JobStatus) -> bytes:
+    fields = asdict(status)
+    del fields["name"], fields["reported_ms"]
+    return json.dumps({"version": VERSION, **fields}).encode()
+
+
+def decode(name: str, record: Record) -> JobStatus | None:
+    """Return the status in a record, or None if it is not one that this release understands."""
+    try:
+        fields = json.loads(record.value or b"")
+    except (ValueError, RecursionError):
+        return None
+    if not isinstance(fields, dict) or fields.get("version") != VERSION:
+        return None
+    if fields.get("state") not in get_args(JobState):
+        return None
+    lag_records = _number(fields.get("lag_records"))
+    warnings = fields.get("warnings")
+    return JobStatus(
+        name=name,
+        kind=_text(fields.get("kind")) or UNKNOWN,
+        state=fields["state"],
+        host=_text(fields.get("host")) or UNKNOWN,
+        reported_ms=record.timestamp_ms,
+        lag_records=None if lag_records is None else int(lag_records),
+        lag_s=_number(fields.get("lag_s")),
+        retention_left_s=_number(fields.get("retention_left_s")),
+        last_error=_text(fields.get("last_error")),
+        warnings=tuple(filter(None, map(_text, warnings))) if isinstance(warnings, list) else (),
+    )
+
+
+def _last_report(brokers: Brokers, name: str) -> JobStatus | None:
+    partition = PartitionClient(brokers, TopicPartition(job_topic(name), 0))
+    last = None
+    for header, batch in partition.batches(partition.offsets()[-LAST_RECORDS_MAX:]):
+        if header.is_control:
+            continue
+        for record in iterate_records(batch, size_bytes_max=BATCH_BYTES_MAX):
+            if record.key == KEY:
+                last = decode(name, record) or last
+    return last
+
+
+def _unknown(name: str, reason: str) -> JobStatus:
+    return JobStatus(
+        name=name, kind=UNKNOWN, state="dead", host=UNKNOWN, reported_ms=0, last_error=reason
+    )
+
+
+def _text(value: Any) -> str | None:
+    """Return a string that can be printed: JSON can have surrogates, which UTF-8 can't."""
+    return value.encode(errors="replace").decode() if isinstance(value, str) else None
+
+
+def _number(value: Any) -> float | None:
+    with suppress(OverflowError):
+        if type(value) in (int, float) and math.isfinite(value):
+            return float(value)
+    return None
