@@ -7,7 +7,7 @@ import inspect
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import typer
 from typer.core import TyperArgument, TyperCommand
@@ -45,6 +45,8 @@ VALUE_NAMES: Final = {
     "path": "PATH",
 }
 
+Result = TypeVar("Result")
+
 
 @dataclass(frozen=True, kw_only=True)
 class CommandSession(Session):
@@ -81,7 +83,7 @@ class Command(TyperCommand):
 
 def command(
     app: typer.Typer, name: str, *examples: str, is_local: bool = False
-) -> Callable[[Callable[..., int | None]], Callable[..., int | None]]:
+) -> Callable[[Callable[..., Result]], Callable[..., Result]]:
     """Return a decorator that registers a function as a command.
 
     The function's first argument is the CommandSession, which is made from the common options. Its
@@ -96,10 +98,10 @@ def command(
     """
     shown = "".join(f"\n  raftlog {example}" for example in examples)
 
-    def register(function: Callable[..., int | None]) -> Callable[..., int | None]:
+    def register(function: Callable[..., Result]) -> Callable[..., Result]:
         own = list(inspect.signature(function, eval_str=True).parameters.values())[1:]
 
-        def run(context: typer.Context, **options: Any) -> int | None:
+        def run(context: typer.Context, **options: Any) -> Result:
             given = given_to(context)
             session = _without_cluster(given) if is_local else make_session(given)
             # Name the profile's cluster before a change, so that users notice a wrong one.

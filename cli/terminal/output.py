@@ -190,7 +190,10 @@ def progress_bar(*, total: float | None) -> Iterator[Callable[[float, str], None
 
     times = (TimeElapsedColumn(),) if total is None else (TimeRemainingColumn(), TextColumn("left"))
     columns = (TextColumn("{task.fields[text]}"), BarColumn(), *times)
-    with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
+    # rich prints standard output above the bar. That would take it away from a pipe.
+    with Progress(
+        *columns, console=Console(stderr=True), transient=True, redirect_stdout=sys.stdout.isatty()
+    ) as bar:
         task = bar.add_task("", total=total, text="")
         if total is not None:
             # The time that is left is estimated from the first progress on, which may come late.

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
 from raftlog.client.errors import ClientError
+from raftlog.client.session import Session
 
 
 class PossibleLoss(ClientError):
@@ -22,6 +24,7 @@ class WorkReport:
     lag_s: float | None = None  # All that the source had this long ago is delivered.
     # How long it takes until the source's retention may delete records that are not delivered.
     retention_left_s: float | None = None
+    is_idle: bool = False  # True if it holds back the lagging records on purpose, to commit later.
     error: str | None = None  # What is failing at the moment. It is retried.
     losses: tuple[str, ...] = ()  # Parts of the work that have stopped at a possible loss.
     warnings: tuple[str, ...] = ()
@@ -38,3 +41,12 @@ class Work(Protocol):
 
         Raises PossibleLoss, and ClientError for anything that another attempt may get past.
         """
+
+
+@dataclass(frozen=True)
+class Task:
+    """The work that a command's options describe. Making it connects to nothing."""
+
+    session: Session  # The cluster to which it reports as a job.
+    open: Callable[[], AbstractContextManager[Work]]  # Prepares one attempt.
+    check: Callable[[], Sequence[str]]  # Returns what would keep it from working.

@@ -1,4 +1,4 @@
-"""`raftlog service`: print the systemd unit of a node."""
+"""`raftlog service`: print the systemd unit of a node, or of a file of jobs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,13 @@ from ...terminal.output import print_json, print_text, print_warning
 
 
 def register(app: typer.Typer) -> None:
-    command(app, "service", "service /srv/raftlog > raftlog.service", is_local=True)(service)
+    command(
+        app,
+        "service",
+        "service /srv/raftlog > raftlog.service",
+        "service /srv/jobs/jobs.toml > raftlog-jobs.service",
+        is_local=True,
+    )(service)
 
 
 def service(
@@ -21,7 +27,10 @@ def service(
         Path,
         typer.Argument(
             metavar="DIR",
-            help="The directory of a node or machine, or the .properties file of a node.",
+            help=(
+                "The directory of a node or machine, the .properties file of a node, "
+                "or a .toml file of jobs."
+            ),
         ),
     ],
     user: Annotated[
@@ -32,11 +41,32 @@ def service(
         bool, typer.Option("--insecure", help="Start the node with --insecure.")
     ] = False,
 ) -> None:
-    """Print a systemd unit that runs a node, or all brokers of a machine.
+    """Print a systemd unit that runs a node, all brokers of a machine, or a file of jobs.
 
     It changes nothing. The first lines of the unit say how to install it. The node runs with the
     Python of this command.
     """
+    if directory.suffix == ".toml" and not directory.is_dir():
+        unit = _jobs_unit(directory, user)
+    else:
+        unit = _node_unit(directory, user, insecure=insecure)
+    if session.as_json:
+        print_json({"unit": unit})
+    else:
+        print_text(unit.rstrip("\n"))
+
+
+def _jobs_unit(file: Path, user: str) -> str:
+    from raftlog.jobs.job_file import read_jobs
+    from raftlog.local.service.systemd_unit import jobs_unit_of
+
+    from ..jobs.tasks import KINDS
+
+    read_jobs(file, KINDS)  # Only the service has the variables, so the values are not checked.
+    return jobs_unit_of(file, user=user)
+
+
+def _node_unit(directory: Path, user: str, *, insecure: bool) -> str:
     from raftlog.local.files.machine_files import left_out_warning, machine_directory
     from raftlog.local.files.node_files import CONFIG_FILE
     from raftlog.local.service.systemd_unit import unit_of
@@ -48,7 +78,4 @@ def service(
     path = directory / CONFIG_FILE if is_node_directory else directory
     if warning := left_out_warning(path, "raftlog service"):
         print_warning(warning)
-    if session.as_json:
-        print_json({"unit": unit})
-    else:
-        print_text(unit.rstrip("\n"))
+    return unit

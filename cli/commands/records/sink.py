@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -12,6 +14,7 @@ from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
 from raftlog.extras import needed_for
+from raftlog.jobs.work import OnReport, Task, Work
 from raftlog.records.schemas.declared_types import parse_declaration, without_topic
 from raftlog.tables.sinks import INTERVAL_S_DEFAULT
 from raftlog.text.display import counted
@@ -19,13 +22,13 @@ from raftlog.text.display import counted
 from ...command import CommandSession, command
 from ...exits import EXIT_INTERRUPTED
 from ...terminal.output import print_error, print_json, print_text
-from ...terminal.signals import noting_signals
+from ...work import as_plain_command
 from .sql import REGISTRY_HELP
 from .table_options import TypesOption
 
 if TYPE_CHECKING:
     from raftlog.tables.sinks.bad_records import Reason
-    from raftlog.tables.sinks.sink import Repaired
+    from raftlog.tables.sinks.sink import Committed, Options, Repaired
     from raftlog.tables.sinks.store import Store
 
 INTERVAL_S_MAX: Final = 86_400
@@ -60,7 +63,7 @@ def register(app: typer.Typer) -> None:
         "sink orders --iceberg shop.orders --catalog production",
         "sink orders --delta lake/orders --partition-by day",
         "sink orders --delta lake/orders --types price=double --repair",
-    )(sink)
+    )(as_plain_command(sink))
 
 
 def sink(
@@ -102,7 +105,7 @@ def sink(
         ),
     ] = False,
     repair: Annotated[bool, typer.Option("--repair", help=REPAIR_HELP)] = False,
-) -> int:
+) -> Task:
     """Copy each committed record of a topic exactly once into a table of Delta Lake or Iceberg.
 
     It runs until it is stopped, unless --until-end is given.
@@ -111,59 +114,86 @@ def sink(
     columns go into a second table, whose name ends in _errors. `raftlog docs sink` has the details.
     """
     interval_s = seconds_of(interval, "--interval", minimum=0.01, maximum=INTERVAL_S_MAX)
-    store = _store(delta, iceberg, catalog)
-    from raftlog.tables.client import TableClient
-    from raftlog.tables.declared import Wanted
-    from raftlog.tables.sinks.partitions import parse_partitions
-    from raftlog.tables.sinks.sink import Committed, Options, Sink
+    open_store = _store_opener(delta, iceberg, catalog)
 
-    def report(commit: Committed) -> None:
-        if session.as_json:
-            print_json(
-                {
-                    "rows": commit.rows,
-                    "errors": commit.errors,
-                    "offsets": {str(key): offset for key, offset in commit.offsets.items()},
-                }
-            )
-        elif commit.rows or commit.errors:
-            bad = (
-                f", and {counted(commit.errors, 'bad record')} to {copier.errors.place}"
-                if commit.errors
-                else ""
-            )
-            print_text(f"added {counted(commit.rows, 'row')} to {store.place}{bad}")
-        sys.stdout.flush()
-        _print_reasons(commit.reasons)
-        if commit.has_many_errors:
-            share = (
-                f"{commit.errors:,} of {commit.rows + commit.errors:,} records are bad, "
-                f"and are missing in {store.place}"
-            )
-            print_error(
-                f"warning: {share}; if a type is wrong, add them with --types COLUMN=TYPE --repair"
-            )
+    # This imports Arrow, which the process that only starts jobs should not load.
+    def make_options() -> Options:
+        from raftlog.tables.declared import Wanted
+        from raftlog.tables.sinks.partitions import parse_partitions
+        from raftlog.tables.sinks.sink import Options
 
-    options = Options(
-        until_end=until_end or repair,
-        interval_s=interval_s,
-        group=group,
-        registry=registry,
-        accepts_loss=accept_loss,
-        types=Wanted(parse_declaration(without_topic(types or (), topic))),
-        partition_by=parse_partitions(partition_by or ()),
-        stops_at_bad=stop_at_bad,
-        repairs=repair,
+        return Options(
+            until_end=until_end or repair,
+            interval_s=interval_s,
+            group=group,
+            registry=registry,
+            accepts_loss=accept_loss,
+            types=Wanted(parse_declaration(without_topic(types or (), topic))),
+            partition_by=parse_partitions(partition_by or ()),
+            stops_at_bad=stop_at_bad,
+            repairs=repair,
+        )
+
+    return Task(
+        session,
+        open=lambda: _opened(session, topic, open_store(), make_options()),
+        check=lambda: _check(session, topic, open_store(), make_options()),
     )
+
+
+@contextmanager
+def _opened(session: CommandSession, topic: str, store: Store, options: Options) -> Iterator[Work]:
+    from raftlog.tables.client import TableClient
+    from raftlog.tables.sinks.sink import Sink
+
+    def print_commit(commit: Committed) -> None:
+        _print_commit(commit, store.place, copier.errors.place, as_json=session.as_json)
+
+    def work(is_stopped: Callable[[], bool], report: OnReport) -> int:
+        is_complete = copier.run(is_stopped, report)
+        if is_complete and store.state is None:
+            print_error(f"{topic} has no committed records, so {store.place} was not created")
+        elif is_complete and options.repairs:
+            _print_repaired(copier.repaired, copier.errors.place)
+        return EXIT_INTERRUPTED if options.until_end and not is_complete else 0
+
     with connect(TableClient, session) as client:
-        copier = Sink(client, topic, store, options, report=report, warn=print_error)
-        with noting_signals() as is_stopped:
-            is_complete = copier.run(is_stopped)
-    if is_complete and store.state is None:
-        print_error(f"{topic} has no committed records, so {store.place} was not created")
-    elif is_complete and repair:
-        _print_repaired(copier.repaired, copier.errors.place)
-    return EXIT_INTERRUPTED if options.until_end and not is_complete else 0
+        copier = Sink(client, topic, store, options, report=print_commit, warn=print_error)
+        yield work
+
+
+def _check(session: CommandSession, topic: str, store: Store, options: Options) -> list[str]:
+    from raftlog.tables.sinks.checks import check_sink
+
+    return check_sink(session, topic, store, registry=options.registry)
+
+
+def _print_commit(commit: Committed, place: str, errors_place: str, *, as_json: bool) -> None:
+    if as_json:
+        print_json(
+            {
+                "rows": commit.rows,
+                "errors": commit.errors,
+                "offsets": {str(key): offset for key, offset in commit.offsets.items()},
+            }
+        )
+    elif commit.rows or commit.errors:
+        bad = (
+            f", and {counted(commit.errors, 'bad record')} to {errors_place}"
+            if commit.errors
+            else ""
+        )
+        print_text(f"added {counted(commit.rows, 'row')} to {place}{bad}")
+    sys.stdout.flush()
+    _print_reasons(commit.reasons)
+    if commit.has_many_errors:
+        share = (
+            f"{commit.errors:,} of {commit.rows + commit.errors:,} records are bad, "
+            f"and are missing in {place}"
+        )
+        print_error(
+            f"warning: {share}; if a type is wrong, add them with --types COLUMN=TYPE --repair"
+        )
 
 
 def _print_reasons(reasons: Sequence[Reason]) -> None:
@@ -178,17 +208,27 @@ def _print_repaired(repaired: Repaired, place: str) -> None:
     _print_reasons(repaired.reasons)
 
 
-def _store(delta: str | None, iceberg: str | None, catalog: str | None) -> Store:
-    """Return the store of the one table that the options name. Raises ClientError."""
+def _store_opener(
+    delta: str | None, iceberg: str | None, catalog: str | None
+) -> Callable[[], Store]:
+    """Return a function that opens the one table that the options name. Raises InvalidArgument."""
     if delta and iceberg is None and catalog is None:
-        with needed_for("--delta", extra="delta"):
-            from raftlog.tables.sinks.delta import DeltaStore
-        return DeltaStore(delta)
+        return partial(_delta_store, delta)
     if iceberg and delta is None:
-        with needed_for("--iceberg", extra="iceberg"):
-            from raftlog.tables.sinks.iceberg import IcebergStore
-        return IcebergStore(iceberg, catalog)
+        return partial(_iceberg_store, iceberg, catalog)
     raise InvalidArgument(
         "name one table: --delta PATH, --iceberg PATH, "
         "or --iceberg NAMESPACE.TABLE with --catalog NAME"
     )
+
+
+def _delta_store(place: str) -> Store:
+    with needed_for("--delta", extra="delta"):
+        from raftlog.tables.sinks.delta import DeltaStore
+    return DeltaStore(place)
+
+
+def _iceberg_store(place: str, catalog: str | None) -> Store:
+    with needed_for("--iceberg", extra="iceberg"):
+        from raftlog.tables.sinks.iceberg import IcebergStore
+    return IcebergStore(place, catalog)

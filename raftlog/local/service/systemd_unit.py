@@ -1,4 +1,4 @@
-"""The systemd unit of a node or a machine, for `raftlog service`.
+"""The systemd unit of a node, a machine or a file of jobs, for `raftlog service`.
 
 Source: systemd.service(5), systemd.exec(5), systemd.syntax(7).
 """
@@ -21,6 +21,7 @@ from raftlog.local.files.archive_options import ENVIRONMENT, KEY_VARIABLES
 from raftlog.local.files.machine_files import checked_configs, machine_to_run
 from raftlog.local.files.moved_paths import corrected_settings, prepared_directory
 from raftlog.local.files.node_files import CONFIG_FILE, FOLDER, config_of, prepared_nodes
+from raftlog.local.processes import raftlog_command
 from raftlog.server.run import EXIT_USAGE, exposed_addresses
 from raftlog.system import service_manager
 from raftlog.text.shell import shell_command
@@ -69,6 +70,35 @@ KillMode=mixed
 [Install]
 WantedBy=multi-user.target
 """
+JOBS_UNIT: Final = """\
+# Jobs of raftlog. Save this as /etc/systemd/system/raftlog-jobs.service. Then, as root:
+#   {create_user}
+#   systemctl enable --now raftlog-jobs
+# That user must be able to read the files that the jobs name, and to write their tables.
+
+[Unit]
+Description=raftlog jobs
+Wants=network-online.target
+After=network-online.target raftlog.service
+RequiresMountsFor={mounts}
+StartLimitIntervalSec=0
+
+[Service]
+User={user}
+# Write the variables of the jobs into this file, NAME=VALUE on each line, with mode 0600.
+EnvironmentFile=-{variables}
+ExecStart={command}
+SyslogIdentifier=raftlog-jobs
+NoNewPrivileges=yes
+Restart=always
+RestartSec=5
+# If one job runs out of memory, only that job is started again.
+OOMPolicy=continue
+KillMode=mixed
+
+[Install]
+WantedBy=multi-user.target
+"""
 
 
 def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys.executable) -> str:
@@ -76,14 +106,7 @@ def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys
 
     Raises ClientError if a node would not start.
     """
-    if not service_manager.HAS_SYSTEMD:
-        raise ClientError(
-            "a unit for systemd needs Linux: run this command on the machine of the node"
-        )
-    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_-]{0,30}", user):
-        raise InvalidArgument(
-            f"--user {user!r} is not the name of a user: it has at most 31 letters, digits, _ and -"
-        )
+    _check_system(user)
     config = _config_at(Path(os.path.abspath(place)))
     home = config.parent
     machine = machine_to_run(home) if place.is_dir() else None
@@ -101,27 +124,18 @@ def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys
     ]
     directories = list(dict.fromkeys([home, *logs]))
     builds = [os.path.abspath(compiled.home())] if os.environ.get(compiled.VARIABLE) else []
-    for path in map(str, (python, config, *directories, *builds)):
-        if re.search(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]", path):
-            raise ClientError(
-                f"systemd can't use the path {path!r}: it has a control character, or is not UTF-8"
-            )
+    _check_paths(python, config, *directories, *builds)
 
-    arguments = [python, "-P", "-m", "raftlog_cli", "start", "-c", str(home if machine else config)]
+    arguments = ["start", "-c", str(home if machine else config)]
     if insecure:
         arguments.append("--insecure")
-    # systemd refuses or changes these characters in the name of a program, but not in arguments.
-    if re.search(r"""["'\\$]""", python):
-        arguments = ["/bin/sh", "-c", 'exec "$@"', "sh", *arguments]
     variables = "".join(
         "Environment=" + _words([f"{compiled.VARIABLE}={path}"]) + "\n" for path in builds
     )
     return UNIT.format(
         title=name[0].upper() + name[1:],
         name=name.replace("%", "%%"),
-        create_user=shell_command(
-            "useradd", "--system", "--user-group", "--shell", "/usr/sbin/nologin", user
-        ),
+        create_user=_user_creation(user),
         give_files=shell_command(
             "chown", "-R", f"{user}:", *dict.fromkeys(_own_directories(config, settings, logs))
         ),
@@ -130,18 +144,69 @@ def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys
         # This setting can't be quoted. A final slash protects a trailing space or backslash.
         directory=str(home).replace("%", "%%") + ("/" if str(home).endswith((" ", "\\")) else ""),
         variables=variables + _keys_of_archive(nodes, home),
-        command=_words(argument.replace("$", "$$") for argument in arguments),
+        command=_command_line(python, arguments),
         final_status=EXIT_USAGE,
         stop_s=STOP_TIMEOUT_S,
     )
+
+
+def jobs_unit_of(file: Path, *, user: str, python: str = sys.executable) -> str:
+    """Return the unit that runs a file of jobs. Raises ClientError."""
+    _check_system(user)
+    file = Path(os.path.abspath(file))
+    _check_paths(python, file)
+    return JOBS_UNIT.format(
+        create_user=_user_creation(user),
+        mounts=_words([str(file.parent)]),
+        user=user,
+        variables=_file_pattern(file.with_suffix(".env")),
+        command=_command_line(python, ["jobs", "run", str(file)]),
+    )
+
+
+def _check_system(user: str) -> None:
+    if not service_manager.HAS_SYSTEMD:
+        raise ClientError(
+            "a unit for systemd needs Linux: run this command on the machine of the node"
+        )
+    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_-]{0,30}", user):
+        raise InvalidArgument(
+            f"--user {user!r} is not the name of a user: it has at most 31 letters, digits, _ and -"
+        )
+
+
+def _check_paths(*paths: Path | str) -> None:
+    for path in map(str, paths):
+        if re.search(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]", path):
+            raise ClientError(
+                f"systemd can't use the path {path!r}: it has a control character, or is not UTF-8"
+            )
+
+
+def _user_creation(user: str) -> str:
+    return shell_command(
+        "useradd", "--system", "--user-group", "--shell", "/usr/sbin/nologin", user
+    )
+
+
+def _command_line(python: str, arguments: list[str]) -> str:
+    words = raftlog_command(*arguments, python=python)
+    # systemd refuses or changes these characters in the name of a program, but not in arguments.
+    if re.search(r"""["'\\$]""", python):
+        words = ["/bin/sh", "-c", 'exec "$@"', "sh", *words]
+    return _words(word.replace("$", "$$") for word in words)
+
+
+def _file_pattern(path: Path) -> str:
+    """Return a path for EnvironmentFile, which takes a glob pattern and can't be quoted."""
+    return re.sub(r"([*?\[\\])", r"\\\1", str(path)).replace("%", "%%")
 
 
 def _keys_of_archive(nodes: Iterable[Settings], home: Path) -> str:
     """Return the lines that give the nodes the variables for their archive, if they need any."""
     if all(node.archive_s3_credentials != ENVIRONMENT for node in nodes):
         return ""
-    # EnvironmentFile takes a glob pattern, and can't be quoted.
-    path = re.sub(r"([*?\[\\])", r"\\\1", str(home / KEYS_FILE)).replace("%", "%%")
+    path = _file_pattern(home / KEYS_FILE)
     return (
         f"# Write {' and '.join(f'{name}=VALUE' for name in KEY_VARIABLES)} into this file, "
         f"a line each, with mode 0600.\nEnvironmentFile={path}\n"

@@ -1,11 +1,12 @@
 """The services that `raftlog up` starts when the cluster is ready.
 
-They are the console, the schema registry, and the reassignment of partitions to new nodes.
+They are the console, the schema registry, the jobs, and the reassignment of partitions to new
+nodes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -17,6 +18,7 @@ from raftlog.records.schemas.registry_access import LOCAL
 from raftlog.registry.embedded import EmbeddedRegistry
 
 from .added_nodes import Spreading
+from .local_jobs import JOBS_FILE, LocalJobs
 from .running import write_services
 
 if TYPE_CHECKING:
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
 
 CONSOLE: Final = "console"
 REGISTRY: Final = "schema registry"
+JOBS: Final = "jobs"
 
 
 class SideServices:
@@ -43,6 +46,7 @@ class SideServices:
         self._console: LazyConsole | None = None
         self._registry: EmbeddedRegistry | None = None
         self._spreading: Spreading | None = None
+        self._jobs: LocalJobs | None = None
 
     def start(self, servers: str, config: Path | None) -> dict[str, str]:
         """Start the services. Return the address of each, or the reason why it does not run.
@@ -73,20 +77,27 @@ class SideServices:
                 found[CONSOLE] = f"could not start: {error}"
             if self._console is not None:
                 found = {CONSOLE: self._console.address, **found}
+        if (self._directory / JOBS_FILE).exists():
+            self._jobs = LocalJobs(self._directory, servers, config)
+            found[JOBS] = f"{self._directory / JOBS_FILE}, with the log {self._jobs.log_path}"
         if self._has_new_nodes:
             self._spreading = Spreading(servers, config=config)
             self._spreading.start()
         write_services(self._directory, found)
         return found
 
-    def tick(self) -> Iterator[str]:
-        """Start the console on demand, and yield progress messages. Call this often."""
+    def tick(self) -> Iterator[tuple[str, str]]:
+        """Start what is due, and yield the kind and the text of each event. Call this often."""
+        if self._jobs is not None and (problem := self._jobs.tick()) is not None:
+            yield JOBS, problem
         if self._console is not None:
             self._console.tick()
         while self._spreading is not None and not self._spreading.events.empty():
-            yield self._spreading.events.get()
+            yield "rebalance", self._spreading.events.get()
 
-    def close(self) -> None:
+    def close(self, *, impatient: Callable[[], bool] = lambda: False) -> None:
+        if self._jobs is not None:
+            self._jobs.close(impatient=impatient)
         if self._console is not None:
             self._console.close()
         if self._registry is not None:

@@ -74,16 +74,20 @@ class NodeProcess:
         self.started_s = now_s
 
     def last_log_line(self) -> str:
-        """Return the last line of the log that is not empty, or an empty string."""
-        try:
-            with self.log_path.open("rb") as log:
-                log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
-                lines = log.read().decode(errors="replace").split("\n")
-        except OSError:
-            return ""
-        return next(
-            (line.strip().removeprefix("raftlog: ") for line in reversed(lines) if line.strip()), ""
-        )
+        return last_line_of(self.log_path)
+
+
+def last_line_of(log_path: Path) -> str:
+    """Return the last line of a log that is not empty, or an empty string."""
+    try:
+        with log_path.open("rb") as log:
+            log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
+            lines = log.read().decode(errors="replace").split("\n")
+    except OSError:
+        return ""
+    return next(
+        (line.strip().removeprefix("raftlog: ") for line in reversed(lines) if line.strip()), ""
+    )
 
 
 @dataclass(slots=True)

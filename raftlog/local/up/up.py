@@ -157,7 +157,7 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
         observer.event("stopping", "stopping")
     finally:
         watch.close()
-        side_services.close()
+        side_services.close(impatient=stop.is_impatient)
         # Read the status files before the stop, to recognize those that this stop writes.
         last_uploads = LastUploads(options.directory)
         events = supervisor.stop(impatient=stop.is_impatient)
@@ -210,8 +210,8 @@ def _supervise(
             is_slow = True
             doctor = shell_command("raftlog", "doctor", cluster.options.directory)
             observer.event("starting", f"not ready yet; this says if something is wrong: {doctor}")
-        for text in side_services.tick():
-            observer.event("rebalance", text)
+        for kind, text in side_services.tick():
+            observer.event(kind, text)
         observer.show(watch.view)
         if all(node.state is NodeState.GIVEN_UP for node in cluster.supervisor.nodes):
             return False

@@ -36,6 +36,7 @@ from raftlog.client.errors import (
     Unreachable,
 )
 from raftlog.ids import TopicId
+from raftlog.jobs.work import OnReport, PossibleLoss, WorkReport
 from raftlog.records.reading.reader import Events
 from raftlog.records.schemas.registry import Failing
 
@@ -62,6 +63,7 @@ PAUSE_S: Final = 1.0
 # A broker with stale metadata may lack the topic or its newest records. The sink retries for this
 # long before it gives up. With `until_end`, the same limit applies to outages.
 RETRY_S_MAX: Final = 30.0
+REPORT_INTERVAL_S: Final = 0.25
 # The maximum number of batches in one commit. Each batch needs memory in addition to its rows.
 BATCHES_MAX: Final = 1000
 # The metadata of the offsets that the sink commits to its group. It distinguishes them from the
@@ -160,13 +162,15 @@ class _Failures:
 class _ScanEvents(Events):
     """Turns the events of the scanner into warnings and exceptions of the sink."""
 
-    def __init__(self, warn: Callable[[str], None]) -> None:
+    def __init__(self, warn: Callable[[str], None], on_poll: Callable[[], None]) -> None:
         self._warn = warn
+        self._on_poll = on_poll
         self.is_stopped: Callable[[], bool] = lambda: False
 
     def polling(self) -> None:
         if self.is_stopped():
             raise _Stopped
+        self._on_poll()
 
     def gap(self, problem: str) -> None:
         raise _PossiblyStale(problem)  # The next look at the topic finds what is missing.
@@ -194,7 +198,7 @@ class Sink:
         self._report = report
         self.errors = store.for_errors()
         store.on_loss = self.errors.on_loss = self._report_loss
-        self._events = _ScanEvents(warn)
+        self._events = _ScanEvents(warn, self._report_lag_if_due)
         self._group = options.group or f"sink-{store.FORMAT}-{store.name}"
         self._topic = client.find(topic)
         self._end = self._topic  # With `until_end`, the sink stops at these end offsets.
@@ -227,13 +231,26 @@ class Sink:
         self._size_bytes = 0
         # By partition, the offsets of the bad records that were committed ahead of the main table.
         self._bad_ahead: dict[int, np.ndarray] = {}
+        self._on_lag: OnReport = lambda _report: None
+        self._lag_due_s = 0.0
+        self._copied_count = 0
+        self._error: str | None = None  # The error that is being retried.
+        self._is_idle = False  # True between a successful step and the next step.
+        # All that the topic had at these times is buffered or committed, and is committed.
+        self._read_s: float | None = None
+        self._delivered_s: float | None = None
 
-    def run(self, is_stopped: Callable[[], bool] = lambda: False) -> bool:
+    def run(
+        self,
+        is_stopped: Callable[[], bool] = lambda: False,
+        report: OnReport = lambda _report: None,
+    ) -> bool:
         """Copy records. Return True at the end of the topic, or False if the sink was stopped.
 
         The records that were read are committed, also before a ClientError is raised.
         """
         self._events.is_stopped = is_stopped
+        self._on_lag = report
         try:
             return self._run()
         except (_Stopped, ClientError) as error:
@@ -252,6 +269,9 @@ class Sink:
                 with closing(Scanner(self._client.session(), self._topic, self._events)) as scanner:
                     while self._step(scanner):
                         failures.clear()
+                        self._error = None
+                        self._is_idle = True
+                        self._report_lag()
                         if self._options.until_end:
                             return True
                         self._pause()
@@ -264,6 +284,7 @@ class Sink:
             except NotAuthorized:
                 raise
             except (Unreachable, Refused, Failing, _PossiblyStale, UnknownEpoch) as error:
+                self._error = str(error)
                 if failures.is_empty:
                     self._events.warn(f"{error}; trying again")
                 if not failures.may_retry(error):
@@ -271,6 +292,37 @@ class Sink:
                 with suppress(Overtaken):
                     self._commit()
                 self._pause()
+
+    def _report_lag_if_due(self) -> None:
+        if time.monotonic() >= self._lag_due_s:
+            self._report_lag()
+
+    def _report_lag(self) -> None:
+        now_s = time.monotonic()
+        self._lag_due_s = now_s + REPORT_INTERVAL_S
+        self._on_lag(
+            WorkReport(
+                copied_count=self._copied_count,
+                lag_records=self._lag_records(),
+                lag_s=None if self._delivered_s is None else now_s - self._delivered_s,
+                is_idle=self._is_idle,
+                error=self._error,
+            )
+        )
+
+    def _lag_records(self) -> int | None:
+        """Return the number of offsets that the table lacks, or None if that is not known."""
+        state = self._store.state
+        if self._error is not None or not self._is_loaded:
+            return None
+        if state is None:
+            return 0 if self._is_idle else None
+        lag = sum(
+            len(range(max(kept.start, state.offsets.get(partition, 0)), kept.stop))
+            for partition, kept in self._topic.offsets.items()
+        )
+        # A table that is ahead of a truncated topic also lacks nothing. The step finds that out.
+        return lag if lag or self._is_idle or self._read_s is not None else None
 
     def _pause(self) -> None:
         self._events.polling()
@@ -283,6 +335,8 @@ class Sink:
         Return False if the topic was deleted and created again. The caller then needs a new
         scanner.
         """
+        self._is_idle = False
+        started_s = time.monotonic()
         try:
             found = self._client.find(self._topic.name)
         except Refused:
@@ -303,12 +357,16 @@ class Sink:
         if not self._is_loaded:
             self._load()
         if self._store.state is None and not self._create(scanner):
+            self._delivered_s = started_s
             return True
         self._declare()
         self._check_positions()
 
         while not self._scan(scanner):
             pass
+        self._read_s = started_s
+        if self._store.state is not None and self._store.state.offsets == self._offsets:
+            self._delivered_s = started_s
         if self._options.until_end or time.monotonic() >= self._due_s:
             self._commit()
             self._refresh()
@@ -425,6 +483,7 @@ class Sink:
 
     def _load(self) -> None:
         """Drop the uncommitted rows, and continue after the last commit. Raises Overtaken."""
+        self._read_s = None
         self._rows = []
         self._bad = []
         self._size_bytes = 0
@@ -532,9 +591,9 @@ class Sink:
         return {partition: each.start for partition, each in self._topic.offsets.items()}
 
     def _report_loss(self, problem: str) -> None:
-        """Raise ClientError for a loss of records, or only warn if the user has accepted it."""
+        """Raise PossibleLoss, or only warn if the user has accepted the loss."""
         if not self._options.accepts_loss:
-            raise ClientError(
+            raise PossibleLoss(
                 f"{problem}. Choose a new table, "
                 "or continue with the records that exist with --accept-loss"
             )
@@ -729,6 +788,8 @@ class Sink:
         self.repaired.added += min(len(rows), self._repaired_count - before.repaired_count)
         self._is_loaded = True
         self._due_s = time.monotonic() + self._options.interval_s
+        self._copied_count += len(rows) + len(bad)
+        self._delivered_s = self._read_s or self._delivered_s
 
         committed = Committed(len(rows), len(bad), dict(self._offsets), reasons_of(bad))
         del rows, bad  # Merging small files needs the memory.

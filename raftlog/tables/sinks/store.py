@@ -11,6 +11,7 @@ The subclasses for Delta and Iceberg implement the abstract methods.
 
 from __future__ import annotations
 
+import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -89,6 +90,14 @@ class Store(ABC):
         self.needs_commit = False
         self._commits = 0
         self._partition_by: tuple[PartitionField, ...] = ()
+
+    @property
+    def may_be_written(self) -> bool:
+        """False if the table is local, and this user can't write or create its directory."""
+        if self._local is None:
+            return True
+        places = (self._local, *self._local.parents)
+        return os.access(next(filter(os.path.exists, places), self._local), os.W_OK)
 
     def load(self, topic_id: str) -> None:
         """Read the newest state.

@@ -1,0 +1,207 @@
+"""`raftlog jobs`: run mirrors and sinks from a file, and show how they are doing."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from contextlib import chdir, suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.errors import RaftlogError
+from raftlog.jobs.status import JobStatus, list_jobs
+from raftlog.text.display import duration_text, iso_time
+
+from ...command import CommandSession, command, make_session
+from ...common_options import Given, given_to
+from ...exits import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
+from ...terminal.output import print_json, print_table, print_text
+from ...terminal.signals import noting_signals
+
+if TYPE_CHECKING:
+    from raftlog.jobs.job_file import Job
+
+app = typer.Typer()
+
+FileArgument = Annotated[
+    Path, typer.Argument(metavar="FILE", help="The file that declares the jobs, such as jobs.toml.")
+]
+_PRINTING: Final = threading.Lock()
+
+
+@app.callback(invoke_without_command=True)
+def list_by_default(context: typer.Context) -> None:
+    """Run mirrors and sinks from a file, and show how they are doing.
+
+    Without a command, list the jobs.
+    """
+    if context.invoked_subcommand is None:
+        list_all(make_session(given_to(context)))
+
+
+@command(app, "list")
+def list_all(session: CommandSession) -> None:
+    """List the jobs that report to the cluster, with their state, lag and last error."""
+    with Brokers(session) as brokers:
+        jobs = list_jobs(brokers)
+    if session.as_json:
+        print_json([asdict(job) for job in jobs])
+        return
+    columns = ["job", "kind", "state", "lag records", "lag", "host", "reported"]
+    print_table(columns, [_row_of(job) for job in jobs])
+    for job in jobs:
+        if job.last_error is not None:
+            print_text(f"{job.name}: last error: {job.last_error}")
+        for warning in job.warnings:
+            print_text(f"{job.name}: warning: {warning}")
+
+
+def _row_of(job: JobStatus) -> list[object]:
+    lag = None if job.lag_s is None else duration_text(job.lag_s)
+    reported = iso_time(job.reported_ms) if job.reported_ms else None
+    return [job.name, job.kind, job.state, job.lag_records, lag, job.host, reported]
+
+
+@command(app, "run", "jobs run jobs.toml")
+def run(
+    session: CommandSession,
+    file: FileArgument,
+    child: Annotated[str | None, typer.Option("--job", hidden=True)] = None,
+) -> None:
+    """Run the jobs of a file until Ctrl-C, each in its own process.
+
+    Outages and crashes are retried for ever. A possible loss stops that job. The same file on a
+    second machine is a standby. `raftlog docs run-jobs` has an example.
+    """
+    from raftlog.jobs.job_file import read_jobs
+    from raftlog.jobs.processes import run_processes
+    from raftlog.local.processes import raftlog_command
+
+    from .tasks import KINDS, task_of
+
+    given = _default_cluster(session)
+    if child is not None:
+        _run_own_job(given)
+        return
+    jobs = read_jobs(file, KINDS)
+    file = file.absolute()
+    for job in jobs:
+        try:
+            with chdir(file.parent):
+                task_of(job, given)
+        except InvalidArgument as error:
+            raise InvalidArgument(f"{file}: job {job.name}: {error}") from None
+
+    def command_of(job: Job) -> list[str]:
+        return raftlog_command("jobs", "run", str(file), f"--job={job.name}", *_options_of(given))
+
+    def log(name: str, text: str) -> None:
+        now = iso_time(int(time.time() * 1000))
+        # A full disk or a closed pipe must not stop the jobs.
+        with _PRINTING, suppress(OSError):
+            if session.as_json:
+                print_json({"time": now, "job": name, "text": text})
+            else:
+                print_text(f"{now} {name}: {text}")
+            sys.stdout.flush()
+
+    with noting_signals() as is_stopped:
+        run_processes(jobs, command_of, directory=file.parent, is_stopped=is_stopped, log=log)
+
+
+def _run_own_job(given: Given) -> None:
+    from raftlog.jobs.processes import own_job
+    from raftlog.jobs.runner import run_job
+
+    from .tasks import task_of
+
+    def log(text: str) -> None:
+        with suppress(OSError):  # The parent, which reads the output, may have been killed.
+            print_text(text)
+
+    job, crash = own_job()
+    task = task_of(job, given)
+    with noting_signals() as is_stopped:
+        run_job(job, task, is_stopped=is_stopped, log=log, crash=crash)
+
+
+def _default_cluster(session: CommandSession) -> Given:
+    """Return the cluster of this command in a form that is valid in any directory."""
+    config = None if session.config is None else session.config.absolute()
+    return Given(session.bootstrap_servers, timeout_s=session.timeout_s, config=config)
+
+
+def _options_of(given: Given) -> list[str]:
+    config = [] if given.config is None else [f"--client-config={given.config}"]
+    return [f"--bootstrap-server={given.bootstrap_servers}", f"--timeout={given.timeout_s}", *config]
+
+
+@command(app, "check", "jobs check jobs.toml")
+def check(session: CommandSession, file: FileArgument) -> int:
+    """Find wrong keys, addresses and missing rights in a file of jobs. Nothing is copied.
+
+    The exit status is 1 if a job can't work, and 4 if it only can't report or have a standby.
+    """
+    from raftlog.jobs.job_file import read_jobs
+
+    from .tasks import KINDS
+
+    jobs = read_jobs(file, KINDS)
+    given = _default_cluster(session)
+    with chdir(file.absolute().parent):
+        results = [_check_job(job, given) for job in jobs]
+    if session.as_json:
+        print_json(results)
+    else:
+        for result in results:
+            lines = [*result["problems"], *(f"warning: {text}" for text in result["warnings"])]
+            for line in lines or ["ok"]:
+                print_text(f"{result['name']}: {line}")
+    if any(result["problems"] for result in results):
+        return EXIT_FAILED
+    return EXIT_WARNINGS if any(result["warnings"] for result in results) else EXIT_OK
+
+
+def _check_job(job: Job, given: Given) -> dict[str, Any]:
+    from raftlog.jobs.redaction import Redaction
+    from raftlog.jobs.rights import reporting_problems
+
+    from .tasks import task_of
+
+    problems: list[str] = []
+    warnings: list[str] = []
+    try:
+        task = task_of(job, given)
+        with Brokers(task.session) as brokers:
+            warnings += reporting_problems(brokers, job.name)
+        problems += task.check()
+    except (ClientError, RaftlogError) as error:
+        problems.append(str(error))
+    redact = Redaction(job)
+    return {
+        "name": job.name,
+        "problems": [*map(redact, problems)],
+        "warnings": [*map(redact, warnings)],
+    }
+
+
+@command(app, "remove", "jobs remove lake")
+def remove(
+    session: CommandSession,
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the job.")],
+) -> None:
+    """Remove the status of a job that no longer runs. What it has copied stays."""
+    from raftlog.jobs.removal import remove_job
+
+    with Brokers(session) as brokers:
+        remove_job(brokers, name)
+    if session.as_json:
+        print_json({"name": name, "removed": True})
+    else:
+        print_text(f"removed job {name}")

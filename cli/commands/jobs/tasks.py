@@ -1,0 +1,83 @@
+"""Gives the keys of a job to the command of its kind, so that each option is declared once."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from importlib import import_module
+from typing import Any, Final
+
+import typer
+from typer.core import TyperOption
+
+from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.jobs.job_file import Job, Value, with_variables
+from raftlog.jobs.redaction import Redaction
+from raftlog.jobs.work import Task
+from raftlog.text.names import quoted_with_hint
+
+from ...command import command
+from ...common_options import Given, add_common_options
+
+# The module of each kind. Its function of that name has the options, and returns a Task.
+KINDS: Final = {"sink": "..records.sink"}
+NO_KEYS: Final = ("json", "version", "traceback")
+CLUSTER_KEYS: Final = frozenset(("bootstrap-server", "client-config", "config", "profile"))
+
+
+def task_of(job: Job, given: Given) -> Task:
+    """Return the work of a job, without connecting to anything. Raises InvalidArgument.
+
+    `given` has the cluster for a job that names none.
+    """
+    app = typer.Typer(add_completion=False)
+    command(app, job.kind)(getattr(import_module(KINDS[job.kind], __package__), job.kind))
+    parser = typer.main.get_command(app)
+    add_common_options(parser)
+    if not CLUSTER_KEYS.isdisjoint(job.values):
+        # The login for one cluster must not be sent to another.
+        given = Given(timeout_s=given.timeout_s)
+    try:
+        arguments = _arguments_of(job, parser)
+        with parser.make_context(job.kind, arguments, obj=given._replace(as_json=False)) as context:
+            task: Task = parser.invoke(context)
+        _ = task.session.servers  # This checks the addresses and the client properties.
+    except Exception as error:
+        # The usage errors of typer have `format_message`, and no public base class.
+        if not isinstance(error, ClientError) and not hasattr(error, "format_message"):
+            raise
+        reason = getattr(error, "format_message", error.__str__)().rstrip(".")
+        raise InvalidArgument(Redaction(job)(reason)) from None
+    return task
+
+
+def _arguments_of(job: Job, parser: Any) -> list[str]:
+    options: Mapping[str, TyperOption] = {
+        flag.removeprefix("--"): option
+        for option in parser.params
+        if isinstance(option, TyperOption)
+        for flag in option.opts
+        if flag.startswith("--") and flag.removeprefix("--") not in NO_KEYS
+    }
+    words = []
+    for key, value in job.values.items():
+        if key == job.kind:
+            continue
+        if key not in options:
+            raise InvalidArgument(f"unknown key {quoted_with_hint(key, options)}")
+        words += _words_of(key, value, options[key])
+    subjects = job.values[job.kind]
+    if isinstance(subjects, bool):
+        raise InvalidArgument(f"{job.kind} must say what to copy, as in {job.kind} = \"orders\"")
+    return [*words, "--", *map(with_variables, subjects)]
+
+
+def _words_of(key: str, value: Value, option: TyperOption) -> list[str]:
+    if option.is_flag:
+        if not isinstance(value, bool):
+            raise InvalidArgument(f"{key} must be true or false, without quotes")
+        return [f"--{key}"] if value else option.secondary_opts[:1]
+    if isinstance(value, bool):
+        raise InvalidArgument(f"{key} needs a value, not true or false")
+    if len(value) != 1 and not option.multiple:
+        raise InvalidArgument(f"{key} takes one value")
+    return [f"--{key}={with_variables(text)}" for text in value]

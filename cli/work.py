@@ -1,0 +1,62 @@
+"""Commands that can also be jobs. The function of such a command returns its work as a `Task`."""
+
+from __future__ import annotations
+
+import functools
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from typing import Any, Final
+
+from raftlog.jobs.work import Task, WorkReport
+from raftlog.text.display import counted
+
+from .command import CommandSession
+from .terminal.output import progress_bar
+from .terminal.signals import noting_signals
+
+BAR_AFTER_S: Final = 1.0
+
+
+def as_plain_command(prepare: Callable[..., Task]) -> Callable[..., int]:
+    """Return a command with the same options, which does the work once, and is not a job.
+
+    If the work returns a number, that is the exit status.
+    """
+
+    @functools.wraps(prepare)
+    def run(session: CommandSession, **options: Any) -> int:
+        task = prepare(session, **options)
+        with task.open() as work, noting_signals() as is_stopped, closing(CatchUpBar()) as bar:
+            result = work(is_stopped, bar.show)
+        return result if type(result) is int else 0
+
+    return run
+
+
+class CatchUpBar:
+    """A progress bar on the terminal, from the start until the work has caught up."""
+
+    def __init__(self) -> None:
+        self._shown = ExitStack()
+        self._update: Callable[[float, str], None] | None = None
+        self._started_s = time.monotonic()
+        self._lag_max = 0
+        self._has_caught_up = False
+
+    def show(self, report: WorkReport) -> None:
+        if report.lag_records == 0 or report.is_idle:
+            self.close()
+        if self._has_caught_up or report.lag_records is None:
+            return
+        self._lag_max = max(self._lag_max, report.lag_records)
+        if time.monotonic() - self._started_s < BAR_AFTER_S:
+            return
+        if self._update is None:
+            self._update = self._shown.enter_context(progress_bar(total=1))
+        text = f"{counted(report.lag_records, 'record')} behind"
+        self._update(1 - report.lag_records / self._lag_max, text)
+
+    def close(self) -> None:
+        self._has_caught_up = True
+        self._shown.close()

@@ -1,0 +1,76 @@
+"""Decides the state of a job from what its work reports. Times are arguments.
+
+Progress means that the work has delivered records, or has none to deliver now. Only progress ends
+the states `retrying` and `stuck`, so work that fails after each start does not look healthy.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from raftlog.text.display import duration_text
+
+from .status import JobState
+from .work import WorkReport
+
+STUCK_AFTER_S: Final = 120.0
+# The lag in an older report is not known any more.
+FRESH_S: Final = 30.0
+
+
+class Health:
+    """What is known about the work since this instance became the active one."""
+
+    def __init__(self, *, now_s: float) -> None:
+        self._report = WorkReport()
+        self._reported_s = now_s
+        self._progress_s = now_s
+        self._last_error: str | None = None
+        self._is_failing = False
+        self._has_ended = False
+
+    def note_report(self, report: WorkReport, *, now_s: float) -> None:
+        has_delivered = report.copied_count > self._report.copied_count
+        if has_delivered or report.lag_records == 0 or report.is_idle:
+            self._progress_s = now_s
+            self._is_failing = False
+        if report.error is not None:
+            self._last_error = report.error
+            self._is_failing = True
+        self._report = report
+        self._reported_s = now_s
+
+    def note_failure(self, error: str, *, now_s: float) -> None:
+        """An attempt has failed. The next one counts its records from zero."""
+        self._report = WorkReport(losses=self._report.losses, warnings=self._report.warnings)
+        self._reported_s = now_s
+        self._last_error = error
+        self._is_failing = True
+
+    def note_loss(self, error: str) -> None:
+        self._report = WorkReport(losses=(error,))
+
+    def note_end(self) -> None:
+        self._report = WorkReport(losses=self._report.losses)
+        self._has_ended = True
+
+    def state(self, *, now_s: float) -> tuple[JobState, str | None]:
+        """Return the state, and the last error."""
+        if self._report.losses:
+            return "stopped", "; ".join(self._report.losses)
+        if self._has_ended:
+            return "ended", self._last_error
+        if (silent_s := now_s - self._reported_s) > STUCK_AFTER_S:
+            return "stuck", f"the work has not responded for {duration_text(silent_s)}"
+        if self._is_failing:
+            return "retrying", self._last_error
+        if (stalled_s := now_s - self._progress_s) > STUCK_AFTER_S:
+            return "stuck", f"no record was delivered for {duration_text(stalled_s)}"
+        return "running", self._last_error
+
+    def report(self, *, now_s: float) -> WorkReport:
+        """Return the last report, without the numbers if they are out of date."""
+        if now_s - self._reported_s <= FRESH_S:
+            return self._report
+        return replace(self._report, lag_records=None, lag_s=None, retention_left_s=None)

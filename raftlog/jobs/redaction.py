@@ -1,0 +1,64 @@
+"""Removes the secrets of a job from text, before it goes into a log or a status."""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+from typing import Final
+from urllib.parse import quote, unquote
+
+from raftlog.client.errors import InvalidArgument
+
+from .job_file import VARIABLE, Job, with_variables
+
+HIDDEN: Final = "***"
+# The second group is the secret: the password of a URL, or a parameter such as its signature.
+IN_URLS: Final = (
+    re.compile(r"(://[^\s/:@]*:)(\S+)(?=@)"),
+    re.compile(r"(?i)([?&][\w-]*(?:password|secret|token|sig|key)[\w-]*=)([^\s&]+)"),
+)
+# A shorter secret is hidden only as a whole word, or it would be found in most lines.
+ANYWHERE_CHARS_MIN: Final = 4
+
+
+class Redaction:
+    """Shows the values of a job's variables as `${NAME}`, and the passwords in URLs as `***`."""
+
+    def __init__(self, job: Job) -> None:
+        shown: dict[str, str] = {}
+        for text in job.texts():
+            with suppress(InvalidArgument):
+                text_in_use = with_variables(text)
+                for pattern in IN_URLS:
+                    shown |= {found[2]: HIDDEN for found in pattern.finditer(text_in_use)}
+            for found in VARIABLE.finditer(text):
+                if not found[1]:
+                    shown[os.environ.get(found[2], "")] = found[0]
+        # Libraries quote and escape what they print, and a log is read line by line.
+        forms = {
+            form.strip(): name
+            for secret, name in shown.items()
+            for form in (
+                *secret.splitlines(),
+                quote(secret, safe="", errors="replace"),
+                unquote(secret),
+                repr(secret)[1:-1],
+            )
+            if form.strip()
+        }
+        secrets = sorted(forms, key=len, reverse=True)  # One secret may be a part of another.
+        self._names = [forms[secret] for secret in secrets]
+        self._pattern = re.compile("|".join(map(_group_of, secrets)), re.IGNORECASE)
+
+    def __call__(self, text: str) -> str:
+        if self._names:
+            text = self._pattern.sub(lambda found: self._names[(found.lastindex or 1) - 1], text)
+        for pattern in IN_URLS:
+            text = pattern.sub(rf"\1{HIDDEN}", text)
+        return text
+
+
+def _group_of(secret: str) -> str:
+    group = f"({re.escape(secret)})"
+    return group if len(secret) >= ANYWHERE_CHARS_MIN else rf"(?<!\w){group}(?!\w)"

@@ -1,0 +1,42 @@
+"""Removes a job from the cluster. What it has copied stays."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from raftlog.admin.queries.groups import describe_group
+from raftlog.admin.queries.topics import delete_topics
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, NotAuthorized, NotFound
+from raftlog.client.wire import check
+from raftlog.codes import Code
+
+from .status import job_topic, read_status
+
+
+def remove_job(brokers: Brokers, name: str) -> None:
+    """Delete the topic of a job that does not run. Raises NotFound, ClientError.
+
+    Its group has no offsets, so the cluster forgets it by itself.
+    """
+    topic = job_topic(name)
+    (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
+    if found.error_code in (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.INVALID_TOPIC_EXCEPTION):
+        raise NotFound(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no job {name}")
+    check(found.error_code, about=f"topic {topic}")
+    if _is_running(brokers, name):
+        raise ClientError(
+            f"job {name} still runs, and would come back; remove it from its file, and restart "
+            "`raftlog jobs run` on each machine"
+        )
+    error = delete_topics(brokers, [topic])[topic]
+    if error is not None:
+        check(error.code, str(error), about=f"topic {topic}")
+
+
+def _is_running(brokers: Brokers, name: str) -> bool:
+    with suppress(NotAuthorized):
+        group = describe_group(brokers, job_topic(name))
+        if group is not None and group.members:
+            return True
+    return read_status(brokers, name).state in ("running", "retrying", "stuck")

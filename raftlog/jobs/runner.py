@@ -1,0 +1,196 @@
+"""Runs one job: retries its work while this instance is the active one, and reports.
+
+The work has its own thread, so that the reports continue if it hangs. An instance whose work has
+ended, or has stopped at a possible loss, stays the active one. So no standby begins it again.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import closing
+from typing import Final
+
+from raftlog.backoff import Backoff
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.errors import RaftlogError
+
+from .health import Health
+from .job_file import Job
+from .redaction import Redaction
+from .standby import Election
+from .status import REPORT_INTERVAL_S, JobState, JobStatus, StatusWriter
+from .work import PossibleLoss, Task, WorkReport
+
+POLL_S: Final = 0.2
+RETRY_MS_FIRST: Final = 1000
+RETRY_MS_MAX: Final = 30_000
+HEALTHY_AFTER_S: Final = 60.0  # After an attempt of this length, the backoff begins again.
+STOP_S_MAX: Final = 20.0  # Less than the time after which the parent kills the process.
+CHANGE_INTERVAL_S: Final = 1.0  # A new state is reported early, but not more often than this.
+TEXT_CHARS_MAX: Final = 2000
+WARNINGS_MAX: Final = 20
+
+
+def run_job(
+    job: Job,
+    task: Task,
+    *,
+    is_stopped: Callable[[], bool],
+    log: Callable[[str], None],
+    crash: str | None = None,
+) -> None:
+    """Run a job until `is_stopped` returns True. `crash` says how its last process has ended.
+
+    Raises ClientError if the work does not stop when it must. The process must then end.
+    """
+    with Brokers(task.session) as brokers, closing(Election(brokers, job.name, log)) as election:
+        while not is_stopped():
+            election.poll(POLL_S)
+            if not election.is_active:
+                continue
+            worker = _Worker(task, log, crash)
+            reporter = _Reporter(job, brokers, election, log)
+            while election.is_active and not is_stopped():
+                election.poll(POLL_S)
+                reporter.tick(worker)
+            worker.stop()
+            if election.is_active:
+                reporter.write(worker)
+            crash = None
+
+
+class _Worker:
+    """The thread that does the work, and starts it again after each failure."""
+
+    def __init__(self, task: Task, log: Callable[[str], None], crash: str | None) -> None:
+        self.lock = threading.Lock()  # For `health`.
+        self.health = Health(now_s=time.monotonic())
+        # False until the work has reported or failed. There is nothing to say before that.
+        self.has_begun = crash is not None
+        if crash is not None:
+            self.health.note_failure(crash, now_s=time.monotonic())
+        self._task = task
+        self._log = log
+        self._must_stop = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="work", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        self._must_stop.set()
+        self._thread.join(STOP_S_MAX)
+        if self._thread.is_alive():
+            raise ClientError(f"the work has not stopped in {STOP_S_MAX:g} s")
+
+    def _run(self) -> None:
+        backoff = Backoff(first_ms=RETRY_MS_FIRST, max_ms=RETRY_MS_MAX)
+        while True:
+            started_s = time.monotonic()
+            failure = self._attempt()
+            if failure is None:
+                break
+            with self.lock:
+                self.health.note_failure(failure, now_s=time.monotonic())
+            self.has_begun = True
+            if time.monotonic() - started_s >= HEALTHY_AFTER_S:
+                backoff.reset()
+            if self._must_stop.wait(backoff.next_pause_ms() / 1000):
+                break
+        with self.lock:
+            self.health.note_end()
+        self.has_begun = True
+
+    def _attempt(self) -> str | None:
+        """Do the work once. Return the error if it must be tried again."""
+        try:
+            with self._task.open() as work:
+                work(self._must_stop.is_set, self._note)
+        except PossibleLoss as error:
+            with self.lock:
+                self.health.note_loss(str(error))
+        except (ClientError, RaftlogError, OSError) as error:
+            return str(error)
+        except BaseException as error:  # A panic of a Rust library is not an Exception.
+            self._log(traceback.format_exc())
+            return f"unexpected {type(error).__name__}: {error}"
+        return None
+
+    def _note(self, report: WorkReport) -> None:
+        with self.lock:
+            self.health.note_report(report, now_s=time.monotonic())
+        self.has_begun = True
+
+
+class _Reporter:
+    """Writes the status into the cluster, and its changes into the log."""
+
+    def __init__(
+        self, job: Job, brokers: Brokers, election: Election, log: Callable[[str], None]
+    ) -> None:
+        self._job = job
+        self._election = election
+        self._log = log
+        self._redact = Redaction(job)
+        self._writer = StatusWriter(brokers)
+        self._written_s = time.monotonic()
+        self._written: JobStatus | None = None
+        self._logged: tuple[JobState, str | None] | None = None
+        self._is_failing = False
+
+    def tick(self, worker: _Worker) -> None:
+        waited_s = time.monotonic() - self._written_s
+        if waited_s >= REPORT_INTERVAL_S:
+            self.write(worker)
+        elif worker.has_begun and waited_s >= CHANGE_INTERVAL_S:
+            if self._written is None or _gist(self._status(worker)) != _gist(self._written):
+                self.write(worker)
+
+    def write(self, worker: _Worker) -> None:
+        status = self._written = self._status(worker)
+        self._log_change(status)
+        try:
+            self._writer.write(status)
+            self._is_failing = False
+        except ClientError as error:
+            if not self._is_failing:
+                self._log(f"continuing without a status in the cluster: {error}")
+            self._is_failing = True
+        self._written_s = time.monotonic()
+
+    def _log_change(self, status: JobStatus) -> None:
+        reason = None if status.state in ("running", "ended") else status.last_error
+        # The reason for `stuck` has a duration, which changes all the time.
+        news = (status.state, None if status.state == "stuck" else reason)
+        if news != self._logged:
+            self._logged = news
+            self._log(status.state if reason is None else f"{status.state}: {reason}")
+
+    def _status(self, worker: _Worker) -> JobStatus:
+        with worker.lock:
+            state, error = worker.health.state(now_s=time.monotonic())
+            report = worker.health.report(now_s=time.monotonic())
+        warnings = [*filter(None, [self._election.refusal]), *report.warnings]
+        return JobStatus(
+            name=self._job.name,
+            kind=self._job.kind,
+            state=state,
+            host=socket.gethostname(),
+            reported_ms=int(time.time() * 1000),
+            lag_records=report.lag_records,
+            lag_s=report.lag_s,
+            retention_left_s=report.retention_left_s,
+            last_error=None if error is None else self._public(error),
+            warnings=tuple(map(self._public, warnings[:WARNINGS_MAX])),
+        )
+
+    def _public(self, text: str) -> str:
+        return self._redact(text)[:TEXT_CHARS_MAX]
+
+
+def _gist(status: JobStatus) -> tuple[JobState, bool]:
+    """Return what is worth an early report: the state, and whether the lag is known."""
+    return status.state, status.lag_s is None
