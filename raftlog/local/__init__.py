@@ -3,12 +3,13 @@
 Start with up/up.py (a whole cluster) or nodes/new_node.py (one node of a cluster on several
 machines).
 
-up/           runs a whole cluster, for `raftlog up`, `status` and `down`
-nodes/        prepares, replaces, repairs and migrates a single node
-service/      runs nodes as a service: the systemd unit, and several brokers on one machine
-files/        reads and writes the settings and the `meta.properties` of nodes
-security/     creates the certificates, users and client properties of `--secure`
-monitoring/   writes the configuration for Prometheus and the dashboard for Grafana
-processes.py  starts and stops child processes
-ports.py      finds free ports
+up/              runs a whole cluster, for `raftlog up`, `status` and `down`
+nodes/           prepares, replaces, repairs and migrates a single node
+service/         runs nodes as a service: the systemd unit, and several brokers on one machine
+files/           reads and writes the settings and the `meta.properties` of nodes
+security/        creates the certificates, users and client properties of `--secure`
+monitoring/      writes the configuration for Prometheus and the dashboard for Grafana
+processes.py     starts and stops child processes
+kept_process.py  restarts a child process for ever
+ports.py         finds free ports
 """

@@ -15,6 +15,7 @@ While they run:
   up_watch.py       polls the state of the cluster
   archive_watch.py  checks that the cluster can use its archive
   side_services.py  runs the schema registry and the console (lazy_console.py)
+  local_jobs.py     runs the jobs of the directory's jobs.toml
   running.py        locks the directory, and lets another process stop the cluster
   status.py         reports the state to another process
 

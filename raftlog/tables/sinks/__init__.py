@@ -4,6 +4,7 @@ Start with sink.py, which states the invariant, and then read store.py.
 
 Records
 sink.py           reads the topic, separates the bad records, and commits
+checks.py         finds what would keep a sink from working, for `raftlog jobs check`
 bad_records.py    the rows and reasons of bad records
 repair.py         moves bad records into the main table
 truncations.py    detects records that a restore or an unclean election has replaced

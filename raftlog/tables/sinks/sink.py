@@ -130,6 +130,10 @@ class _PossiblyStale(ClientError):
     """An error that a broker with stale metadata may have caused, so the sink retries."""
 
 
+class _PossiblyTruncated(_PossiblyStale, PossibleLoss):
+    """A partition ends before the table. That is a loss unless the broker is stale."""
+
+
 class _Failures:
     """The errors since the last successful step. They decide when the sink stops retrying."""
 
@@ -616,7 +620,7 @@ class Sink:
                 offset = self._offsets[partition] = kept.start
             if offset > kept.stop:
                 self._commit()
-                raise _PossiblyStale(
+                raise _PossiblyTruncated(
                     f"{name} ends at offset {kept.stop}, "
                     f"but the table has its records up to {offset}; the partition has lost records"
                 )

@@ -20,6 +20,7 @@ from typing import ClassVar, Final, NamedTuple
 
 import pyarrow as pa
 
+from raftlog.jobs.work import PossibleLoss
 from raftlog.client.errors import ClientError
 
 from .layout import Layout, Place, leaves_of
@@ -125,7 +126,8 @@ class Store(ABC):
         before = self.state
         self.load(topic_id)
         if before is not None and self.state is None:
-            raise ClientError(f"{self.place}: the table was deleted")
+            # A new table would lack the records that the topic no longer has.
+            raise PossibleLoss(f"{self.place}: the table was deleted")
         if self.state != before:
             raise Overtaken
 

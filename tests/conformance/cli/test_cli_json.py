@@ -196,6 +196,7 @@ ELSEWHERE = {
     "chaos client": "is a process of `chaos run`",
     "chaos format": "is a text for people",
     "metrics dashboard": "is JSON for Grafana: test_prometheus.py",
+    **dict.fromkeys(("jobs list", "jobs run", "jobs check", "jobs remove"), "tests/jobs"),
     "sink": "it needs a table: tests/tables",
     "sql": "its fields are the columns of the query: tests/tables",
     "docs": "are texts for people",

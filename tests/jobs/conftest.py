@@ -1,0 +1,25 @@
+"""One cluster for each file."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.testing import Cluster
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1) as started, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("KAFKA_BOOTSTRAP_SERVERS", started.bootstrap_servers)
+        patch.delenv("RAFTLOG_CLIENT_CONFIG", raising=False)
+        yield started
+
+
+@pytest.fixture
+def brokers(cluster: Cluster) -> Iterator[Brokers]:
+    with Brokers(Session(cluster.bootstrap_servers, timeout_s=30)) as opened:
+        yield opened

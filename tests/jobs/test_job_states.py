@@ -1,0 +1,103 @@
+"""A job that is stuck or dead never looks healthy, and its secrets are not shown."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from unittest import mock
+
+import pytest
+
+from raftlog import Admin, Record
+from raftlog.client.brokers import Brokers
+from raftlog.jobs import status
+from raftlog.jobs.health import STUCK_AFTER_S, Health
+from raftlog.jobs.job_file import Job
+from raftlog.jobs.redaction import Redaction
+from raftlog.jobs.status import JobStatus, as_seen_at, list_jobs, read_status, write_status
+from raftlog.jobs.work import WorkReport
+from raftlog.local.kept_process import KeptProcess
+from raftlog.testing import Cluster
+
+LATE_S = STUCK_AFTER_S + 1
+RUNNING = JobStatus(name="a", kind="sink", state="running", host="h", reported_ms=0, lag_records=3)
+
+
+@pytest.mark.parametrize(
+    ("report", "state"),
+    [
+        (WorkReport(lag_records=5), "stuck"),
+        (WorkReport(), "stuck"),
+        (WorkReport(lag_records=0), "running"),
+        (WorkReport(lag_records=5, copied_count=1), "running"),
+        (WorkReport(lag_records=5, is_idle=True), "running"),
+        (WorkReport(lag_records=0, error="no leader"), "retrying"),
+        (WorkReport(lag_records=0, losses=("a gap",)), "stopped"),
+    ],
+)
+def test_only_progress_is_healthy(report: WorkReport, state: str) -> None:
+    health = Health(now_s=0)
+    health.note_report(report, now_s=LATE_S)
+    assert health.state(now_s=LATE_S)[0] == state
+
+
+def test_work_that_stops_reporting_is_stuck_with_an_unknown_lag() -> None:
+    health = Health(now_s=0)
+    health.note_report(WorkReport(lag_records=0, lag_s=0), now_s=0)
+    assert health.state(now_s=LATE_S)[0] == "stuck"
+    assert health.report(now_s=LATE_S).lag_s is None
+
+
+def test_a_new_attempt_is_healthy_only_after_progress() -> None:
+    health = Health(now_s=0)
+    health.note_report(WorkReport(copied_count=100), now_s=0)
+    health.note_failure("disk full", now_s=1)
+    health.note_report(WorkReport(lag_records=5), now_s=2)
+    assert health.state(now_s=2) == ("retrying", "disk full")
+    health.note_report(WorkReport(lag_records=4, copied_count=1), now_s=3)
+    assert health.state(now_s=3) == ("running", "disk full")
+
+
+@pytest.mark.parametrize("now_ms", [46_000, -46_000])
+def test_an_old_report_or_one_from_the_future_is_dead(now_ms: int) -> None:
+    seen = as_seen_at(RUNNING, now_ms=now_ms)
+    assert (seen.state, seen.lag_records) == ("dead", None)
+    assert as_seen_at(replace(RUNNING, state="stopped"), now_ms=now_ms).state == "stopped"
+
+
+def test_the_status_survives_a_wrong_clock_garbage_and_new_fields(
+    cluster: Cluster, brokers: Brokers
+) -> None:
+    write_status(brokers, RUNNING)
+    status.ensure_job_topic(brokers, "empty")
+    garbage = [b"\xff", b"[]", None, b'{"version": 2, "state": "ended"}', b"[" * 100_000]
+    with Admin(cluster.bootstrap_servers, timeout_s=30) as admin:
+        admin.produce("_jobs.a", [Record(key=b"status", value=value) for value in garbage])
+        found = [(job.name, job.state, job.lag_records) for job in list_jobs(brokers)]
+        assert found == [("a", "running", 3), ("empty", "dead", None)]
+        newer = {"version": 1, "state": "stuck", "lag_s": "x", "lag_records": 10**400, "new": 1}
+        admin.produce("_jobs.a", [Record(key=b"status", value=json.dumps(newer).encode())])
+    assert read_status(brokers, "a").state == "stuck"
+
+
+def test_secrets_are_hidden_in_each_form(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WORD", "Se/cr et")
+    values = {"registry": ["https://u:literal@host/?token=abcdef"], "group": ["${WORD}"]}
+    redact = Redaction(Job("a", "sink", values))
+    text = "Se/cr et, se/cr et, Se%2Fcr%20et, literal, abcdef, db://x:other@h"
+    assert redact(text) == "${WORD}, ${WORD}, ${WORD}, ***, ***, db://x:***@h"
+
+
+def test_a_process_is_restarted_for_ever_with_backoff() -> None:
+    now_s = 0.0
+    starts = []
+
+    def start() -> mock.Mock:
+        starts.append(now_s)
+        return mock.Mock(poll=lambda: 1)
+
+    kept = KeptProcess(start, clock=lambda: now_s)
+    while now_s < 100:
+        kept.tick()
+        now_s += 0.5
+    assert starts == [0, 0.5, 1.5, 3.5, 7.5, 15.5, 31.5, 61.5, 91.5]
