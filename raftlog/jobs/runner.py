@@ -143,11 +143,11 @@ class _Reporter:
 
     def tick(self, worker: _Worker) -> None:
         waited_s = time.monotonic() - self._written_s
-        if waited_s >= REPORT_INTERVAL_S:
+        has_news = worker.has_begun and (
+            self._written is None or _gist(self._status(worker)) != _gist(self._written)
+        )
+        if waited_s >= (CHANGE_INTERVAL_S if has_news else REPORT_INTERVAL_S):
             self.write(worker)
-        elif worker.has_begun and waited_s >= CHANGE_INTERVAL_S:
-            if self._written is None or _gist(self._status(worker)) != _gist(self._written):
-                self.write(worker)
 
     def write(self, worker: _Worker) -> None:
         status = self._written = self._status(worker)

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, Refused
-from raftlog.codes import Code
 
 from .status import ensure_job_topic, job_topic
 
@@ -33,10 +32,10 @@ SETTINGS: Final = {
     "reconnect.backoff.max.ms": 2000,
 }
 REFUSALS: Final = (
-    Code.GROUP_AUTHORIZATION_FAILED,
-    Code.TOPIC_AUTHORIZATION_FAILED,
-    Code.INVALID_SESSION_TIMEOUT,
-    Code.INCONSISTENT_GROUP_PROTOCOL,
+    "GROUP_AUTHORIZATION_FAILED",
+    "TOPIC_AUTHORIZATION_FAILED",
+    "INVALID_SESSION_TIMEOUT",
+    "INCONSISTENT_GROUP_PROTOCOL",
 )
 
 
@@ -65,7 +64,7 @@ class Election:
             return
         message = self._consumer.poll(wait_s)
         error = None if message is None else message.error()
-        if error is not None and error.code() in REFUSALS:
+        if error is not None and error.name() in REFUSALS:
             self._work_alone(f"group {job_topic(self._name)}: {error.str()}")
 
     def close(self) -> None:

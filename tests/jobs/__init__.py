@@ -1,1 +1,1 @@
-"""Topics as tables: `raftlog.read` and `write`, `raftlog sql`, and Parquet and CSV files."""
+"""Jobs: the runtime that keeps sinks and mirrors running."""

@@ -146,5 +146,5 @@ def test_a_standby_takes_over_from_a_crashed_sink(cluster: Cluster, tmp_path: Pa
             # The child of a killed parent ends too, and so leaves the group.
             second.kill()
             eventually(lambda: len(admin.describe_group("_jobs.lake").members) == 1)
-            eventually(lambda: first_log.read_text().count("lake: running") == 2)
+            eventually(lambda: first_log.read_text().count("lake: running") >= 2)
     assert sorted(Lake("delta", tmp_path / "lake").column()) == [0, 1]

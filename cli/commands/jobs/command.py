@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 import threading
 import time
@@ -16,13 +17,14 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.errors import RaftlogError
 from raftlog.jobs.status import JobStatus, list_jobs
+from raftlog.system.signals import STOP_SIGNALS
 from raftlog.text.display import duration_text, iso_time
 
 from ...command import CommandSession, command, make_session
 from ...common_options import Given, given_to
 from ...exits import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
 from ...terminal.output import print_json, print_table, print_text
-from ...terminal.signals import noting_signals
+from ...terminal.signals import check_interrupted, noting_signals
 
 if TYPE_CHECKING:
     from raftlog.jobs.job_file import Job
@@ -127,8 +129,12 @@ def _run_own_job(given: Given) -> None:
 
     job, crash = own_job()
     task = task_of(job, given)
-    with noting_signals() as is_stopped:
-        run_job(job, task, is_stopped=is_stopped, log=log, crash=crash)
+    # A second signal must not interrupt the stop: Linux sends one for each thread of a dead parent.
+    signals: list[int] = []
+    for number in STOP_SIGNALS:
+        signal.signal(number, lambda received, _frame: signals.append(received))
+    check_interrupted()
+    run_job(job, task, is_stopped=lambda: bool(signals), log=log, crash=crash)
 
 
 def _default_cluster(session: CommandSession) -> Given:
@@ -139,7 +145,11 @@ def _default_cluster(session: CommandSession) -> Given:
 
 def _options_of(given: Given) -> list[str]:
     config = [] if given.config is None else [f"--client-config={given.config}"]
-    return [f"--bootstrap-server={given.bootstrap_servers}", f"--timeout={given.timeout_s}", *config]
+    return [
+        f"--bootstrap-server={given.bootstrap_servers}",
+        f"--timeout={given.timeout_s}",
+        *config,
+    ]
 
 
 @command(app, "check", "jobs check jobs.toml")

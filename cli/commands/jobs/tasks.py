@@ -67,7 +67,7 @@ def _arguments_of(job: Job, parser: Any) -> list[str]:
         words += _words_of(key, value, options[key])
     subjects = job.values[job.kind]
     if isinstance(subjects, bool):
-        raise InvalidArgument(f"{job.kind} must say what to copy, as in {job.kind} = \"orders\"")
+        raise InvalidArgument(f'{job.kind} must say what to copy, as in {job.kind} = "orders"')
     return [*words, "--", *map(with_variables, subjects)]
 
 

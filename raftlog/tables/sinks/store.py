@@ -20,8 +20,8 @@ from typing import ClassVar, Final, NamedTuple
 
 import pyarrow as pa
 
-from raftlog.jobs.work import PossibleLoss
 from raftlog.client.errors import ClientError
+from raftlog.jobs.work import PossibleLoss
 
 from .layout import Layout, Place, leaves_of
 from .partitions import PartitionField
