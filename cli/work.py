@@ -6,7 +6,7 @@ import functools
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from raftlog.jobs.work import Task, WorkReport
 from raftlog.text.display import counted
@@ -17,8 +17,11 @@ from .terminal.signals import noting_signals
 
 BAR_AFTER_S: Final = 1.0
 
+# What such a command does instead if its arguments describe no work. It returns the exit status.
+Action: TypeAlias = Callable[[], int]
 
-def as_plain_command(prepare: Callable[..., Task]) -> Callable[..., int]:
+
+def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int]:
     """Return a command with the same options, which does the work once, and is not a job.
 
     If the work returns a number, that is the exit status.
@@ -27,6 +30,8 @@ def as_plain_command(prepare: Callable[..., Task]) -> Callable[..., int]:
     @functools.wraps(prepare)
     def run(session: CommandSession, **options: Any) -> int:
         task = prepare(session, **options)
+        if not isinstance(task, Task):
+            return task()
         with task.open() as work, noting_signals() as is_stopped, closing(CatchUpBar()) as bar:
             result = work(is_stopped, bar.show)
         return result if type(result) is int else 0

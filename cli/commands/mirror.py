@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Mapping
+from contextlib import closing, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -18,7 +19,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.client.pairs import parse_pairs
 from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
-from raftlog.jobs.work import WorkReport
+from raftlog.jobs.work import OnReport, Task, WorkReport
 from raftlog.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
 from raftlog.text.display import counted
 from raftlog.text.numbers import parse_size
@@ -26,8 +27,8 @@ from raftlog.text.numbers import parse_size
 from ..command import CommandSession, command
 from ..exits import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK
 from ..options import YesOption
-from ..terminal.output import confirm, print_json, print_text, print_warning, progress_bar
-from ..terminal.signals import noting_signals
+from ..terminal.output import confirm, print_json, print_text, print_warning
+from ..work import Action, CatchUpBar, as_plain_command
 
 if TYPE_CHECKING:
     from raftlog.mirror.promotion import Promotion
@@ -49,7 +50,7 @@ def register(app: typer.Typer) -> None:
         "mirror --from edge --to centre readings --prefix site1. --rate 64KiB",
         "mirror --from 127.0.0.1:19092 --to 127.0.0.1:9092 orders --as orders.old --until-end",
         is_local=True,
-    )(mirror)
+    )(as_plain_command(mirror))
 
 
 def mirror(
@@ -120,7 +121,7 @@ def mirror(
         bool, _option("--force", None, "With promote: the source is gone, so do not ask it.")
     ] = False,
     yes: YesOption = False,
-) -> int:
+) -> Task | Action:
     """Copy topics from any Kafka cluster, each committed record once and at its own offset.
 
     It runs until it is stopped, unless --until-end is given. Consumers can read the target's topics
@@ -171,13 +172,15 @@ def mirror(
     )
     target_session = _session_of(target, target_config, "--to", session)
     if force:
-        return _promote_by_force(session, target_session, options, yes=yes)
+        return partial(_promote_by_force, session, target_session, options, yes=yes)
     if source is None:
         raise InvalidArgument("name the source with --from")
     source_session = _session_of(source, source_config, "--from", session)
     if is_promotion:
-        return _promote(session, source_session, target_session, options)
-    return _copy(session, source_session, target_session, options)
+        return partial(_promote, session, source_session, target_session, options)
+    work = partial(_copy, session, source_session, target_session, options)
+    check = partial(_check, source_session, target_session, options)
+    return Task(target_session, open=lambda: nullcontext(work), check=check)
 
 
 def _refuse_options(given: Mapping[str, object], problem: str) -> None:
@@ -213,11 +216,37 @@ def _session_of(cluster: str, config: Path | None, option: str, common: Session)
     )
 
 
-def _copy(session: CommandSession, source: Session, target: Session, options: MirrorOptions) -> int:
+def _check(source: Session, target: Session, options: MirrorOptions) -> list[str]:
+    from raftlog.jobs.rights import may_use_topic
+    from raftlog.mirror.source import asking, describe_topics
+
+    with Brokers(source) as brokers, asking("source"):
+        topics = describe_topics(brokers, options.matches)
+        unreadable = [name for name in topics if not may_use_topic(brokers, name, "READ")]
+    if not topics:
+        return [f"no topic of the source matches {', '.join(options.patterns)}"]
+    return [
+        *(
+            f"source: {name}: {each}"
+            for name, each in topics.items()
+            if isinstance(each, Exception)
+        ),
+        *(f"source: it needs READ on the topic {name}" for name in unreadable),
+    ]
+
+
+def _copy(
+    session: CommandSession,
+    source: Session,
+    target: Session,
+    options: MirrorOptions,
+    is_stopped: Callable[[], bool],
+    report: OnReport,
+) -> int:
     from raftlog.mirror.mirror import Mirror
 
-    with noting_signals() as is_stopped, _showing_reports() as view:
-        is_done = Mirror(source, target, options, say=view.say).run(is_stopped, view.show)
+    view = _View(report)
+    is_done = Mirror(source, target, options, say=view.say).run(is_stopped, view.show)
     if session.as_json:
         print_json({"records": view.copied_count, "complete": is_done})
     else:
@@ -230,7 +259,8 @@ def _promote(
 ) -> int:
     from raftlog.mirror.promotion import promote
 
-    with Brokers(source) as old, Brokers(target) as new, _showing_reports() as view:
+    with Brokers(source) as old, Brokers(target) as new, closing(CatchUpBar()) as bar:
+        view = _View(bar.show)
         result = promote(old, new, options, say=view.say, report=view.show)
     _print_promotion(session, target, result)
     return EXIT_FAILED if result.missing else EXIT_OK
@@ -273,13 +303,11 @@ def _print_promotion(session: CommandSession, target: Session, result: Promotion
 
 
 class _View:
-    """Prints events, and shows a progress bar on a terminal while the mirror catches up."""
+    """Prints the events of a mirror, and passes its reports on."""
 
-    def __init__(self, bar: ExitStack) -> None:
+    def __init__(self, on_report: OnReport) -> None:
         self.copied_count = 0
-        self._bar = bar
-        self._move_bar: Callable[[float, str], None] | None = None
-        self._first_lag: int | None = None
+        self._on_report = on_report
         self._last = WorkReport()
 
     def say(self, text: str) -> None:
@@ -295,21 +323,4 @@ class _View:
                 print_warning(text)
         self._last = report
         self.copied_count = report.copied_count
-        if report.lag_records is not None:
-            self._show_lag(report.lag_records)
-
-    def _show_lag(self, lag: int) -> None:
-        if self._first_lag is None:
-            self._first_lag = lag
-            self._move_bar = self._bar.enter_context(progress_bar(total=lag)) if lag else None
-        if self._move_bar is not None:
-            self._move_bar(max(self._first_lag - lag, 0), f"{lag:,} offsets left")
-        if lag == 0:
-            self._move_bar = None
-            self._bar.close()
-
-
-@contextmanager
-def _showing_reports() -> Iterator[_View]:
-    with ExitStack() as bar:
-        yield _View(bar)
+        self._on_report(report)

@@ -49,7 +49,8 @@ class Health:
         self._is_failing = True
 
     def note_loss(self, error: str) -> None:
-        self._report = WorkReport(losses=(error,))
+        # The error may only sum up the losses that the work has reported.
+        self._report = WorkReport(losses=tuple(dict.fromkeys((error, *self._report.losses))))
 
     def note_end(self) -> None:
         self._report = WorkReport(losses=self._report.losses)

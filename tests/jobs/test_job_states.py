@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
 from dataclasses import replace
 from unittest import mock
 
 import pytest
+from raftlog_cli import work
 
 from raftlog import Admin, Record
 from raftlog.client.brokers import Brokers
@@ -101,3 +103,13 @@ def test_a_process_is_restarted_for_ever_with_backoff() -> None:
         kept.tick()
         now_s += 0.5
     assert starts == [0, 0.5, 1.5, 3.5, 7.5, 15.5, 31.5, 61.5, 91.5]
+
+
+def test_the_bar_shows_only_the_first_catching_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    update = mock.Mock()
+    monkeypatch.setattr(work, "BAR_AFTER_S", 0)
+    monkeypatch.setattr(work, "progress_bar", lambda total: nullcontext(update))
+    bar = work.CatchUpBar()
+    for lag in (None, 100, 25, 0, 50):
+        bar.show(WorkReport(lag_records=lag))
+    assert update.call_args_list == [((0, "100 records behind"),), ((0.75, "25 records behind"),)]

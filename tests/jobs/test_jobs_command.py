@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from raftlog import Admin
+from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command, start_process, stop_processes
 from raftlog.system.processes import Process
 from raftlog.testing import Cluster
@@ -60,6 +61,8 @@ def running(file: str, log: Path) -> Iterator[Process]:
         ('[a]\nsink = "t"', "name one table"),
         ("[a]\nsink = true", "must say what to copy"),
         (SINK + "intervall = 1", "unknown key 'intervall' (did you mean 'interval'?)"),
+        ('[a]\nmirror = "t"\nfrom = "a:1"', "Missing option '--to'"),
+        ('[a]\nmirror = "promote"\nfrom = "a:1"\nto = "b:1"', "can't be a job"),
         (SINK + "help = true", "unknown key 'help'"),
         (SINK + 'interval = "soon"', "job lake: Invalid value for '--interval'"),
         (SINK + "interval = [1, 2]", "interval takes one value"),
@@ -121,6 +124,48 @@ def test_a_sink_stops_at_a_loss_and_is_removed(cluster: Cluster, tmp_path: Path)
     assert status_of("lossy")["state"] == "stopped"
     run_here("jobs", "remove", "lossy")
     assert "there is no job lossy" in run_here("jobs", "remove", "lossy", status=1)[1]
+
+
+def test_a_mirror_reports_to_its_target(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Cluster(1) as source, Admin(source.bootstrap_servers, timeout_s=30) as admin:
+        source.create_topic("shop.a")
+        admin.produce("shop.a", ["one", "two"])
+        monkeypatch.setenv("OLD", source.bootstrap_servers)
+        text = (
+            '[copy]\nmirror = ["shop.*"]\nfrom = "${OLD}"\ngroups = true\ntimeout = 30\n'
+            f'to = "{cluster.bootstrap_servers}"\ntopic-config = {{ retention.ms = "1d" }}'
+        )
+        file = write(tmp_path, text)
+        assert run_here("jobs", "check", file)[0] == "copy: ok\n"
+        with running(file, tmp_path / "log"):
+            eventually(lambda: is_caught_up("copy"))
+    assert len(cluster.records("shop.a")) == 2
+    assert status_of("copy").items() >= {"kind": "mirror", "state": "ended"}.items()
+
+
+@pytest.mark.long
+def test_up_runs_the_jobs_of_its_directory(tmp_path: Path) -> None:
+    write(tmp_path, SINK + "intervall = 1")
+    log = tmp_path / "up.out"
+    arguments = (
+        "--dir",
+        str(tmp_path),
+        "-n",
+        "1",
+        "--no-console",
+        "--base-port",
+        str(free_ports(3)[0]),
+    )
+    process = start_process(raftlog_command("up", *arguments), log)
+    try:
+        eventually(lambda: "unknown key 'intervall'" in log.read_text())
+        write(tmp_path, SINK)
+        eventually(lambda: "retrying: no such topic" in (tmp_path / "jobs.log").read_text())
+    finally:
+        stop_processes([process])
+    assert (tmp_path / "jobs.log").read_text().endswith("lake: ended\n")
 
 
 @pytest.mark.long

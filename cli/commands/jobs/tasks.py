@@ -19,8 +19,8 @@ from ...command import command
 from ...common_options import Given, add_common_options
 
 # The module of each kind. Its function of that name has the options, and returns a Task.
-KINDS: Final = {"sink": "..records.sink"}
-NO_KEYS: Final = ("json", "version", "traceback")
+KINDS: Final = {"sink": "..records.sink", "mirror": "..mirror"}
+NO_KEYS: Final = ("json", "version", "traceback", "yes", "force")
 CLUSTER_KEYS: Final = frozenset(("bootstrap-server", "client-config", "config", "profile"))
 
 
@@ -39,7 +39,9 @@ def task_of(job: Job, given: Given) -> Task:
     try:
         arguments = _arguments_of(job, parser)
         with parser.make_context(job.kind, arguments, obj=given._replace(as_json=False)) as context:
-            task: Task = parser.invoke(context)
+            task = parser.invoke(context)
+        if not isinstance(task, Task):
+            raise InvalidArgument("a promotion can't be a job; run it as a command")
         _ = task.session.servers  # This checks the addresses and the client properties.
     except Exception as error:
         # The usage errors of typer have `format_message`, and no public base class.
