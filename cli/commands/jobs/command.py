@@ -74,7 +74,9 @@ def _row_of(job: JobStatus) -> list[object]:
 def run(
     session: CommandSession,
     file: FileArgument,
-    child: Annotated[str | None, typer.Option("--job", hidden=True)] = None,
+    child: Annotated[
+        str | None, typer.Option("--job", hidden=True, help="Names the process of one job.")
+    ] = None,
 ) -> None:
     """Run the jobs of a file until Ctrl-C, each in its own process.
 
