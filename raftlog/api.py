@@ -1,6 +1,6 @@
 """`raftlog.Admin`, which combines all families of admin methods in one class.
 
-The class is not in admin/ because it also needs doctor/ and records/, and those import admin/.
+The class is not in admin/ because it also needs doctor/, jobs/ and records/, which import admin/.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from raftlog.records.admin import RecordAdmin
 if TYPE_CHECKING:
     from raftlog.doctor.findings import Diagnosis
     from raftlog.doctor.group_progress import GroupProgress
+    from raftlog.jobs.status import JobStatus
 
 
 class Admin(
@@ -75,6 +76,16 @@ class Admin(
         from raftlog.doctor.diagnosis import diagnose_cluster
 
         return diagnose_cluster(self._brokers.live_session(), ignore=ignore)
+
+    def list_jobs(self) -> list[JobStatus]:
+        """Return the last report of each job, sorted by name, as `raftlog jobs` does.
+
+        The result has only the jobs whose topics the user may describe. A job whose report can't be
+        read is `dead`, and its `last_error` says why.
+        """
+        from raftlog.jobs.status import list_jobs
+
+        return list_jobs(self._brokers)
 
     def watch_group(self, group: str, *, interval_s: float = 2.0) -> Iterator[GroupProgress]:
         """Describe a group repeatedly, with its pace and the reasons for its lag.

@@ -39,6 +39,7 @@ from raftlog.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
 from raftlog.doctor.group_progress import GroupProgress, LagReason
 from raftlog.doctor.pace import Pace
 from raftlog.ids import TopicName, TopicPartition
+from raftlog.jobs.status import JobState, JobStatus
 from raftlog.records.admin import Produced
 from raftlog.records.record import ConsumedRecord, Content, Record
 from raftlog.records.record_file import RecordFile
@@ -70,6 +71,8 @@ __all__ = [
     "GroupPartition",
     "GroupProgress",
     "GroupSummary",
+    "JobState",
+    "JobStatus",
     "LagReason",
     "LeaderlessPartition",
     "Level",

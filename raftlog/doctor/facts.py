@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.admin.acls import Acl
 from raftlog.ids import TopicPartition
@@ -22,6 +22,9 @@ from raftlog.protocol.health_report import HealthReport
 from raftlog.protocol.scrub_report import ScrubReport
 
 from .findings import Fix
+
+if TYPE_CHECKING:
+    from raftlog.jobs.status import JobStatus
 
 RAFTLOG_ONLY: Final = "metrics.listener"  # A setting that Apache Kafka does not have.
 
@@ -214,6 +217,7 @@ class Facts:
     # By the brokers that compare their clocks.
     clock_reports: Mapping[int, ClockReport] | None = None
     transactions: Sequence[OpenTransaction] | None = None
+    jobs: Sequence[JobStatus] | None = None
     damages: Sequence[Damage] | None = None
     scrubs: Scrubs | None = None
     notes: list[str] = field(default_factory=list)  # How much of a node's files was read.

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftlog.admin.acls import Acl, AclAdmin
 from raftlog.admin.connected import connect
@@ -48,6 +48,7 @@ from raftlog.client.wire import WireClient
 from raftlog.errors import RaftlogError
 from raftlog.ids import (
     GROUP_METADATA_TOPIC,
+    JOB_TOPIC_PREFIX,
     MACHINE_SETTING,
     SCHEMAS_TOPIC,
     TRANSACTION_STATE_TOPIC,
@@ -76,6 +77,9 @@ from .facts import (
 from .growth import growth_of_replicas, largest_topic
 from .health import health_reports
 from .reading import active_groups, readings_of, rebalances_of
+
+if TYPE_CHECKING:
+    from raftlog.jobs.status import JobStatus
 
 # The share of the timeout to wait for a broker that hangs. Later requests skip that broker.
 PROBE_SHARE: Final = 0.4
@@ -474,6 +478,21 @@ def schema_acls_of(look: Look) -> list[Acl]:
         return admin.list_acls(topics=SCHEMAS_TOPIC)
 
 
+def jobs_of(look: Look) -> list[JobStatus]:
+    """Return the jobs that have a readable report. Any other job makes the check incomplete."""
+    # Most clusters have no jobs, and need neither the import nor the requests.
+    if not any(topic.name.startswith(JOB_TOPIC_PREFIX) for topic in look.metadata.topics):
+        return []
+    from raftlog.jobs.status import list_jobs
+
+    jobs = list_jobs(look.brokers)
+    # A job whose report can't be read may be well. Perhaps the user only lacks the right.
+    for job in jobs:
+        if not job.reported_ms:
+            look.facts.unknown.setdefault("jobs", f"job {job.name}: {job.last_error}")
+    return [job for job in jobs if job.reported_ms]
+
+
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
@@ -497,6 +516,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "directories": log_directories_of,
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,
+    "jobs": jobs_of,
     "readings": lambda look: readings_of(
         look.brokers, groups_of(look), look.facts, now_ms=now_ms()
     ),
@@ -507,6 +527,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
 
 
 def groups_of(look: Look) -> Sequence[str]:
-    """Return the groups that have members."""
+    """Return the groups that have members, without those in which a job chooses its machine."""
     has_groups = any(topic.name == GROUP_METADATA_TOPIC for topic in look.metadata.topics)
-    return active_groups(look.brokers) if has_groups else ()
+    groups = active_groups(look.brokers) if has_groups else ()
+    return [group for group in groups if not group.startswith(JOB_TOPIC_PREFIX)]

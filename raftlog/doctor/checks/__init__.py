@@ -13,6 +13,7 @@ Start with CHECKS below, which names every check and the facts that it needs.
     archive.py        an archive that fails or falls behind
     settings.py       settings that contradict each other, or differ between brokers
     clients.py        lagging and rebalancing groups, and transactions that stay open
+    jobs.py           jobs that do not work, or that retention will soon overtake
     schemas.py        the permissions of the schema registry
     clocks.py         clocks that differ
     versions.py       notes on the versions that the brokers run
@@ -36,6 +37,7 @@ from . import (
     clocks,
     disks,
     health,
+    jobs,
     leaderless,
     machines,
     nodes,
@@ -108,6 +110,7 @@ CHECKS: Final[dict[str, Check]] = {
     ),
     "placement": Check(replicas.check_placement, ("brokers", "partitions"), needs_controller=True),
     "transactions": Check(clients.check_transactions, ("transactions",)),
+    "jobs": Check(jobs.check_jobs, ("jobs",)),
     "lost-records": Check(clients.check_lost_records, ("readings",)),
     "lag": Check(clients.check_lag, ("readings",)),
     "rebalances": Check(clients.check_rebalances, ("rebalances",)),

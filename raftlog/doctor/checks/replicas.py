@@ -9,6 +9,7 @@ from typing import Final
 
 from raftlog.ids import (
     GROUP_METADATA_TOPIC,
+    JOB_TOPIC_PREFIX,
     REMOTE_METADATA_TOPIC,
     SCHEMAS_TOPIC,
     SHARE_STATE_TOPIC,
@@ -328,10 +329,15 @@ def check_single_replicas(facts: Facts) -> Iterator[Finding]:
 
 
 def replica_counts(facts: Facts) -> dict[str, int]:
-    """Return the lowest replication factor among the partitions of each topic."""
+    """Return the lowest replication factor among the partitions of each topic.
+
+    The topics of jobs are left out, because the user has not chosen their settings.
+    """
     counts: dict[str, int] = {}
     for partition in facts.partitions or ():
         topic = partition.name.topic
+        if topic.startswith(JOB_TOPIC_PREFIX):
+            continue
         counts[topic] = min(counts.get(topic, len(partition.replicas)), len(partition.replicas))
     return dict(sorted(counts.items()))
 

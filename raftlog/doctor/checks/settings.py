@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from raftlog.ids import GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC
+from raftlog.ids import GROUP_METADATA_TOPIC, JOB_TOPIC_PREFIX, TRANSACTION_STATE_TOPIC
 from raftlog.text.display import duration_text, size_text
 from raftlog.text.shell import KAFKA_START, Word, shell_command, with_options
 
@@ -126,7 +126,8 @@ def check_unclean(facts: Facts) -> Iterator[Finding]:
     topics = [
         topic
         for topic in sorted(facts.topic_settings or {})
-        if facts.topic_setting(topic, "unclean.leader.election.enable") == "true"
+        if not topic.startswith(JOB_TOPIC_PREFIX)
+        and facts.topic_setting(topic, "unclean.leader.election.enable") == "true"
         and int(facts.topic_setting(topic, "min.insync.replicas") or 1) > 1
     ]
     if topics:

@@ -36,6 +36,7 @@ from raftlog.doctor.facts import (
 from raftlog.doctor.findings import Level, listed
 from raftlog.doctor.gathering import read_quorum
 from raftlog.ids import TopicPartition
+from raftlog.jobs.status import JobStatus
 from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
@@ -101,6 +102,10 @@ def topic(**values: str) -> dict[str, Setting]:
 
 def reading(committed: int, *, start: int = 0, **more: Any) -> Reading:
     return Reading("billing", TopicPartition("orders", 0), committed, start, 1000, **more)
+
+
+def job(name: str, state: Any = "running", **more: Any) -> JobStatus:
+    return JobStatus(name=name, kind="mirror", state=state, host="a", reported_ms=1, **more)
 
 
 HEALTHY = Facts(
@@ -613,6 +618,28 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "group workers is 850 records behind in partition orders-0",
         ],
     ),
+    "jobs": (
+        {
+            "jobs": [
+                job("a", "dead"),
+                job("b", "stopped", last_error="a gap"),
+                job("c", "stuck"),
+                job("d", lag_s=9000, retention_left_s=0),
+                job("e", "retrying", retention_left_s=HOUR_S),
+                job("over", "ended"),
+                job("short-retention", lag_s=1, retention_left_s=HOUR_S),
+                job("long-retention", lag_s=99 * HOUR_S, retention_left_s=48 * HOUR_S),
+            ]
+        },
+        [
+            "job a is dead",
+            "job b has stopped at a possible loss",
+            "job c is stuck",
+            "retention may overtake job d now",
+            "job e is retrying after an error",
+            "retention may overtake job e in 1h 0m",
+        ],
+    ),
     "rebalances": (
         {
             "rebalances": {
@@ -845,6 +872,12 @@ def test_partitions_that_wait_for_different_brokers_are_one_problem() -> None:
     )
     (finding,) = examine(facts, ignored=CHECKS.keys() - {"leaderless"})
     assert finding.text == "2 partitions (orders-0 and orders-1) have no leader"
+
+
+def test_the_topics_of_jobs_get_no_advice() -> None:
+    partitions = [partition("_jobs.a-0", (1,)), partition("_jobs.b-0", (2, 3))]
+    settings = {"_jobs.b": topic(min_insync_replicas="2", unclean_leader_election_enable="true")}
+    assert examine(changed(partitions=partitions, topic_settings=settings)) == []
 
 
 def test_every_check_has_a_case() -> None:

@@ -1,0 +1,101 @@
+"""PURE check of jobs: those that do not work, and those that retention will soon overtake."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftlog.ids import JOB_TOPIC_PREFIX
+from raftlog.text.display import duration_text, iso_time, printable
+
+from ..facts import Facts
+from ..findings import Finding, Fix, Level
+
+if TYPE_CHECKING:
+    from raftlog.jobs.status import JobState, JobStatus
+
+RETENTION_LEFT_S_MIN: Final = 86_400  # The alert JobLosesRecordsSoon has the same limit.
+CHECK: Final = Fix("raftlog jobs check FILE", "on its machine: tests its addresses and rights")
+
+
+class Trouble(NamedTuple):
+    """What to say about a job in one state."""
+
+    level: Level
+    text: str
+    meaning: str
+    fixes: tuple[Fix, ...]
+
+
+# A job that has `ended` was asked to stop, so that state is no finding.
+TROUBLES: Final[Mapping[JobState, Trouble]] = {
+    "dead": Trouble(
+        Level.PROBLEM,
+        "is dead",
+        "Its process or its machine is down, or it can't reach this cluster.",
+        (
+            Fix("raftlog jobs run FILE", "on its machine or another: it continues where it was"),
+            Fix(f"raftlog topics delete {JOB_TOPIC_PREFIX}NAME", "only if it will never run again"),
+        ),
+    ),
+    "stopped": Trouble(
+        Level.PROBLEM,
+        "has stopped at a possible loss",
+        "Continuing could lose or repeat records, so it waits for your decision.",
+        (Fix("raftlog jobs run FILE", "restart it, after doing what its last error says"),),
+    ),
+    "stuck": Trouble(
+        Level.PROBLEM,
+        "is stuck",
+        "It lags and makes no progress.",
+        (CHECK, Fix("raftlog doctor -b SOURCE", "finds open transactions that hold it back")),
+    ),
+    "retrying": Trouble(
+        Level.WARNING,
+        "is retrying after an error",
+        "It continues by itself when the cause is gone.",
+        (CHECK,),
+    ),
+}
+
+
+def check_jobs(facts: Facts) -> Iterator[Finding]:
+    """Report jobs that are dead, stopped, stuck or retrying, or that will soon lose records."""
+    for job in facts.jobs or ():
+        subject = f"job {job.name}"
+        trouble = TROUBLES.get(job.state)
+        if trouble is not None:
+            meaning = f"{trouble.meaning} {_last_report(job)}"
+            text = f"{subject} {trouble.text}"
+            yield Finding(trouble.level, text, meaning, trouble.fixes, (subject,))
+        yield from _retention_findings(job, subject)
+
+
+def _last_report(job: JobStatus) -> str:
+    text = f"It last reported from {job.host} at {iso_time(job.reported_ms)}."
+    if job.last_error:
+        text += f' Its last error was "{job.last_error}".'
+    return printable(text)
+
+
+def _retention_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
+    left_s = job.retention_left_s
+    if left_s is None or left_s >= RETENTION_LEFT_S_MIN:
+        return
+    # With a short retention, even a job that keeps up has little time left.
+    if job.lag_s is not None and job.lag_s < left_s:
+        return
+    is_overtaken = left_s <= 0
+    when = "now" if is_overtaken else f"in {duration_text(left_s)}"
+    yield Finding(
+        Level.PROBLEM if is_overtaken else Level.WARNING,
+        f"retention may overtake {subject} {when}",
+        "The source then deletes records that the job has not delivered, and the job stops.",
+        (
+            Fix(
+                "raftlog topics alter TOPIC --config retention.ms=MS -b SOURCE",
+                "keeps the records longer",
+            ),
+        ),
+        (subject,),
+    )
