@@ -11,6 +11,7 @@ from raftlog.admin.queries.partitions import find_topics, topics_of
 from raftlog.admin.topics import PartitionDescription, TopicAdmin, TopicDescription, TopicSummary
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.ids import MIRROR_SOURCE_CONFIG
 
 from ...command import CommandSession, command
 from ...completion import complete_topic
@@ -166,6 +167,8 @@ def show(session: CommandSession, topic: TopicDescription) -> None:
         "partitions": len(rows),
         "replicas": topic.replication_factor,
     }
+    if source := topic.configs.get(MIRROR_SOURCE_CONFIG):
+        shown["mirror of"] = f"{source} (refuses producers until it is promoted)"
     configs = ", ".join(f"{key}={value}" for key, value in sorted(topic.configs.items()))
     print_pairs(shown | {"configs": configs or "(defaults)"})
     print_text()

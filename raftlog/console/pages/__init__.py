@@ -7,6 +7,7 @@ path. Start with `topics.py`.
     Topics        topics, topic_summary, topic_settings, topic_changes, readers (a topic's groups)
     Records       records (a list), record (one record, and sending), sql, schemas
     Groups        groups, group, deliveries (of a share group)
+    Jobs          jobs
     Access        users, acls, quotas, transactions
 """
 
@@ -20,6 +21,7 @@ from . import (
     deliveries,
     group,
     groups,
+    jobs,
     overview,
     quotas,
     readers,
@@ -44,6 +46,7 @@ PAGES: Final = (
     groups,
     group,
     deliveries,
+    jobs,
     schemas,
     users,
     acls,

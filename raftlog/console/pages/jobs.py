@@ -1,0 +1,50 @@
+"""The list of jobs, such as mirrors and sinks, with their state, lag and last error."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from raftlog.jobs.status import list_jobs
+
+from ..lists import Column, listed
+from ..page import cluster_of, render
+
+PATH: Final = "/jobs"
+TAB: Final = ("Jobs", PATH)
+COLUMNS: Final = {
+    "name": Column("Job", lambda job: job.name),
+    "state": Column("State", lambda job: job.state),
+    "kind": Column("Kind", lambda job: job.kind),
+    "lag": Column(
+        "Lag", lambda job: job.lag_records, is_number=True, help="Records that are not delivered"
+    ),
+    "behind": Column(
+        "Behind by",
+        lambda job: job.lag_s,
+        is_number=True,
+        help="All that the source had this long ago is delivered",
+    ),
+    "left": Column(
+        "Time left",
+        lambda job: job.retention_left_s,
+        is_number=True,
+        help="Until the source's retention may delete records that are not delivered",
+    ),
+    "host": Column("Host", lambda job: job.host),
+    "reported": Column("Last report", lambda job: job.reported_ms),
+}
+# The style of each state. All others are bad.
+STYLES: Final = {"running": "good", "retrying": "warn", "ended": "muted"}
+
+
+async def jobs(request: Request) -> Response:
+    found = await cluster_of(request).known("jobs", list_jobs)
+    listing = listed(request, found, COLUMNS, name=lambda job: job.name)
+    return render(request, "pages/jobs.html", listing=listing, styles=STYLES)
+
+
+ROUTES: Final = (Route(PATH, jobs),)
