@@ -1,18 +1,25 @@
-"""`raftlog metrics`: a Grafana dashboard for the metrics that the nodes serve to Prometheus."""
+"""`raftlog metrics`: a Grafana dashboard, and the metrics of jobs for Prometheus."""
 
 from __future__ import annotations
 
 import json
+import sys
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
 from raftlog.client.errors import file_error
 from raftlog.local.monitoring.grafana import dashboard_json
 
+from ..command import CommandSession, command
 from ..common_options import needs_no_cluster
-from ..terminal.output import print_text
+from ..terminal.output import print_error, print_json, print_text
+from .console import address_of, listening
+
+JOBS_PORT_DEFAULT: Final = 9390
 
 app = typer.Typer(help="Watch the cluster with Prometheus and Grafana.", no_args_is_help=True)
 
@@ -41,3 +48,37 @@ def dashboard(
         output.write_text(text + "\n", encoding="utf-8")
     except OSError as error:
         raise file_error(output, error) from None
+
+
+@command(app, "jobs", "metrics jobs", "metrics jobs --listen 0.0.0.0 -b kafka.example.com:9092")
+def jobs(
+    session: CommandSession,
+    port: Annotated[
+        int,
+        typer.Option("--port", "-p", min=0, max=65535, help="The port; 0: any free one."),
+    ] = JOBS_PORT_DEFAULT,
+    listen: Annotated[
+        str,
+        typer.Option("--listen", metavar="ADDRESS", help="The address to listen on; 0.0.0.0: all."),
+    ] = "127.0.0.1",
+) -> None:
+    """Serve the state and the lag of all jobs to Prometheus, until Ctrl-C.
+
+    Run it beside Prometheus, so that it still answers when the machine of a job is down. It asks
+    for no login.
+    """
+    from raftlog.jobs.metrics import JobMetricsServer
+
+    session = replace(session, shows_waiting=False)
+    # Wrong client properties must fail now, and not at each scrape.
+    _ = session.login
+    with JobMetricsServer(listening(listen, port), session, warn=print_error) as server:
+        _, bound_port, *_ = server.socket.getsockname()
+        address = address_of(listen, bound_port, key=None) + "metrics"
+        if session.as_json:
+            print_json({"address": address})
+        else:
+            print_text(f"The metrics of jobs are at {address}\nCtrl-C ends it.")
+        sys.stdout.flush()
+        with suppress(KeyboardInterrupt):
+            server.serve_forever()

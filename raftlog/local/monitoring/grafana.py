@@ -1,4 +1,4 @@
-"""The Grafana dashboard for the metrics that the nodes serve to Prometheus."""
+"""The Grafana dashboard for the metrics that the nodes and `raftlog metrics jobs` serve."""
 
 from __future__ import annotations
 
@@ -96,6 +96,12 @@ PANELS: Final = (
             "uploaded": f"sum(rate(kafka_server_remote_copy_bytes_total{RATE}))",
             "read": f"sum(rate(kafka_server_remote_fetch_bytes_total{RATE}))",
         },
+    ),
+    Panel("Lag of jobs", "s", {"{{name}}": "max by (name) (raftlog_job_lag_seconds)"}),
+    Panel(
+        "Jobs that are not running",
+        "short",
+        {"{{name}} {{state}}": 'max by (name, state) (raftlog_job_state{state!="running"}) > 0'},
     ),
     Panel("Connections", "short", {"{{instance}}": "kafka_server_socket_connections"}),
     Panel("Memory", "bytes", {"{{instance}}": "process_resident_memory_bytes"}),

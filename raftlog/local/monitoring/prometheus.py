@@ -90,6 +90,29 @@ or a part of it. Run raftlog doctor."}
         for: 1m
         annotations: {summary: "No controller is active, so topics and leaders can't \
 change. A majority of the controllers must run."}
+      # These need `raftlog metrics jobs` as a target, with the job_name raftlog-jobs.
+      - alert: JobStatusUnknown
+        expr: up{job="raftlog-jobs"} == 0
+        for: 5m
+        annotations: {summary: "raftlog metrics jobs at {{ $labels.instance }} is down, or \
+can't read the status of jobs."}
+      - alert: JobStopped
+        expr: max by (name) (raftlog_job_state{state="stopped"}) > 0
+        for: 1m
+        annotations: {summary: "The job {{ $labels.name }} has stopped at a possible loss. \
+Run raftlog doctor."}
+      - alert: JobFails
+        expr: max by (name) (raftlog_job_state{state!="running",state!="ended",\
+state!="stopped"}) > 0
+        for: 5m
+        annotations: {summary: "The job {{ $labels.name }} is dead, stuck or retrying. Run \
+raftlog doctor."}
+      - alert: JobLosesRecordsSoon
+        expr: raftlog_job_retention_left_seconds < 86400 unless raftlog_job_lag_seconds < \
+raftlog_job_retention_left_seconds
+        for: 5m
+        annotations: {summary: "Retention may overtake the job {{ $labels.name }} in {{ \
+$value | humanizeDuration }}. Run raftlog doctor."}
 """
 
 

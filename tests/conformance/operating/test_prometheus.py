@@ -95,6 +95,10 @@ def ask(address: str, query: str) -> list[dict[str, Any]]:
 def test_the_queries_of_the_dashboard(prometheus: str) -> None:
     for panel in PANELS:
         for query in panel.queries.values():
+            if "raftlog_job_" in query:
+                # Nodes do not serve these metrics, so only the query's syntax is checked.
+                ask(prometheus, query)
+                continue
             wait_for(lambda query=query: bool(ask(prometheus, query)), f"an answer to {query}")
     (lag,) = ask(
         prometheus,

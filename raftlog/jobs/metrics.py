@@ -1,0 +1,135 @@
+"""Serves the status of jobs to Prometheus: `raftlog metrics jobs`.
+
+Nodes can't do that, because they open no records. A job can't either, because its metrics would
+vanish with its machine. So this is a process of its own, which reads the reports at each scrape.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler
+from socketserver import TCPServer
+from typing import Final, NamedTuple, get_args
+
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.registry import Collector
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.client.session import Session
+
+from .status import JobState, JobStatus, list_jobs
+
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+SILENT_S_MAX: Final = 2.0  # Scrapes are answered in turn, so a silent client must not hold them up.
+# Prometheus uses the label `job` itself.
+LABELS: Final = ("name", "kind")
+
+
+class Figure(NamedTuple):
+    """A metric with one value for each job. It is left out where that value is None."""
+
+    meaning: str
+    value: Callable[[JobStatus], float | None]
+
+
+FIGURES: Final[Mapping[str, Figure]] = {
+    "raftlog_job_lag_records": Figure(
+        "Records that the job has not delivered yet.", lambda job: job.lag_records
+    ),
+    "raftlog_job_lag_seconds": Figure(
+        "The job has delivered all that its source had this long ago.", lambda job: job.lag_s
+    ),
+    "raftlog_job_retention_left_seconds": Figure(
+        "Time until the source may delete records that the job has not delivered.",
+        lambda job: job.retention_left_s,
+    ),
+    "raftlog_job_report_timestamp_seconds": Figure(
+        "When the job last reported.", lambda job: job.reported_ms / 1000 or None
+    ),
+}
+
+
+class JobMetrics(Collector):
+    """The metrics of some jobs, as prometheus_client's families."""
+
+    def __init__(self, jobs: Sequence[JobStatus]) -> None:
+        self._jobs = jobs
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        states = GaugeMetricFamily(
+            "raftlog_job_state",
+            "1 for the state that the job is in, 0 for each other state.",
+            labels=(*LABELS, "state"),
+        )
+        for job in self._jobs:
+            for state in get_args(JobState):
+                states.add_metric((job.name, job.kind, state), job.state == state)
+        yield states
+
+        for name, figure in FIGURES.items():
+            family = GaugeMetricFamily(name, figure.meaning, labels=LABELS)
+            for job in self._jobs:
+                value = figure.value(job)
+                if value is not None:
+                    family.add_metric((job.name, job.kind), value)
+            yield family
+
+
+class JobMetricsServer(TCPServer):
+    """Answers HTTP requests on a listening socket. `warn` gets each new error of the cluster."""
+
+    def __init__(
+        self, listener: socket.socket, session: Session, *, warn: Callable[[str], object]
+    ) -> None:
+        super().__init__(listener.getsockname(), _Scrape, bind_and_activate=False)
+        self.socket.close()
+        self.socket = listener
+        self._session = session
+        self._warn = warn
+        self._problem = ""
+
+    def answer(self) -> tuple[HTTPStatus, bytes]:
+        """Read the reports, and return the status and the body of a response."""
+        try:
+            with Brokers(self._session) as brokers:
+                jobs = list_jobs(brokers)
+        except ClientError as error:
+            # The scrape must fail, because old values or none at all would look healthy.
+            problem = f"can't read the status of jobs: {error}"
+            if problem != self._problem:
+                self._warn(problem)
+            self._problem = problem
+            return HTTPStatus.SERVICE_UNAVAILABLE, f"{problem}\n".encode()
+        self._problem = ""
+        registry = CollectorRegistry()
+        registry.register(JobMetrics(jobs))
+        return HTTPStatus.OK, generate_latest(registry)
+
+
+class _Scrape(BaseHTTPRequestHandler):
+    server: JobMetricsServer
+    timeout = SILENT_S_MAX
+
+    def handle(self) -> None:
+        # Prometheus disconnects if the cluster takes longer than its scrape timeout.
+        with suppress(ConnectionError):
+            super().handle()
+
+    def do_GET(self) -> None:
+        if self.path.partition("?")[0] != "/metrics":
+            self.send_error(HTTPStatus.NOT_FOUND, "The metrics are at /metrics")
+            return
+        status, body = self.server.answer()
+        self.send_response(status)
+        self.send_header("Content-Type", CONTENT_TYPE)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, format: str, *arguments: object) -> None:
+        """Log nothing, because a line for each scrape would hide the errors."""

@@ -1,0 +1,201 @@
+"""The places that show jobs: Admin, the doctor, the console, and the metrics with their alerts."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+import threading
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+from command_line import output
+from prometheus_client.parser import text_string_to_metric_families
+from starlette.testclient import TestClient
+
+from raftlog import Admin
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.console.server import make_app
+from raftlog.jobs import status
+from raftlog.jobs.metrics import JobMetricsServer
+from raftlog.local.monitoring.prometheus import ALERTS
+from raftlog.registry.web import listen
+from raftlog.testing import Cluster
+from raftlog.types import JobStatus
+from tests.waiting import eventually
+
+MARKUP: Final = "<script>alert(1)</script>"
+REPORTS: Final[dict[str, dict[str, Any]]] = {
+    "edge": {"state": "retrying", "host": MARKUP, "last_error": MARKUP, "warnings": (MARKUP,)},
+    "lake": {"state": "running", "lag_records": 1200, "lag_s": 0.0, "retention_left_s": 7200.0},
+}
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    """A cluster with the REPORTS, and a job `mute` that has never reported."""
+    with Cluster(1) as started, Brokers(session_of(started)) as brokers:
+        for name, fields in REPORTS.items():
+            defaults = {"name": name, "kind": "mirror", "host": "a", "reported_ms": 1}
+            status.write_status(brokers, JobStatus(**defaults | fields))
+        status.ensure_job_topic(brokers, "mute")
+        yield started
+
+
+@pytest.fixture(autouse=True)
+def _reports_stay_fresh(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(status, "DEAD_AFTER_S", 86_400)
+
+
+def session_of(cluster: Cluster) -> Session:
+    return Session(cluster.bootstrap_servers, timeout_s=60)
+
+
+def scrape(address: str) -> str:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(address) as response:
+        return str(response.read().decode())
+
+
+def scrape_once(session: Session, warnings: list[str]) -> str:
+    with JobMetricsServer(listen("127.0.0.1", 0), session, warn=warnings.append) as server:
+        answering = threading.Thread(target=server.handle_request)
+        answering.start()
+        try:
+            return scrape(f"http://127.0.0.1:{server.socket.getsockname()[1]}/metrics")
+        finally:
+            answering.join()
+
+
+def test_admin_lists_jobs_and_the_doctor_names_those_that_fail(cluster: Cluster) -> None:
+    with Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
+        states = [(job.name, job.state) for job in admin.list_jobs()]
+        found = admin.diagnose()
+    assert states == [("edge", "retrying"), ("lake", "running"), ("mute", "dead")]
+    assert [each.text for each in found if each.check == "jobs"] == [
+        "job edge is retrying after an error"
+    ]
+    assert ["job mute" in each.reason for each in found.skipped if each.check == "jobs"] == [True]
+
+
+def test_the_doctor_does_not_call_a_job_dead_that_the_user_may_not_read() -> None:
+    settings = {
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found": "true",
+    }
+    with Cluster(1, settings) as cluster, Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
+        with Brokers(session_of(cluster)) as brokers:
+            job = JobStatus(name="lake", kind="sink", state="running", host="a", reported_ms=1)
+            status.write_status(brokers, job)
+        output(cluster, "acls", "allow", "ANONYMOUS", "describe", "--topic", "_jobs.lake")
+        eventually(lambda: all(job.state != "running" for job in admin.list_jobs()))
+        assert [each for each in admin.diagnose() if each.check == "jobs"] == []
+
+
+def test_the_console_shows_reports_as_text(cluster: Cluster) -> None:
+    with TestClient(make_app(session_of(cluster)), base_url="http://localhost:8080") as browser:
+        page = browser.get("/jobs").text
+        searched = browser.get("/jobs?search=lake&sort=-lag").text
+    assert MARKUP not in page
+    assert page.count("&lt;script&gt;alert(1)&lt;/script&gt;") == 3
+    assert '<span class="bad">dead</span>' in page
+    assert "1970" not in page
+    assert ">1,200<" in searched
+    assert "retrying" not in searched
+
+
+def test_a_mirror_topic_is_marked(cluster: Cluster) -> None:
+    cluster.create_topic("plain")
+    output(cluster, "topics", "create", "copy", "--config", "mirror.source=old/orders")
+    with TestClient(make_app(session_of(cluster)), base_url="http://localhost:8080") as browser:
+        for topic, is_mirror in (("copy", True), ("plain", False)):
+            assert ("Mirror of" in browser.get(f"/topics/{topic}/summary").text) == is_mirror
+            assert ("mirror of" in output(cluster, "topics", "describe", topic)) == is_mirror
+
+
+def test_an_unknown_figure_has_no_series(cluster: Cluster) -> None:
+    text = scrape_once(session_of(cluster), [])
+    samples = {family.name: family.samples for family in text_string_to_metric_families(text)}
+    states = [each.labels for each in samples["raftlog_job_state"] if each.value]
+    assert [(labels["name"], labels["state"]) for labels in states] == [
+        ("edge", "retrying"),
+        ("lake", "running"),
+        ("mute", "dead"),
+    ]
+    lags = samples["raftlog_job_lag_seconds"]
+    assert [(each.labels["name"], each.value) for each in lags] == [("lake", 0)]
+    times = samples["raftlog_job_report_timestamp_seconds"]
+    assert [each.labels["name"] for each in times] == ["edge", "lake"]
+
+
+def test_a_scrape_fails_without_the_cluster() -> None:
+    warnings: list[str] = []
+    with listen("127.0.0.1", 0) as silent:
+        session = Session(f"127.0.0.1:{silent.getsockname()[1]}", timeout_s=0.1)
+        with pytest.raises(urllib.error.HTTPError) as raised:
+            scrape_once(session, warnings)
+    with raised.value as response:
+        assert response.code == 503
+    assert len(warnings) == 1
+
+
+@pytest.mark.long
+def test_the_command_serves_the_metrics(cluster: Cluster) -> None:
+    options = ["--port", "0", "--json", "--timeout", "60", "-b", cluster.bootstrap_servers]
+    command = [sys.executable, "-m", "raftlog_cli", "metrics", "jobs", *options]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout is not None
+            address = json.loads(process.stdout.readline())["address"]
+            assert 'name="lake"' in scrape(address)
+        finally:
+            process.terminate()
+
+
+def test_when_the_alerts_fire(tmp_path: Path) -> None:
+    # The test scripts put only a launcher for Prometheus on the path, beside Debian's files.
+    unpacked = Path(shutil.which("prometheus") or ".").parent / "usr" / "bin"
+    promtool = shutil.which("promtool") or shutil.which("promtool", path=unpacked)
+    if promtool is None:
+        pytest.skip("promtool is not installed")
+    series = {
+        'up{job="raftlog-jobs"}': "0x6",
+        'raftlog_job_state{name="well",state="running"}': "1x6",
+        'raftlog_job_state{name="well",state="dead"}': "0x6",
+        'raftlog_job_state{name="over",state="ended"}': "1x6",
+        'raftlog_job_state{name="lost",state="stopped"}': "1x6",
+        # A change between two bad states must not delay the alert.
+        'raftlog_job_state{name="edge",state="retrying"}': "1 1 1 0 0 0 0",
+        'raftlog_job_state{name="edge",state="dead"}': "0 0 0 1 1 1 1",
+        'raftlog_job_retention_left_seconds{name="well"}': "3600x6",
+        'raftlog_job_lag_seconds{name="well"}': "1x6",
+        'raftlog_job_retention_left_seconds{name="slow"}': "3600x6",
+        'raftlog_job_lag_seconds{name="slow"}': "7200x6",
+        'raftlog_job_retention_left_seconds{name="edge"}': "3600x6",
+    }
+    firing = (
+        '{alertname="JobStatusUnknown"}',
+        '{alertname="JobStopped",name="lost"}',
+        '{alertname="JobFails",name="edge"}',
+        '{alertname="JobLosesRecordsSoon",name="slow"}',
+        '{alertname="JobLosesRecordsSoon",name="edge"}',
+    )
+    expected = {
+        "expr": 'count by (alertname, name) (ALERTS{alertstate="firing"})',
+        "eval_time": "6m",
+        "exp_samples": [{"labels": labels, "value": 1} for labels in firing],
+    }
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [expected],
+    }
+    (tmp_path / "alerts.yml").write_text(ALERTS)
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["alerts.yml"], "tests": [case]}))
+    subprocess.run([promtool, "test", "rules", "test.yml"], cwd=tmp_path, check=True)
