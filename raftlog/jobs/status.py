@@ -139,12 +139,13 @@ def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:
     if age_s < 0:
         # Such a report would otherwise look fresh for as long as the clocks differ.
         warnings += ("its report is from the future: this machine's or a broker's clock is wrong",)
+    left_s = status.retention_left_s
     return replace(
         status,
         state=status.state if status.state in FINAL_STATES else "dead",
         lag_records=None,
         lag_s=None,
-        retention_left_s=None,
+        retention_left_s=None if left_s is None or age_s < 0 else max(left_s - age_s, 0),
         warnings=warnings,
     )
 

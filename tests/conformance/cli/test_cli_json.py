@@ -197,6 +197,7 @@ ELSEWHERE = {
     "chaos format": "is a text for people",
     "metrics dashboard": "is JSON for Grafana: test_prometheus.py",
     **dict.fromkeys(("jobs list", "jobs run", "jobs check", "jobs remove"), "tests/jobs"),
+    "mirror": "it needs two clusters: tests/mirror",
     "metrics jobs": "serves until it is stopped: test_watching_jobs.py",
     "sink": "it needs a table: tests/tables",
     "sql": "its fields are the columns of the query: tests/tables",
