@@ -192,6 +192,11 @@ class TopicConfig:
         return "compact" in self.cleanup_policy and not self.remote_storage_enable
 
     @property
+    def has_mirrored_records(self) -> bool:
+        """True for a mirror topic, also after its promotion."""
+        return bool(self.mirror_source) or self.mirror_caught_up_ms >= 0
+
+    @property
     def segment_ms_max(self) -> int:
         """The maximum age of the active segment.
 

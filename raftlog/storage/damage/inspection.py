@@ -58,6 +58,8 @@ class ExpectedSegment:
     is_end_known: bool = True  # If False, `end_offset` is only an estimate.
     layout: Layout | None = None
     may_be_compacted: bool = False  # Apache Kafka's cleaner leaves gaps between segments.
+    # A mirror leaves no gaps, and one lost batch of it can have more offsets than an index reaches.
+    is_mirrored: bool = False
 
     @property
     def is_dense(self) -> bool:
@@ -292,7 +294,7 @@ class _Walk:
         if self._first_gap_position != self._last_position:
             return False
         is_contradicted = self._indexes is not None and self._indexes.has_time_entry_in_gap
-        return self._last_position > 0 or is_contradicted
+        return self._last_position > 0 or is_contradicted or self._expected.is_mirrored
 
     def _may_end_early(self) -> bool:
         """True if the gap before the next segment is no damage.
@@ -308,7 +310,8 @@ class _Walk:
         # Without a layout, nothing proves the end. Accept the gap if Kafka can have left it: by
         # compaction, or because the next offset does not fit into this segment's index.
         is_out_of_reach = expected.end_offset - expected.base_offset > RELATIVE_OFFSET_MAX
-        return expected.may_be_compacted or self.result.has_gaps or is_out_of_reach
+        may_be_kafkas = not expected.is_mirrored and (self.result.has_gaps or is_out_of_reach)
+        return expected.may_be_compacted or may_be_kafkas
 
 
 def _wrong_epoch(header: BatchHeader) -> CorruptMessage:

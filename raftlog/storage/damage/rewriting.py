@@ -38,6 +38,14 @@ class SegmentWriter:
         self._epochs = epochs
         self._timestamp_ms = timestamp_ms
 
+    def has_room_for(self, header: BatchHeader) -> bool:
+        """True if the index can hold the position and the offset of this batch."""
+        segment = self.segment
+        return (
+            segment.size_bytes + header.size_bytes <= SEGMENT_BYTES_MAX
+            and header.last_offset - segment.base_offset <= RELATIVE_OFFSET_MAX
+        )
+
     def append(self, header: BatchHeader, batch: Buffer) -> None:
         assert header.base_offset >= self.end_offset
         self.segment.write((batch,))

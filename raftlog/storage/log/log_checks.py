@@ -342,6 +342,7 @@ class LogChecks(LogState):
             is_closed=is_closed,
             layout=segment.layout if is_closed else None,
             may_be_compacted=self.config.compacts or segment.base_offset < self.compacted_offset,
+            is_mirrored=self.config.has_mirrored_records,
         )
 
     def _note_valid_gaps(

@@ -356,8 +356,14 @@ class LogRebuilds(LogReads):
                 raise CorruptMessage(f"offset {offset} can't be read")
             checked = list(ascending_batches(batches, offset))
         except EndsEarly as early:
-            if changes == self.segments.changes:
-                await self._require_valid_end(early)
+            if changes != self.segments.changes:
+                return offset
+            rest = range(offset, self.offsets_of(early.segment).stop)
+            if any(found.is_doubtful and found.overlaps(rest) for found in self.damage.ranges):
+                # Only a copy of the whole log repairs this gap, and that comes after the replay.
+                aborted.note_missing(early.segment, rest)
+                return rest.stop
+            await self._require_valid_end(early)
             return offset
         except (StorageError, CorruptMessage, UnsupportedForMessageFormat) as error:
             if changes == self.segments.changes:

@@ -23,11 +23,11 @@ from typing import Final, TypeAlias
 from raftlog.core.log.placeholders import Placeholder, is_missing
 from raftlog.environment import Clock, Files
 from raftlog.errors import RaftlogError, StorageError
-from raftlog.storage.damage.rewriting import SEGMENT_BYTES_MAX, SegmentWriter
+from raftlog.storage.damage.rewriting import SegmentWriter
 from raftlog.storage.damage.salvage import Salvaged, salvage
 from raftlog.storage.disk.free_space import has_room
 from raftlog.storage.log.log import Log
-from raftlog.storage.segments.indexes import AbortedIndex
+from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX, AbortedIndex
 from raftlog.storage.segments.segment import Segment
 from raftlog.storage.segments.segment_files import CLEANED, LOG_SUFFIX, file_name
 from raftlog.storage.segments.segment_reader import WINDOW_BYTES, SegmentReader
@@ -209,13 +209,23 @@ class SegmentRepairs:
     async def _own_pieces(self, segment: Segment) -> AsyncIterator[Piece]:
         """Yield this replica's intact batches, and the offsets that need another source."""
         expected = self._log.expected(segment)
+        limit = segment.base_offset + RELATIVE_OFFSET_MAX
         with closing(SegmentReader.open(self._files, segment.path())) as reader:
             pieces = salvage(reader, expected, ends_early=False, is_dense=expected.is_dense)
             async for piece in pieces:
+                found = piece
                 if isinstance(piece, Salvaged) and is_missing(piece.header):
-                    yield range(piece.header.base_offset, piece.header.end_offset)
-                else:
-                    yield piece
+                    found = range(piece.header.base_offset, piece.header.end_offset)
+                if isinstance(found, range) and found.stop == limit < expected.end_offset:
+                    # The index ends here, perhaps inside a missing batch. So these offsets are
+                    # requested together with the following ones.
+                    following = await anext(pieces)
+                    if isinstance(following, range):
+                        found = range(found.start, following.stop)
+                    else:
+                        yield found
+                        found = following
+                yield found
 
     async def _fill_from_copies(
         self, writer: SegmentWriter, offsets: range, how: Replacement
@@ -236,6 +246,10 @@ class SegmentRepairs:
                     Placeholder.COMPACTED, range(writer.end_offset, first_offset)
                 )
             if isinstance(piece, range):
+                is_out_of_reach = piece.stop - 1 - writer.segment.base_offset > RELATIVE_OFFSET_MAX
+                if is_out_of_reach and writer.segment.size_bytes:
+                    # A new segment should begin where a batch did, not where this index ends.
+                    return False
                 writer.append_placeholder(how.unfound, piece)
             elif first_offset < writer.end_offset or piece.header.end_offset > offsets.stop:
                 # The batch overlaps this replica's own batches. It may be skipped only if it is
@@ -244,7 +258,10 @@ class SegmentRepairs:
                     raise RepairPostponed(
                         f"the other copy has another batch at offset {first_offset}"
                     )
-            elif writer.segment.size_bytes + len(piece.content) > SEGMENT_BYTES_MAX:
+            elif not writer.has_room_for(piece.header):
+                # The next segment begins at this batch, or as near to it as the index allows.
+                gap = range(writer.end_offset, first_offset)
+                writer.append_placeholder(Placeholder.COMPACTED, gap)
                 return False
             else:
                 writer.append(piece.header, piece.content)
