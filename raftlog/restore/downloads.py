@@ -405,18 +405,13 @@ class _Downloader:
         """Update the offsets, the ages and the producer state for a batch that is written."""
         header = batch.header
         result = self._result
-        wanted = self._wanted
         result.first_offset = min(result.first_offset, header.base_offset)
         self._reach(header.end_offset)
         self._last_epoch = header.leader_epoch
 
-        offsets_per_age = 1 + (wanted.end_offset - wanted.start_offset) // AGES_MAX
-        number = header.end_offset // offsets_per_age
-        time_ms = header.max_timestamp_ms
-        former = self._ages.get(number, Age(0, time_ms, time_ms))
-        self._ages[number] = Age(
-            header.end_offset, min(former.oldest_ms, time_ms), max(former.newest_ms, time_ms)
-        )
+        # The empty batches of a mirror topic have no time, and nothing that could expire.
+        if header.record_count or header.max_timestamp_ms >= 0:
+            self._note_age(header)
         if header.is_transactional:
             result.producers.update(
                 header,
@@ -424,6 +419,16 @@ class _Downloader:
                 now_ms=0,
                 marker=end_marker(header, batch.content),
             )
+
+    def _note_age(self, header: BatchHeader) -> None:
+        wanted = self._wanted
+        offsets_per_age = 1 + (wanted.end_offset - wanted.start_offset) // AGES_MAX
+        number = header.end_offset // offsets_per_age
+        time_ms = header.max_timestamp_ms
+        former = self._ages.get(number, Age(0, time_ms, time_ms))
+        self._ages[number] = Age(
+            header.end_offset, min(former.oldest_ms, time_ms), max(former.newest_ms, time_ms)
+        )
 
 
 def _with_open_transaction(producers: ProducerStates) -> set[ProducerId]:

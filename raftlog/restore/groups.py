@@ -42,7 +42,7 @@ from raftlog.core.coordinators.shard import KeyValue
 from raftlog.core.coordinators.share import records as share
 from raftlog.core.coordinators.share.shard import ShareShard
 from raftlog.core.log.replay.latest_per_key import LatestPerKey
-from raftlog.core.sharing.records_in_flight import FINISHED
+from raftlog.core.sharing.records_in_flight import FINISHED, FINISHED_COUNT_MAX
 from raftlog.ids import NO_LEADER_EPOCH, GroupId, Offset, TopicId, TopicName
 from raftlog.protocol.batches import Record, encode_batch, iterate_batches, iterate_records
 from raftlog.slices import at_once
@@ -298,7 +298,7 @@ def _share_snapshots(
             state_epoch=state.state_epoch,
             leader_epoch=state.leader_epoch,
             start_offset=start_offset,
-            delivery_complete_count=finished_count,
+            delivery_complete_count=min(finished_count, FINISHED_COUNT_MAX),
             create_timestamp_ms=state.created_ms,
             write_timestamp_ms=now_ms,
             batches=tuple(batches),

@@ -33,6 +33,7 @@ from raftlog.ids import Offset, ProducerId
 from raftlog.protocol.batches import iterate_headers
 
 DELIVERY_COUNT_MAX: Final = 2**15 - 1  # An int16 in all messages.
+FINISHED_COUNT_MAX: Final = 2**31 - 1  # An int32. A gap in the log can have more offsets.
 # Only with a delivery limit of at least this is a record delivered alone in its last attempt.
 SINGLE_LIMIT_MIN: Final = 3
 
@@ -505,7 +506,7 @@ class RecordsInFlight:
                 else:
                     batches.append(StoredBatch(begin, stop - 1, state, count))
             reached = max(reached, end)
-        return Snapshot(start, finished_count, batches)
+        return Snapshot(start, min(finished_count, FINISHED_COUNT_MAX), batches)
 
     def _advance(self) -> None:
         """Forget the finished records at the start."""

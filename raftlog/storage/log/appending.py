@@ -63,6 +63,7 @@ _PRODUCER_ID: Final = 9
 _RECORD_COUNT: Final = 12
 # The index of the base offset in `_Placed`.
 _PLACED_OFFSET: Final = 1
+_PLACED_TIMESTAMP: Final = 2
 
 
 class AppendOrigin(enum.IntEnum):
@@ -397,6 +398,9 @@ class LogAppends(LogState):
 
         header, base_offset, max_timestamp_ms, _ = placed[-1]
         last_offset = base_offset + header[_LAST_OFFSET_DELTA]
+        if max_timestamp_ms < 0:
+            # Each write of a mirror may end with an empty batch, which has no time.
+            max_timestamp_ms = max([each[_PLACED_TIMESTAMP] for each in placed])
         segments = self.segments
         if segments.must_roll(
             size_bytes, last_offset, max_timestamp_ms=max_timestamp_ms, now_ms=now_ms

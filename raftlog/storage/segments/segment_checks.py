@@ -278,7 +278,10 @@ class CheckedSegment(SegmentFiles):
             return False
 
         aborted.is_file_longer = len(content) > len(aborted) * ABORTED_ENTRY_BYTES
+        # The checksum file has this. Recovery does not read the batches before the mark.
+        has_empty_batches = self.has_empty_batches
         self._reset()
+        self.has_empty_batches = has_empty_batches
         self._index = index
         self._time_index = time_index
         self.aborted = aborted
