@@ -20,6 +20,7 @@ from raftlog.config.loading import PROVIDERS, load
 from raftlog.config.node import KEYS, Settings, key_of, listener_key
 from raftlog.config.types import text_of
 from raftlog.config.variables import variable_of
+from raftlog.core.controller.mirrors import mirror_topics
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
@@ -143,7 +144,7 @@ def to_kafka(config: Path) -> Examined:
         node_id=identity.node_id,
         directories=_directories(settings),
         obstacles=(*in_files, *translation.obstacles, *gaps),
-        notes=(*left_out, *translation.notes, *later_gaps),
+        notes=(*left_out, *translation.notes, *later_gaps, *_mirrors(image)),
         settings=converted,
         text=in_ascii(edit_properties(_text(config), dict.fromkeys(texts) | converted)),
     )
@@ -300,6 +301,14 @@ def _read(config: Path) -> dict[str, str]:
         return parse_properties(_text(config))
     except ValueError as error:
         raise ConfigError(f"{config}: {error}") from None
+
+
+def _mirrors(image: MetadataImage) -> Iterator[str]:
+    if names := sorted(mirror_topics(image)):
+        yield (
+            f"Kafka will not protect these mirror topics from producers, and `raftlog mirror` "
+            f"can't continue them there: {', '.join(names)}. Promote them first"
+        )
 
 
 def _commas(settings: Settings) -> list[str]:

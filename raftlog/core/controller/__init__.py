@@ -25,6 +25,7 @@ Topics:
     reassignments.py   starts, cancels and lists reassignments
     assignments.py     the replica lists during a reassignment
     archive.py         the rules for tiered topics
+    mirrors.py         the rules for mirror topics
 Configs and security:
     configs.py         dynamic configs; config_changes.py parses and checks the requests
     features.py        feature levels

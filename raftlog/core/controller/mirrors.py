@@ -7,7 +7,7 @@ ordinary records, and so shift all later offsets.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import MIRROR_FEATURE
@@ -50,12 +50,18 @@ def check_broker(
     """Raise InvalidRegistration for a broker that can't host the existing mirror topics."""
     if MIRROR_FEATURE in features:
         return
+    if (name := next(mirror_topics(image), None)) is not None:
+        raise InvalidRegistration(
+            f"Topic {name} is a mirror, but broker {node_id} is of an older release, "
+            "or Apache Kafka"
+        )
+
+
+def mirror_topics(image: MetadataImage) -> Iterator[TopicName]:
+    """Yield the mirror topics that are not promoted yet."""
     for (kind, name), configs in image.configs.items():
         if kind == r.RESOURCE_TOPIC and _source_in(configs):
-            raise InvalidRegistration(
-                f"Topic {name} is a mirror, but broker {node_id} is of an older release, "
-                "or Apache Kafka"
-            )
+            yield name
 
 
 def _source_in(configs: Mapping[str, str]) -> str:
