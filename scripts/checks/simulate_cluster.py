@@ -16,6 +16,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftlog.testing.simulation.shrink import shrink
+from tests.simulation.cluster import mirror_runs
 from tests.simulation.cluster.archive import run as archive_run
 from tests.simulation.cluster.mutants import MUTANTS, SEEDS_MAX, Caught, hunt
 from tests.simulation.cluster.operating import run as operating
@@ -24,6 +25,7 @@ from tests.simulation.cluster.plans import FAULTS_UNTIL_S
 from tests.simulation.cluster.simulate import Outcome, explain, run_plan, simulate
 
 PROBLEMS_SHOWN_MAX = 10
+MIRROR_RUN_EVERY = 3  # Every third seed also has a run with a mirror topic.
 
 
 @dataclass(slots=True)
@@ -64,6 +66,7 @@ def name_of(outcome: Outcome) -> str:
     plan = outcome.plan
     options = {
         "--operator": isinstance(plan, OperatorPlan),
+        "--mirrors": plan.mirrors,
         "--tiered": plan.local_bytes is not None,
         "--windows": plan.windows,
     }
@@ -80,7 +83,8 @@ def main() -> int:
         "real nodes with simulated clock, random source, network and disk, "
         "with clients, faults and checks. Each seed has two runs: one with all kinds of clients, "
         "and one with an operator who swaps disks, "
-        "replaces machines and repeats commands. Exit status 1 if a check failed. "
+        "replaces machines and repeats commands. Every third seed has a third run, "
+        "with a mirror topic. Exit status 1 if a check failed. "
         "The same seed repeats the failure.",
     )
     parser.add_argument(
@@ -113,6 +117,9 @@ def main() -> int:
     )
     parser.add_argument(
         "--tiered", action="store_true", help="the topics are tiered, and their store fails, too"
+    )
+    parser.add_argument(
+        "--mirrors", action="store_true", help="only the runs with a mirror topic, for each seed"
     )
     parser.add_argument(
         "--windows",
@@ -161,6 +168,8 @@ def run_seeds(arguments: argparse.Namespace) -> int:
         if outcome.problems and arguments.shrink:
             if isinstance(outcome.plan, OperatorPlan):
                 run = operating.run_plan
+            elif outcome.plan.mirrors:
+                run = mirror_runs.run_plan
             elif arguments.tiered:
                 run = archive_run.run_plan
             else:
@@ -170,19 +179,27 @@ def run_seeds(arguments: argparse.Namespace) -> int:
     return 1 if totals.failed else 0
 
 
+def _runs(arguments: argparse.Namespace, seed: int) -> Iterator[Callable[..., Outcome]]:
+    """Yield the kinds of runs that a seed has."""
+    with_mirrors = partial(mirror_runs.simulate, damage=arguments.damage)
+    if arguments.mirrors:
+        yield with_mirrors
+        return
+    if not arguments.operator:
+        with_clients = archive_run.simulate if arguments.tiered else simulate
+        yield partial(with_clients, damage=arguments.damage)
+        if seed % MIRROR_RUN_EVERY == 0 and not arguments.tiered:
+            yield with_mirrors
+    if arguments.operator is not False:
+        yield partial(operating.simulate, is_tiered=arguments.tiered)
+
+
 def _outcomes(arguments: argparse.Namespace) -> Iterator[Outcome]:
     """Yield the outcomes in the order of the seeds."""
-    kinds = (False, True) if arguments.operator is None else (arguments.operator,)
-    runs = {
-        True: partial(operating.simulate, is_tiered=arguments.tiered),
-        False: partial(
-            archive_run.simulate if arguments.tiered else simulate, damage=arguments.damage
-        ),
-    }
     tasks = (
-        partial(runs[kind], seed, faults_until_s=arguments.faults_until, windows=arguments.windows)
+        partial(run, seed, faults_until_s=arguments.faults_until, windows=arguments.windows)
         for seed in _seeds(arguments)
-        for kind in kinds
+        for run in _runs(arguments, seed)
     )
     if arguments.jobs == 1:
         yield from map(_simulate, tasks)

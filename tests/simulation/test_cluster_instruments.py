@@ -51,6 +51,8 @@ LATER_CAUGHT = (
     "decisions-outlive-acls",
     "restarted-broker-stays-eligible",
     "event-loop-waits-for-the-scanner",
+    "mirror-open-to-producers",
+    "mirrored-batches-renumbered",
 )
 # The seed that caught a bug last time, if it was not the first one. It is tried before the others.
 LIKELY_SEEDS = {

@@ -31,6 +31,7 @@ MIN_ISR: Final = {
     "trimmed": 2,
     "orders": 2,
     "copies": 2,
+    "mirrored": 2,
 }
 
 # The log, its topic id, the high watermark (None if the broker does not host it), and the log's
@@ -494,7 +495,12 @@ class Watch:
         contents = {
             node_id: await _read_all(log, end_offset, start_offset) for node_id, log in logs.items()
         }
-        if len(set(contents.values())) > 1:
+        if "mirror.source" in self._latest.topic_configs(name.topic):
+            # The repair of a huge gap may divide its empty batches differently.
+            is_same = len({tuple(committed_of(content)) for content in contents.values()}) <= 1
+        else:
+            is_same = len(set(contents.values())) <= 1
+        if not is_same:
             sizes = {node_id: len(content) for node_id, content in contents.items()}
             self._report("replicas differ", f"those of {name} below {end_offset}: {sizes} bytes")
 

@@ -62,6 +62,7 @@ from tests.simulation.cluster import (
     flush_mark_mutants,  # noqa: F401 - registers its own bugs
     logged,
     machine_mutants,  # noqa: F401 - registers its own bugs
+    mirror_mutants,  # noqa: F401 - registers its own bugs
     overload_mutants,  # noqa: F401 - registers its own bugs
     permission_mutants,  # noqa: F401 - registers its own bugs
     sharing_mutants,  # noqa: F401 - registers its own bugs

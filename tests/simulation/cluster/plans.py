@@ -89,6 +89,7 @@ class Plan(schedule.Plan):
     machines: int = 0  # The nodes take turns on so many machines. With 0, they name none.
     # `local.retention.bytes` of the topics. None: they are not tiered.
     local_bytes: int | None = None
+    mirrors: bool = False  # True in the runs of `mirror_runs.py`.
 
 
 def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -> Plan:

@@ -23,6 +23,7 @@ compression.zstd.level max.compaction.lag.ms file.delete.delay.ms max.message.by
 local.retention.bytes preallocate index.interval.bytes min.cleanable.dirty.ratio unclean.leader.election.enable retention.bytes
 delete.retention.ms message.timestamp.after.max.ms message.timestamp.before.max.ms segment.ms segment.index.bytes
 """  # noqa: E501
+OWN_CONFIGS = ("mirror.source", "mirror.caught.up.ms")
 
 
 def test_metadata_of_brokers_topics_and_unknown_topics(tmp_path: Path) -> None:
@@ -217,7 +218,8 @@ def test_configs_are_described_as_kafka_does(tmp_path: Path) -> None:
                 )
             ).results
             assert (topic.error_message, broker.error_message) == ("", "")
-            assert [config.name for config in topic.configs] == ORDER_IN_KAFKA.split()
+            names = [config.name for config in topic.configs]
+            assert [name for name in names if name not in OWN_CONFIGS] == ORDER_IN_KAFKA.split()
             synonyms = {
                 config.name: [each.name for each in config.synonyms] for config in topic.configs
             }

@@ -12,6 +12,7 @@ from unittest import mock
 from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.broker.replication.committed import CommittedLog
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.ids import TopicPartition
 from raftlog.quorum.disk.sync_mark import MARK_FILE
 from raftlog.storage.log.log import Log
@@ -98,6 +99,7 @@ class DamageWatch:
             around(Segment, "write", write),
             around(Log, "append_as_leader", append),
             around(Log, "append_gathered", append),
+            around(Partition, "append_mirrored", append),
             around(CommittedLog, "read", read),
             around(ScrubHistory, "note_repair", note_repair),
             # With a real disk's blocks, a node would lose more batches than a harm has struck.

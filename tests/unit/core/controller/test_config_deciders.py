@@ -494,7 +494,8 @@ TEXTS = st.one_of(
     st.none(),
 )
 NAMES = {
-    TOPIC: st.sampled_from([*TOPIC_KEYS, "no.such"]),
+    # The configs of mirror topics have their own rules: see test_mirror_rules.py.
+    TOPIC: st.sampled_from([name for name in (*TOPIC_KEYS, "no.such") if "mirror." not in name]),
     BROKER: st.sampled_from(
         [name for name, key in KEYS.items() if key.mode is not UpdateMode.READ_ONLY] + ["node.id"]
     ),
