@@ -22,8 +22,10 @@ The two clusters
     new_offsets.py   any other target, written with transactions
 
 What follows the records
-    followers.py     calls the next three
+    followers.py     calls the copiers of groups, schemas and ACLs
     groups.py        the committed offsets of groups
     schemas.py       schemas, with their ids
+    schema_plan.py   PURE: the subjects and versions that schemas get on the target
+    registries.py    reads and writes a registry: a server, or the topic `_schemas`
     acls.py          ACLs, and the list of users that need a password
 """

@@ -136,7 +136,7 @@ class SameOffsets:
         name = target.name
         values = {key: config.value for key, config in present.items()}
         stored_ms = int(values.get(MIRROR_CAUGHT_UP_CONFIG, -1))
-        _check_origin(topic, name, values.get(MIRROR_SOURCE_CONFIG), was_mirror=stored_ms >= 0)
+        check_origin(topic, name, values.get(MIRROR_SOURCE_CONFIG), was_mirror=stored_ms >= 0)
         self._topic_ids[topic.name] = target.topic_id
 
         count = topic.partition_count
@@ -302,7 +302,7 @@ class _Sent(NamedTuple):
     time_s: float
 
 
-def _check_origin(
+def check_origin(
     topic: SourceTopic, name: TopicName, stored: str | None, *, was_mirror: bool
 ) -> None:
     """Raise PossibleLoss unless the target's topic is a mirror of exactly this source topic."""

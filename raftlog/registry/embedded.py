@@ -35,7 +35,7 @@ def serving_for(session: Session, **options: Any) -> AbstractAsyncContextManager
 class EmbeddedRegistry:
     """A registry that runs until `close`. Only this machine reaches its `url`."""
 
-    def __init__(self, session: Session, *, port: int = 0) -> None:
+    def __init__(self, session: Session, *, port: int = 0, password: str | None = None) -> None:
         """Return when the registry has read its topic. Raises ClientError, RaftlogError."""
         import asyncio
         from concurrent.futures import Future
@@ -47,7 +47,7 @@ class EmbeddedRegistry:
         async def run() -> None:
             loop = asyncio.get_running_loop()
             stopped = asyncio.Event()
-            async with serving_for(session, host=HOST, port=port) as url:
+            async with serving_for(session, host=HOST, port=port, password=password) as url:
                 started.set_result((url, lambda: loop.call_soon_threadsafe(stopped.set)))
                 await stopped.wait()
 

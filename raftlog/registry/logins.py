@@ -11,7 +11,7 @@ import base64
 import hashlib
 import logging
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -38,6 +38,30 @@ SETTING_MISSING_S: Final = 30.0
 OWN_CREDENTIALS: Final = ("sasl.jaas.config", "sasl.username", "sasl.password")
 
 _log = logging.getLogger(__name__)
+
+
+def admitting_only(password: str) -> Callable[[Request], Awaitable[Permissions]]:
+    """Return the check for a private registry, whose only client is its own process."""
+
+    async def admit(request: Request) -> Permissions:
+        _, given = _credentials(request)
+        if not secrets.compare_digest(given.encode(), password.encode()):
+            raise RegistryError(errors.UNAUTHORIZED, "Unauthorized")
+        return Permissions()
+
+    return admit
+
+
+def _credentials(request: Request) -> tuple[str, str]:
+    """Return the user and the password of a request. Raises RegistryError."""
+    kind, _, encoded = request.headers.get("authorization", "").partition(" ")
+    try:
+        user, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
+    except ValueError:
+        user = password = ""
+    if kind.lower() != "basic" or not user or not password:
+        raise RegistryError(errors.UNAUTHORIZED, "Unauthorized")
+    return user, password
 
 
 class Logins:
@@ -80,13 +104,7 @@ class Logins:
 
         Raises RegistryError for a wrong login, and if the cluster does not answer.
         """
-        kind, _, encoded = request.headers.get("authorization", "").partition(" ")
-        try:
-            user, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
-        except ValueError:
-            user = password = ""
-        if kind.lower() != "basic" or not user or not password:
-            raise RegistryError(errors.UNAUTHORIZED, "Unauthorized")
+        user, password = _credentials(request)
         digest = hashlib.sha256(self._salt + f"{user}:{password}".encode()).digest()
         if self._valid_until_s.get(digest, 0.0) <= asyncio.get_running_loop().time():
             await self._log_in(digest, user, password)

@@ -18,7 +18,7 @@ from raftlog.errors import ConfigError
 from raftlog.ids import SCHEMAS_TOPIC
 from raftlog.registry.app import App
 from raftlog.registry.log import SchemaLog
-from raftlog.registry.logins import Logins, needs_login
+from raftlog.registry.logins import Logins, admitting_only, needs_login
 from raftlog.registry.registry import SchemaRegistry
 from raftlog.registry.topic import Topic
 from raftlog.registry.web import is_loopback, listen, server_config
@@ -46,6 +46,7 @@ async def serving(
     properties: Mapping[str, str] = NO_PROPERTIES,
     certificate: Path | None = None,
     acls: bool = False,
+    password: str | None = None,
 ) -> AsyncIterator[str]:
     """Run a registry for a cluster, and yield its URL.
 
@@ -58,6 +59,8 @@ async def serving(
             must log in, too.
         certificate: A PEM file with a key and its certificate, for HTTPS.
         acls: Apply the ACLs of topics to their subjects, even if the cluster does not ask for it.
+        password: Make the registry private. It admits only requests with this password, and they
+            may do all that the registry's own login may do.
 
     Raises:
         RaftlogError: The registry can't start. The message is one line.
@@ -73,10 +76,10 @@ async def serving(
     )
     try:
         await log.start()
-        logins = (
-            Logins(servers, properties, log.topic, acls=acls) if needs_login(properties) else None
-        )
-        admit = None if logins is None else logins.admit
+        admit = None if password is None else admitting_only(password)
+        if admit is None and needs_login(properties):
+            logins = Logins(servers, properties, log.topic, acls=acls)
+            admit = logins.admit
         app = App(SchemaRegistry(log), admit, is_local=is_loopback(host))
         server = _Server(_config(app, certificate))
         task = asyncio.create_task(server.serve([listening]))

@@ -41,6 +41,7 @@ RETRIES: Final = {"max.retries": 2, "retries.wait.ms": 100}
 KINDS: Final = {".avsc": "AVRO", ".json": "JSON", ".proto": "PROTOBUF"}
 # The registry's errors for a subject, a version and a schema that it does not have.
 MISSING: Final = (40401, 40402, 40403)
+NO_SETTING: Final = (40408, 40409)  # A subject has no config, or no mode, of its own.
 FORBIDDEN: Final = 40301  # Its error for a request that no ACL allows.
 VERSIONS_COMPARED_MAX: Final = 50
 REFERENCES_MAX: Final = 1000  # For one schema, indirect references included.
@@ -108,6 +109,19 @@ class SchemaRegistry:
         except Missing:
             return None
         return self._with_references(found)
+
+    def request(self, method: str, path: str, body: Any = None, **query: str) -> Any:
+        """Send any request, without the client's caches. Raises Missing, ClientError."""
+
+        def send() -> Any:
+            try:
+                return self._client._rest_client.send_request(path, method, body, query)
+            except SchemaRegistryError as error:
+                if error.error_code in NO_SETTING:
+                    error.error_code = MISSING[0]
+                raise
+
+        return self._ask(send)
 
     def subjects(self) -> list[str]:
         """Return the sorted names of all subjects. Raises ClientError."""

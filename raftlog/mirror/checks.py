@@ -1,0 +1,206 @@
+"""Finds the problems that a mirror would have, without changing either cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import closing
+from typing import Final
+
+from raftlog.admin.queries.topics import create_topics
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import AlreadyExists, ClientError
+from raftlog.client.lookups import metadata_request
+from raftlog.client.session import Session
+from raftlog.codes import ApiKey, Code
+from raftlog.ids import MIRROR_CAUGHT_UP_CONFIG, MIRROR_SOURCE_CONFIG, SCHEMAS_TOPIC, TopicName
+from raftlog.protocol.acls import Operation
+
+from .acls import AclCopier, rules_of
+from .groups import groups_of
+from .options import MirrorOptions
+from .same_offsets import check_origin
+from .source import SourceTopic, asking, cluster_id_of, describe_topics, topic_configs
+from .targets import why_new_offsets
+
+SOURCE_RIGHTS: Final = (Operation.READ, Operation.DESCRIBE_CONFIGS)
+# Create is missing here, because an ACL of the cluster can allow it, too.
+TARGET_RIGHTS: Final = (
+    Operation.READ,
+    Operation.WRITE,
+    Operation.ALTER,
+    Operation.DESCRIBE_CONFIGS,
+    Operation.ALTER_CONFIGS,
+)
+
+
+def check_mirror(source: Session, target: Session, options: MirrorOptions) -> list[str]:
+    """Return one line for each problem."""
+    with Brokers(source) as source_brokers, Brokers(target) as target_brokers:
+        return _Checks(source_brokers, target_brokers, options).run()
+
+
+class _Checks:
+    def __init__(self, source: Brokers, target: Brokers, options: MirrorOptions) -> None:
+        self._source = source
+        self._target = target
+        self._options = options
+        self._topics: list[SourceTopic] = []
+
+    def run(self) -> list[str]:
+        unreachable = _problems(
+            lambda: _reach(self._source, "source"), lambda: _reach(self._target, "target")
+        )
+        if unreachable:
+            return unreachable
+        checks = [self._source_topics, self._target_topics]
+        if self._options.copies_groups:
+            checks.append(self._groups)
+        if self._options.copies_acls:
+            checks += [self._source_acls, self._target_acls]
+        if self._options.copies_schemas:
+            checks.append(self._schemas)
+        return _problems(*checks)
+
+    def _source_topics(self) -> Iterator[str]:
+        with asking("source"):
+            found = describe_topics(self._source, self._options.matches)
+            lacking = _lacking(self._source, found, SOURCE_RIGHTS)
+        if not found:
+            patterns = ", ".join(self._options.patterns)
+            yield f"source: no topic matches {patterns}, or the user may not describe it"
+        yield from (f"source: {text}" for text in lacking.values())
+        target_id = cluster_id_of(self._target)
+        for name, topic in found.items():
+            if isinstance(topic, ClientError):
+                if name not in lacking:
+                    yield f"source: {name}: {topic}"
+            elif topic.mirrored_from is None or topic.mirrored_from.cluster_id != target_id:
+                self._topics.append(topic)
+
+    def _target_topics(self) -> Iterator[str]:
+        options = self._options
+        names = {options.target_name(topic.name): topic for topic in self._topics}
+        with asking("target"):
+            reason = why_new_offsets(self._target, options)
+            if reason is not None and (options.copies_groups or options.follows_deletions):
+                yield f"--groups and --deletions need the same offsets, but {reason}"
+            rights = TARGET_RIGHTS if reason is None else (Operation.WRITE,)
+            lacking = _lacking(self._target, names, rights)
+            yield from (f"target: {text}" for text in lacking.values())
+
+            existing = {key.topic for key in self._target.leaders(names)}
+            for name in sorted(names.keys() - existing):
+                configs = {**names[name].configs, **options.topic_configs}
+                if reason is None:
+                    configs[MIRROR_SOURCE_CONFIG] = str(names[name].origin)
+                yield from self._creation(name, names[name].partition_count, configs)
+            if reason is None:
+                yield from self._origins({name: names[name] for name in existing - lacking.keys()})
+
+    def _creation(self, name: TopicName, count: int, configs: dict[str, str]) -> Iterator[str]:
+        errors = create_topics(
+            self._target, [name], partitions=count, configs=configs, validate_only=True
+        )
+        if errors[name] is not None and not isinstance(errors[name], AlreadyExists):
+            yield f"target: can't create {name}: {errors[name]}"
+
+    def _origins(self, topics: dict[TopicName, SourceTopic]) -> Iterator[str]:
+        keys = (MIRROR_SOURCE_CONFIG, MIRROR_CAUGHT_UP_CONFIG)
+        for name, configs in topic_configs(self._target, topics, keys).items():
+            if isinstance(configs, ClientError):
+                yield f"target: {name}: {configs}"
+                continue
+            values = {key: config.value for key, config in configs.items()}
+            was_mirror = int(values.get(MIRROR_CAUGHT_UP_CONFIG, -1)) >= 0
+            origin = values.get(MIRROR_SOURCE_CONFIG)
+            try:
+                check_origin(topics[name], name, origin, was_mirror=was_mirror)
+            except ClientError as error:
+                yield str(error)
+
+    def _groups(self) -> Iterator[str]:
+        partitions = {key for topic in self._topics for key in topic.partitions}
+        with asking("source"):
+            groups = groups_of(self._source, partitions)
+        for name in sorted(groups):
+            # A heartbeat needs the same right as a commit, and any broker checks that first.
+            # A search for the coordinator would create the topic of the offsets.
+            request = {"group_id": name, "generation_id": -1, "member_id": "raftlog-check"}
+            with asking("target"):
+                answer = self._target.ask(ApiKey.HEARTBEAT, request)
+            if answer.error_code == Code.GROUP_AUTHORIZATION_FAILED:
+                yield f"target: the user lacks Read on the group {name}"
+
+    def _source_acls(self) -> Iterable[str]:
+        AclCopier(self._source, self._target, self._options)  # It checks the options.
+        with asking("source"):
+            rules_of(self._source)
+        return ()
+
+    def _target_acls(self) -> Iterator[str]:
+        with asking("target"):
+            rules_of(self._target)
+            if ApiKey.DESCRIBE_CLUSTER not in self._target.client().supported_versions():
+                return
+            request = {"include_cluster_authorized_operations": True}
+            answer = self._target.ask(ApiKey.DESCRIBE_CLUSTER, request)
+        if _missing(answer.cluster_authorized_operations, [Operation.ALTER]):
+            yield "target: the user lacks Alter on the cluster, which --acls needs"
+
+    def _schemas(self) -> Iterator[str]:
+        from .schemas import SchemaCopier
+
+        copier = SchemaCopier(self._source.session, self._target.session, self._options)
+        with closing(copier):
+            if copier.writes_to_topic:
+                rights = (Operation.READ, Operation.WRITE)
+                lacking = _lacking(self._target, [SCHEMAS_TOPIC], rights)
+                yield from (f"target: {text}" for text in lacking.values())
+                if not self._target.leaders([SCHEMAS_TOPIC]):
+                    yield from self._creation(SCHEMAS_TOPIC, 1, {})
+                if lacking:
+                    return
+            yield from copier.check([topic.name for topic in self._topics])
+
+
+def _problems(*checks: Callable[[], Iterable[str]]) -> list[str]:
+    """Run all checks. An error ends only its own."""
+    found = []
+    for check in checks:
+        try:
+            for text in check():
+                found.append(text)  # noqa: PERF402
+        except ClientError as error:
+            found.append(str(error))
+    return found
+
+
+def _reach(brokers: Brokers, side: str) -> Iterable[str]:
+    """Connect to each broker, because they may advertise addresses that this machine can't use."""
+    with asking(side):
+        for node_id in brokers.node_ids():
+            brokers.client(node_id).supported_versions()
+    return ()
+
+
+def _lacking(
+    brokers: Brokers, topics: Collection[TopicName], needed: Sequence[Operation]
+) -> dict[TopicName, str]:
+    """Describe the missing rights of each topic that has any. The topics need not exist."""
+    if not topics:
+        return {}
+    request = metadata_request(sorted(topics)) | {"include_topic_authorized_operations": True}
+    found = {}
+    for topic in brokers.retry(lambda: brokers.ask(ApiKey.METADATA, request)).topics:
+        is_hidden = topic.error_code == Code.TOPIC_AUTHORIZATION_FAILED
+        granted = 0 if is_hidden else getattr(topic, "topic_authorized_operations", -1)
+        if missing := _missing(granted, needed):
+            found[topic.name] = f"the user lacks {', '.join(missing)} on the topic {topic.name}"
+    return found
+
+
+def _missing(granted: int, needed: Iterable[Operation]) -> list[str]:
+    """Return the names of the operations that a bit set lacks. A negative one is not known."""
+    if granted < 0:
+        return []
+    return [each.name.title().replace("_", "") for each in needed if not granted & 1 << each]
