@@ -130,7 +130,9 @@ class AclCopier:
         withheld |= {
             each
             for each in rules
-            if each.resource_type == ResourceType.CLUSTER and each.allows and each.principal in users
+            if each.resource_type == ResourceType.CLUSTER
+            and each.allows
+            and each.principal in users
         }
         wanted = of_topics | (of_clients - withheld)
         with asking("target"):
@@ -252,7 +254,9 @@ def _of_clients(rules: set[Rule], of_topics: set[Rule]) -> set[Rule]:
             for each in rules
             if each.resource_type == kind and each.allows and each.applies_to_any(users)
         }
-    return allowed | {each for each in rules if not each.allows and any(map(each.overlaps, allowed))}
+    return allowed | {
+        each for each in rules if not each.allows and any(map(each.overlaps, allowed))
+    }
 
 
 def _listed(rules: Iterable[Rule]) -> str:

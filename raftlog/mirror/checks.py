@@ -52,7 +52,7 @@ class _Checks:
         )
         if unreachable:
             return unreachable
-        checks = [self._source_topics, self._target_topics]
+        checks: list[Callable[[], Iterable[str]]] = [self._source_topics, self._target_topics]
         if self._options.copies_groups:
             checks.append(self._groups)
         if self._options.copies_acls:

@@ -153,6 +153,10 @@ def promote_by_force(
     if len({origin.cluster_id for origin in mirrors.values()}) > 1 and options.patterns == ("*",):
         raise InvalidArgument("the target has mirrors of several clusters; name the topics")
     confirm(_forced(target, mirrors))
+    if options.copies_schemas:
+        from .schemas import end_imports
+
+        end_imports(target.session, options, mirrors)
     _open_topics(target, mirrors)
     return _forced(target, mirrors)
 

@@ -21,6 +21,7 @@ from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
 from raftlog.extras import needed_for
 from raftlog.ids import TopicName
+from raftlog.registry.contexts import ENDS
 from raftlog.registry.records import StoredSchema
 
 from .options import MirrorOptions
@@ -128,7 +129,9 @@ class SchemaCopier:
                 plan = self._plan(wanted, settings)
             if plan.imports or plan.importing:
                 raise problem
-        return [f"a setting or a deletion of a schema is not copied: {problem}"] if any(plan) else []
+        return (
+            [f"a setting or a deletion of a schema is not copied: {problem}"] if any(plan) else []
+        )
 
     def _compare(self, wanted: Sequence[Wanted]) -> tuple[list[StoredSchema], list[StoredSchema]]:
         self._target.refresh()
@@ -196,6 +199,18 @@ class SchemaCopier:
     ) -> None:
         self._target.forget(subject)
         self._target.request(method, path_of(kind, subject) + rest, body, **query)
+
+
+def end_imports(target: Session, options: MirrorOptions, topics: Collection[TopicName]) -> None:
+    """End the imports of a mirror that was killed, without its source. Raises ClientError."""
+    with asking("target"), closing(registry_of(target, options.target_registry)) as registry:
+        registry.refresh()
+        subjects = {each.subject for each in registry.versions()}
+        subjects |= {topic + end for topic in topics for end in ENDS}
+        for subject in sorted(subjects):
+            if registry.mode(subject) == IMPORT:
+                with suppress(Missing):
+                    registry.request("DELETE", path_of("mode", subject))
 
 
 def _outline(schema: StoredSchema) -> object:

@@ -192,7 +192,9 @@ def test_the_rights_that_the_check_asks_for_are_enough(source: Side, target: Sid
 
     source.allow("mirror", "read", topics=["orders", "_schemas"])
     source.allow("mirror", "describe", cluster=True)
-    target.allow("mirror", "create write alter read describe-configs alter-configs", topics="orders")
+    target.allow(
+        "mirror", "create write alter read describe-configs alter-configs", topics="orders"
+    )
     target.allow("mirror", "create read write", topics="_schemas")
     target.allow("mirror", "read", groups="billing")
     target.allow("mirror", "describe", cluster=True)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
-import httpx
+import httpx2
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.schema_registry import SchemaRegistryClient, record_subject_name_strategy
@@ -43,7 +43,7 @@ class Side:
 
     def ask(self, method: str, path: str, **body):
         url = f"{self.cluster.schema_registry_url}/{path}"
-        return httpx.request(method, url, json=body or None, timeout=WAIT_S).json()
+        return httpx2.request(method, url, json=body or None, timeout=WAIT_S).json()
 
     def register(self, subject: str, schema: str, **more) -> int:
         return self.ask("POST", f"subjects/{subject}/versions", schema=schema, **more)["id"]
@@ -125,7 +125,8 @@ def test_an_application_reads_and_writes_after_a_move(source: Side, target: Side
 
     pair = Pair(source.servers, target.servers)
     pair.copy("orders", "--schemas")
-    pair.command("promote", "--force", "--yes")
+    target.ask("PUT", "mode/orders-value?force=true", mode="IMPORT")  # As after a kill.
+    pair.command("promote", "--force", "--yes", "--schemas")
     target.produce("orders", avro("Order", "a", "b"), {"a": "3", "b": "4"})
     assert target.values("orders") == [{"a": "1"}, {"r": "2"}, {"a": "3", "b": "4"}]
 
@@ -234,7 +235,7 @@ def test_two_mirrors_and_a_killed_one_leave_no_import_mode(source: Side, target:
 def test_the_private_registry_needs_its_password(target: Side) -> None:
     with closing(EmbeddedRegistry(target.session, password="right")) as server:
         statuses = [
-            httpx.get(f"{server.url}/subjects", auth=login, timeout=WAIT_S).status_code
+            httpx2.get(f"{server.url}/subjects", auth=login, timeout=WAIT_S).status_code
             for login in (None, ("mirror", "wrong"), ("mirror", "right"))
         ]
     assert statuses == [401, 401, 200]
