@@ -217,22 +217,9 @@ def _session_of(cluster: str, config: Path | None, option: str, common: Session)
 
 
 def _check(source: Session, target: Session, options: MirrorOptions) -> list[str]:
-    from raftlog.jobs.rights import may_use_topic
-    from raftlog.mirror.source import asking, describe_topics
+    from raftlog.mirror.checks import check_mirror
 
-    with Brokers(source) as brokers, asking("source"):
-        topics = describe_topics(brokers, options.matches)
-        unreadable = [name for name in topics if not may_use_topic(brokers, name, "READ")]
-    if not topics:
-        return [f"no topic of the source matches {', '.join(options.patterns)}"]
-    return [
-        *(
-            f"source: {name}: {each}"
-            for name, each in topics.items()
-            if isinstance(each, Exception)
-        ),
-        *(f"source: it needs READ on the topic {name}" for name in unreadable),
-    ]
+    return check_mirror(source, target, options)
 
 
 def _copy(

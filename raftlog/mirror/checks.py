@@ -6,13 +6,20 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing
 from typing import Final
 
+from raftlog.admin.queries.groups import BY_NAME_VERSION_MAX, NO_GENERATION
 from raftlog.admin.queries.topics import create_topics
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError
 from raftlog.client.lookups import metadata_request
 from raftlog.client.session import Session
 from raftlog.codes import ApiKey, Code
-from raftlog.ids import MIRROR_CAUGHT_UP_CONFIG, MIRROR_SOURCE_CONFIG, SCHEMAS_TOPIC, TopicName
+from raftlog.ids import (
+    MIRROR_CAUGHT_UP_CONFIG,
+    MIRROR_SOURCE_CONFIG,
+    SCHEMAS_TOPIC,
+    GroupId,
+    TopicName,
+)
 from raftlog.protocol.acls import Operation
 
 from .acls import AclCopier, rules_of
@@ -67,7 +74,7 @@ class _Checks:
             lacking = _lacking(self._source, found, SOURCE_RIGHTS)
         if not found:
             patterns = ", ".join(self._options.patterns)
-            yield f"source: no topic matches {patterns}, or the user may not describe it"
+            yield f"no topic of the source matches {patterns}, or the user may not describe it"
         yield from (f"source: {text}" for text in lacking.values())
         target_id = cluster_id_of(self._target)
         for name, topic in found.items():
@@ -123,12 +130,9 @@ class _Checks:
         with asking("source"):
             groups = groups_of(self._source, partitions)
         for name in sorted(groups):
-            # A heartbeat needs the same right as a commit, and any broker checks that first.
-            # A search for the coordinator would create the topic of the offsets.
-            request = {"group_id": name, "generation_id": -1, "member_id": "raftlog-check"}
             with asking("target"):
-                answer = self._target.ask(ApiKey.HEARTBEAT, request)
-            if answer.error_code == Code.GROUP_AUTHORIZATION_FAILED:
+                may_commit = _may_commit(self._target, name)
+            if not may_commit:
                 yield f"target: the user lacks Read on the group {name}"
 
     def _source_acls(self) -> Iterable[str]:
@@ -181,6 +185,22 @@ def _reach(brokers: Brokers, side: str) -> Iterable[str]:
         for node_id in brokers.node_ids():
             brokers.client(node_id).supported_versions()
     return ()
+
+
+def _may_commit(brokers: Brokers, group: GroupId) -> bool:
+    """Commit an offset of a topic that can't exist. Any broker checks the group's ACLs first.
+
+    A search for the group's coordinator would create the topic of the offsets.
+    """
+    partition = {"partition_index": 0, "committed_offset": 0, "committed_metadata": ""}
+    request = {
+        "group_id": group,
+        "generation_id_or_member_epoch": NO_GENERATION,
+        "member_id": "",
+        "topics": [{"name": "", "partitions": [partition]}],
+    }
+    (topic,) = brokers.ask(ApiKey.OFFSET_COMMIT, request, version_max=BY_NAME_VERSION_MAX).topics
+    return all(each.error_code != Code.GROUP_AUTHORIZATION_FAILED for each in topic.partitions)
 
 
 def _lacking(

@@ -152,7 +152,7 @@ def test_the_check_finds_wrong_addresses_and_taken_names(source: Side, target: S
         (problem,) = check_mirror(source.root, nowhere, options)
     assert problem.startswith("target: ")
     (problem,) = check_mirror(source.root, target.root, options)
-    assert "no topic matches orders" in problem
+    assert "no topic of the source matches orders" in problem
     for side in (source, target):
         side.admin.create_topics("orders")
     (problem,) = check_mirror(source.root, target.root, options)
