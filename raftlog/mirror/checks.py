@@ -91,7 +91,9 @@ class _Checks:
             reason = why_new_offsets(self._target, options)
             if reason is not None and (options.copies_groups or options.follows_deletions):
                 yield f"--groups and --deletions need the same offsets, but {reason}"
-            rights = TARGET_RIGHTS if reason is None else (Operation.WRITE,)
+            rights = [*TARGET_RIGHTS] if reason is None else [Operation.WRITE]
+            if options.follows_deletions:
+                rights.append(Operation.DELETE)
             lacking = _lacking(self._target, names, rights)
             yield from (f"target: {text}" for text in lacking.values())
 

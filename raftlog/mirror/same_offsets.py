@@ -15,7 +15,7 @@ from raftlog.admin.queries.configs import SET, TOPIC, Change, Resource, alter_co
 from raftlog.admin.queries.offsets import delete_records
 from raftlog.admin.queries.topics import create_partitions, create_topics
 from raftlog.client.brokers import NO_LEADER, Brokers
-from raftlog.client.errors import AlreadyExists, ClientError, Refused
+from raftlog.client.errors import AlreadyExists, ClientError, NotAuthorized, Refused
 from raftlog.client.lookups import ALL_IN_SYNC, addresses_in
 from raftlog.client.session import Session
 from raftlog.client.wire import error_of
@@ -167,7 +167,9 @@ class SameOffsets:
         for key, outcome in delete_records(self._brokers, wanted).items():
             # A compacted topic has no start to move.
             is_compacted = isinstance(outcome, Refused) and outcome.code == Code.POLICY_VIOLATION
-            if isinstance(outcome, ClientError) and not is_compacted:
+            # Without --deletions, only empty batches would go. That is not worth the right Delete.
+            is_optional = isinstance(outcome, NotAuthorized) and not self._options.follows_deletions
+            if isinstance(outcome, ClientError) and not is_compacted and not is_optional:
                 raise ClientError(f"can't move the start of {key} on the target: {outcome}")
 
     def _on_target(self, key: TopicPartition) -> TopicPartition:

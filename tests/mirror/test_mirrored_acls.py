@@ -14,6 +14,7 @@ from mirror_helpers import Pair
 
 from raftlog import Admin, ClientError, InvalidArgument
 from raftlog.admin.queries.groups import commit_offsets, commits_of
+from raftlog.admin.queries.offsets import delete_records
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
@@ -165,8 +166,10 @@ def test_the_rights_that_the_check_asks_for_are_enough(source: Side, target: Sid
     source.admin.create_topics("orders", partitions=1)
     producer = Producer({"bootstrap.servers": source.servers, **source.root.login.librdkafka()})
     producer.produce("orders", "one")
+    producer.produce("orders", "two")
     assert producer.flush(WAIT_S) == 0
     with Brokers(source.root) as brokers:
+        assert not isinstance(delete_records(brokers, {key: 1})[key], ClientError)
         assert commit_offsets(brokers, "billing", {key: 1}) == {key: None}
     with closing(EmbeddedRegistry(source.root)) as server:
         registry = open_registry(source.root, "local", start=lambda _: server.url)
@@ -202,6 +205,8 @@ def test_the_rights_that_the_check_asks_for_are_enough(source: Side, target: Sid
     assert "lacks Alter on the cluster" in problem
     target.allow("mirror", "alter", cluster=True)
     assert check_mirror(*sessions, options) == []
+    (problem,) = check_mirror(*sessions, replace(options, follows_deletions=True))
+    assert "lacks Delete on the topic orders" in problem
     with Brokers(target.root) as brokers:
         assert not brokers.metadata().topics
 
@@ -210,6 +215,6 @@ def test_the_rights_that_the_check_asks_for_are_enough(source: Side, target: Sid
     assert check_mirror(*sessions, options) == []
     with Brokers(sessions[0]) as first, Brokers(sessions[1]) as second:
         promotion = promote(first, second, options, say=print, report=lambda _: None)
-        assert promotion.ends == {key: 1}
+        assert promotion.ends == {key: 2}
         assert commits_of(second, "billing")[key].offset == 1
         assert second.leaders(["_schemas"])
