@@ -20,6 +20,9 @@ The two clusters
     batches.py       PURE: turns fetched batches into those of a mirror topic
     last_records.py  finds the last record of a mirror topic
     new_offsets.py   any other target, written with transactions
+    transactions.py  writes one topic and its positions, and fences other mirrors
+    positions.py     the topic of the target that stores these positions
+    target_topics.py creates and updates the topics of both kinds of targets
 
 What follows the records
     followers.py     calls the copiers of groups, schemas and ACLs

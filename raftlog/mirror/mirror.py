@@ -31,7 +31,7 @@ from .losses import deleted_records, other_log
 from .options import MirrorOptions
 from .reporting import HeldBack, summarize
 from .source import Bounds, SourceTopic, asking, bounds_in, cluster_id_of, describe_topics
-from .target import Position, Promoted, Target, TargetTopic
+from .target import Fenced, Position, Promoted, Target, TargetTopic
 from .targets import open_target
 from .topics import MirroredPartition, MirroredTopic, wall_ms
 
@@ -179,7 +179,7 @@ class Mirror:
                     if is_at_end and self._is_at_end():
                         self._is_done = True
                         ended.set()
-            except PossibleLoss:
+            except (PossibleLoss, Fenced):
                 raise
             except ClientError as error:
                 self._error = error

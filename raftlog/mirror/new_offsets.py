@@ -1,12 +1,244 @@
-"""Any Kafka cluster as a target."""
+"""Any Kafka cluster as a target. Records get new offsets, and transactions keep them unique.
+
+A copy continues in three steps: fence its earlier producers, read the stored positions to their
+end, and claim it. See transactions.py and positions.py.
+"""
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
+from raftlog.ids import MIRROR_SOURCE_CONFIG, NO_UUID, Offset, TopicName, TopicPartition
+from raftlog.jobs.work import PossibleLoss
+from raftlog.records.fetching.request_size import RequestSize
 
+from .losses import ACCEPT, new_copy
 from .options import MirrorOptions
-from .target import Target
+from .positions import Claim, StoredPositions, TopicIds, positions_topic
+from .source import RECORD_CONFIGS, TUNING_CONFIGS, SourceTopic, bounds_in, topic_configs
+from .target import Chunk, Fenced, Position, TargetTopic
+from .target_topics import add_partitions, create_topic, existing_topics, follow_configs
+from .transactions import BATCH_BYTES_MAX, Destination, TopicWriter
+
+if TYPE_CHECKING:
+    from raftlog.protocol.messages import Fields
+
+TIME_TYPE: Final = "message.timestamp.type"
+AGE_MAX: Final = "message.timestamp.before.max.ms"
 
 
-def NewOffsets(session: Session, options: MirrorOptions, *, source_id: str) -> Target:  # noqa: N802
-    raise NotImplementedError
+class NewOffsets:
+    """See `Target`."""
+
+    keeps_offsets = False
+
+    def __init__(self, session: Session, options: MirrorOptions, *, source_id: str) -> None:
+        self._session = session
+        self._options = options
+        self._brokers = Brokers(session)
+        self._writing_brokers = Brokers(session)  # For the thread that calls `write`.
+        self._size = RequestSize(bytes_per_s_max=options.bytes_per_s_max)
+        self._stored = StoredPositions(positions_topic(source_id))
+        self._writers: dict[TopicName, TopicWriter] = {}
+        self._destinations: dict[TopicName, Destination] = {}
+
+    def close(self) -> None:
+        for writer in list(self._writers.values()):
+            writer.close()
+        self._writing_brokers.close()
+        self._brokers.close()
+
+    # --- topics ---
+
+    def prepare(
+        self, topics: Sequence[SourceTopic]
+    ) -> Mapping[TopicName, TargetTopic | ClientError]:
+        self._stored.find_topic(self._brokers)
+        self._stored.read_stable(self._brokers)
+        errors: dict[TopicName, ClientError] = {}
+        existing = self._create_missing(topics, errors)
+        names = (MIRROR_SOURCE_CONFIG, *self._options.topic_configs)
+        configs = topic_configs(self._brokers, existing, (*names, *RECORD_CONFIGS, *TUNING_CONFIGS))
+
+        warnings: dict[TopicName, str | None] = {}
+        for topic in topics:
+            name = self._options.target_name(topic.name)
+            present = configs.get(name, ClientError(f"the target does not show {name} yet"))
+            with _noting(errors, topic.name):
+                if isinstance(present, ClientError):
+                    raise present
+                values = {key: config.value for key, config in present.items()}
+                self._check(topic, existing[name], values)
+                warnings[topic.name] = self._update(topic, existing[name], values)
+        errors |= self._resume(warnings)
+
+        found: dict[TopicName, TargetTopic | ClientError] = dict(errors)
+        for name in warnings.keys() - errors.keys():
+            claim = self._writers[name].claim
+            assert claim is not None
+            found[name] = TargetTopic(claim.ids, claim.caught_up_ms, warnings[name])
+        return found
+
+    def _create_missing(
+        self, topics: Sequence[SourceTopic], errors: dict[TopicName, ClientError]
+    ) -> dict[TopicName, Fields]:
+        """Return the target topics that exist afterwards."""
+        names = {topic.name: self._options.target_name(topic.name) for topic in topics}
+        existing = existing_topics(self._brokers, names.values())
+        missing = [topic for topic in topics if names[topic.name] not in existing]
+        for topic in missing:
+            configs = self._wanted_configs(topic)
+            name = names[topic.name]
+            if error := create_topic(self._brokers, name, topic.partition_count, configs):
+                errors[topic.name] = error
+        return existing_topics(self._brokers, names.values()) if missing else existing
+
+    def _wanted_configs(self, topic: SourceTopic) -> dict[str, str]:
+        """The target must take the times of the source's records, however old they are."""
+        configs = {key: value for key, value in topic.configs.items() if key != AGE_MAX}
+        return {**configs, TIME_TYPE: "CreateTime", **self._options.topic_configs}
+
+    def _writer(self, name: TopicName) -> TopicWriter:
+        if name not in self._writers:
+            target = self._options.target_name(name)
+            self._writers[name] = TopicWriter(
+                self._session, self._stored, source=name, target=target
+            )
+        return self._writers[name]
+
+    def _check(self, topic: SourceTopic, target: Fields, values: Mapping[str, str]) -> None:
+        """Raise ClientError if a topic must not be copied. That fences no other mirror."""
+        name = target.name
+        if not target.topic_id or target.topic_id == NO_UUID:
+            raise ClientError("the target has no topic ids, which need Kafka 2.8 or later")
+        if target.topic_id == topic.topic_id and name == topic.name:
+            raise PossibleLoss(f"{name} can't be copied into itself")
+        if values.get(MIRROR_SOURCE_CONFIG):
+            raise PossibleLoss(
+                f"{name} is a mirror topic, which takes no other records until it is promoted"
+            )
+
+        writer = self._writer(topic.name)
+        writer.check_claim()
+        claim = _claim_of(target, writer.claim) or _claim_of(
+            target, self._stored.claim(writer.copy)
+        )
+        if claim is None and self._options.into is None and self._has_records(target):
+            # Another mirror may have begun just now. It claims a topic before it writes.
+            self._stored.read_all(self._brokers)
+            if (claim := _claim_of(target, self._stored.claim(writer.copy))) is None:
+                raise PossibleLoss(
+                    f"{name} has records on the target, and a mirror begins only in a new topic. "
+                    f"{new_copy(name)}. To add to them, use --into"
+                )
+        is_recreated = claim is not None and claim.ids.source_topic_id != topic.topic_id.hex
+        if is_recreated and not self._options.accepts_loss:
+            raise PossibleLoss(
+                f"{topic.name} was deleted and created again on the source, so its last records "
+                f"may be missing in {name}. To add the records of the new topic, {ACCEPT}"
+            )
+
+    def _has_records(self, target: Fields) -> bool:
+        """True if anything was ever written. A mirror that was killed may leave an empty topic."""
+        keys = [TopicPartition(target.name, each.partition_index) for each in target.partitions]
+        for bounds in bounds_in(self._brokers, keys, retry_s=self._brokers.retry_s).values():
+            if isinstance(bounds, ClientError):
+                raise bounds
+            if bounds.end > 0:
+                return True
+        return False
+
+    def _update(self, topic: SourceTopic, target: Fields, values: Mapping[str, str]) -> str | None:
+        """Follow the source, unless the topic is shared. Return a warning, or None."""
+        count = len(target.partitions)
+        warning = None
+        if self._options.into is None:
+            add_partitions(self._brokers, target, topic.partition_count)
+            count = max(count, topic.partition_count)
+            wanted = self._wanted_configs(topic) if self._options.follows_configs else {}
+            warning = follow_configs(self._brokers, target.name, present=values, wanted=wanted)
+        if warning is None and values.get(TIME_TYPE) == "LogAppendTime":
+            warning = f"{target.name} has {TIME_TYPE}=LogAppendTime, so records get new times"
+
+        ids = TopicIds(topic.topic_id.hex, target.topic_id.hex)
+        batch_bytes_max = int(values.get("max.message.bytes", BATCH_BYTES_MAX))
+        self._destinations[topic.name] = Destination(ids, count, batch_bytes_max)
+        return warning
+
+    def note_caught_up(self, topic: TopicName, time_ms: int) -> None:
+        if error := self._resume([topic]).get(topic):
+            raise error
+        self._writers[topic].note_caught_up(time_ms)
+
+    def delete_before(self, offsets: Mapping[TopicPartition, Offset]) -> None:
+        """Do nothing, because the target's offsets of these records are not known."""
+
+    # --- positions ---
+
+    def _resume(self, names: Collection[TopicName]) -> dict[TopicName, ClientError]:
+        """Make the writers of these topics ready, and return the errors of those that are not."""
+        errors: dict[TopicName, ClientError] = {}
+        wanted = self._destinations
+        stale = [name for name in names if self._writers[name].destination != wanted[name]]
+        # All are fenced first, because the open transaction of one hides the positions of the rest.
+        for name in stale:
+            with _noting(errors, name):
+                self._writers[name].fence(wanted[name])
+        if fenced := [name for name in stale if name not in errors]:
+            self._stored.find_topic(self._brokers)
+            self._stored.read_all(self._brokers)
+        for name in fenced:
+            with _noting(errors, name):
+                self._writers[name].resume(wanted[name])
+        return errors
+
+    def positions(
+        self, partitions: Collection[TopicPartition]
+    ) -> Mapping[TopicPartition, Position | ClientError]:
+        names = {key.topic for key in partitions}
+        # A mirror that knows of its successor leaves it undisturbed.
+        self._stored.read_stable(self._brokers)
+        for name in names:
+            self._writers[name].check_claim()
+
+        errors = self._resume(names)
+        found: dict[TopicPartition, Position | ClientError] = {}
+        for key in partitions:
+            if key.topic not in errors:
+                with _noting(errors, key.topic):
+                    found[key] = self._writers[key.topic].position(key.partition)
+        return {key: errors.get(key.topic) or found[key] for key in partitions}
+
+    # --- records ---
+
+    def write(self, chunks: Sequence[Chunk]) -> Mapping[TopicPartition, ClientError]:
+        by_topic: dict[TopicName, list[Chunk]] = defaultdict(list)
+        for chunk in chunks:
+            by_topic[chunk.key.topic].append(chunk)
+        errors: dict[TopicName, ClientError] = {}
+        for name, own in by_topic.items():
+            with _noting(errors, name):
+                self._writers[name].write(own, self._writing_brokers, self._size)
+        return {chunk.key: errors[chunk.key.topic] for chunk in chunks if chunk.key.topic in errors}
+
+
+def _claim_of(target: Fields, claim: Claim | None) -> Claim | None:
+    """Return the claim, unless it is for an earlier topic of the target's name."""
+    return claim if claim and claim.ids.target_topic_id == target.topic_id.hex else None
+
+
+@contextmanager
+def _noting(errors: dict[TopicName, ClientError], name: TopicName) -> Iterator[None]:
+    """Keep the first error of a topic, so that the others continue, unless it concerns them all."""
+    try:
+        yield
+    except (Fenced, Unreachable):
+        raise
+    except ClientError as error:
+        errors.setdefault(name, error)

@@ -11,11 +11,9 @@ from collections import deque
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftlog.admin.queries.configs import SET, TOPIC, Change, Resource, alter_configs
 from raftlog.admin.queries.offsets import delete_records
-from raftlog.admin.queries.topics import create_partitions, create_topics
 from raftlog.client.brokers import NO_LEADER, Brokers
-from raftlog.client.errors import AlreadyExists, ClientError, NotAuthorized, Refused
+from raftlog.client.errors import ClientError, NotAuthorized, Refused
 from raftlog.client.lookups import ALL_IN_SYNC, addresses_in
 from raftlog.client.session import Session
 from raftlog.client.wire import error_of
@@ -50,6 +48,13 @@ from .source import (
     topic_configs,
 )
 from .target import Chunk, LastRecord, Overtaken, Position, Promoted, TargetTopic
+from .target_topics import (
+    add_partitions,
+    create_topic,
+    existing_topics,
+    follow_configs,
+    set_configs,
+)
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -92,13 +97,13 @@ class SameOffsets:
     ) -> Mapping[TopicName, TargetTopic | ClientError]:
         names = {topic.name: self._options.target_name(topic.name) for topic in topics}
         found: dict[TopicName, TargetTopic | ClientError] = {}
-        existing = self._existing(names.values())
+        existing = existing_topics(self._brokers, names.values())
         missing = [topic for topic in topics if names[topic.name] not in existing]
         for topic in missing:
             if (error := self._create(topic, names[topic.name])) is not None:
                 found[topic.name] = error
         if missing:
-            existing = self._existing(names.values())
+            existing = existing_topics(self._brokers, names.values())
 
         own = (MIRROR_SOURCE_CONFIG, MIRROR_CAUGHT_UP_CONFIG, *self._options.topic_configs)
         configs = topic_configs(self._brokers, existing, (*own, *RECORD_CONFIGS, *TUNING_CONFIGS))
@@ -113,21 +118,12 @@ class SameOffsets:
                 found.setdefault(topic.name, error)
         return found
 
-    def _existing(self, names: Collection[TopicName]) -> dict[TopicName, Fields]:
-        metadata = self._brokers.retry(lambda: self._brokers.metadata(sorted(set(names))))
-        return {topic.name: topic for topic in metadata.topics if topic.partitions}
-
     def _wanted_configs(self, topic: SourceTopic) -> dict[str, str]:
         return {**topic.configs, **self._options.topic_configs}
 
     def _create(self, topic: SourceTopic, name: TopicName) -> ClientError | None:
         configs = {**self._wanted_configs(topic), MIRROR_SOURCE_CONFIG: str(topic.origin)}
-        error = create_topics(
-            self._brokers, [name], partitions=topic.partition_count, configs=configs
-        )[name]
-        if error is None or isinstance(error, AlreadyExists):  # Another mirror was faster.
-            return None
-        return Refused(error.code, f"can't create {name} on the target: {error}")
+        return create_topic(self._brokers, name, topic.partition_count, configs)
 
     def _update(
         self, topic: SourceTopic, target: Fields, present: Mapping[str, Config]
@@ -139,27 +135,14 @@ class SameOffsets:
         check_origin(topic, name, values.get(MIRROR_SOURCE_CONFIG), was_mirror=stored_ms >= 0)
         self._topic_ids[topic.name] = target.topic_id
 
-        count = topic.partition_count
-        is_short = len(target.partitions) < count
-        if is_short and (error := create_partitions(self._brokers, [name], count)[name]):
-            raise Refused(error.code, f"can't add partitions to {name}: {error}")
+        add_partitions(self._brokers, target, topic.partition_count)
         wanted = self._wanted_configs(topic) if self._options.follows_configs else {}
-        problem = self._set_configs(
-            name, {key: value for key, value in wanted.items() if values.get(key) != value}
-        )
-        warning = f"{name} does not have the configs of its source: {problem}" if problem else None
+        warning = follow_configs(self._brokers, name, present=values, wanted=wanted)
         return TargetTopic(target.topic_id, stored_ms if stored_ms >= 0 else None, warning)
-
-    def _set_configs(self, name: TopicName, values: Mapping[str, str]) -> ClientError | None:
-        if not values:
-            return None
-        resource = Resource(TOPIC, name)
-        changes = [Change(key, SET, value) for key, value in values.items()]
-        return alter_configs(self._brokers, {resource: changes})[resource]
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:
         name = self._options.target_name(topic)
-        if error := self._set_configs(name, {MIRROR_CAUGHT_UP_CONFIG: str(time_ms)}):
+        if error := set_configs(self._brokers, name, {MIRROR_CAUGHT_UP_CONFIG: str(time_ms)}):
             raise ClientError(f"can't set {MIRROR_CAUGHT_UP_CONFIG} of {name}: {error}")
 
     def delete_before(self, offsets: Mapping[TopicPartition, Offset]) -> None:

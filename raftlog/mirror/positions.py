@@ -1,0 +1,183 @@
+"""The topic in which a target with new offsets remembers how far it has one source cluster.
+
+A copy is one source topic in one target topic. It has a `Claim` under the key `SOURCE/TARGET`, and
+a position for each partition under `SOURCE/TARGET/PARTITION`. The values are JSON, and a stored
+format: later releases must read them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypeVar
+
+from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.ids import Offset, TopicId, TopicName, TopicPartition
+from raftlog.jobs.work import PossibleLoss
+from raftlog.records.fetching.unpacking import Batches
+
+from .source import Bounds, bounds_in, name_open_transaction, topic_configs
+from .target import LastRecord, Position
+from .target_topics import create_topic, existing_topics
+
+T = TypeVar("T")
+
+VERSION: Final = 1
+# Each transaction adds positions and a marker. These configs keep the topic quick to read.
+CONFIGS: Final = {
+    "cleanup.policy": "compact",
+    "segment.bytes": str(4 * 1024 * 1024),
+    "delete.retention.ms": "60000",
+}
+LIMITS: Final = FetchLimits(256 * 1024, 256 * 1024, wait_ms=100)
+
+
+class TopicIds(NamedTuple):
+    """The ids of the two ends of a copy, in hexadecimal. Its positions hold only for these."""
+
+    source_topic_id: str
+    target_topic_id: str
+
+
+class Claim(NamedTuple):
+    """The state of a copy. Each mirror that takes it over raises `generation`."""
+
+    ids: TopicIds
+    generation: int
+    caught_up_ms: int | None
+
+
+def positions_topic(cluster_id: str) -> TopicName:
+    return "_mirror." + re.sub(r"[^A-Za-z0-9._-]", "-", cluster_id)
+
+
+def encode_claim(claim: Claim) -> bytes:
+    return _encode(claim.ids, generation=claim.generation, caught_up_ms=claim.caught_up_ms)
+
+
+def encode_position(ids: TopicIds, position: Position) -> bytes:
+    last = None if position.last is None else position.last._asdict()
+    return _encode(ids, offset=position.offset, last=last)
+
+
+def _encode(ids: TopicIds, **fields: object) -> bytes:
+    document = {"version": VERSION, **ids._asdict(), **fields}
+    return json.dumps(document, separators=(",", ":")).encode()
+
+
+class StoredPositions:
+    """The newest committed value of each key, as far as the topic has been read."""
+
+    def __init__(self, topic: TopicName) -> None:
+        self.topic = topic
+        self.values: dict[bytes, bytes] = {}
+        self._key = TopicPartition(topic, 0)
+        self._topic_id: TopicId | None = None
+        self._offset: Offset = 0
+
+    def claim(self, copy: str) -> Claim | None:
+        """Raises PossibleLoss if the value can't be read."""
+
+        def parse(ids: TopicIds, fields: Any) -> Claim:
+            time_ms = fields["caught_up_ms"]
+            return Claim(ids, int(fields["generation"]), None if time_ms is None else int(time_ms))
+
+        return self._decode(copy, parse)
+
+    def position(self, copy: str, partition: int, ids: TopicIds) -> Position:
+        """Raises PossibleLoss if the value can't be read."""
+
+        def parse(stored_ids: TopicIds, fields: Any) -> Position | None:
+            if stored_ids != ids:
+                return None
+            if (last := fields["last"]) is not None:
+                last = LastRecord(int(last["offset"]), int(last["timestamp_ms"]), last["digest"])
+            return Position(int(fields["offset"]), last)
+
+        return self._decode(f"{copy}/{partition}", parse) or Position()
+
+    def _decode(self, key: str, parse: Callable[[TopicIds, Any], T]) -> T | None:
+        if (value := self.values.get(key.encode())) is None:
+            return None
+        try:
+            fields = json.loads(value)
+            if fields["version"] == VERSION:
+                return parse(TopicIds(fields["source_topic_id"], fields["target_topic_id"]), fields)
+            problem = f"has version {fields['version']}, so it needs a newer release of raftlog"
+        except (ValueError, KeyError, TypeError, OverflowError):
+            problem = "was not written by a mirror"
+        raise PossibleLoss(f"the record with the key {key} in {self.topic} {problem}")
+
+    def find_topic(self, brokers: Brokers) -> None:
+        """Create the topic at first, and later check that it is the same. Raises ClientError."""
+        name = self.topic
+        found = existing_topics(brokers, [name]).get(name)
+        if found is None and self._topic_id is None:
+            if error := create_topic(brokers, name, 1, CONFIGS):
+                raise error
+            found = existing_topics(brokers, [name]).get(name)
+        if found is None:
+            raise ClientError(f"{name}, which has the mirror's positions, is missing")
+        if self._topic_id is None:
+            self._check_policy(brokers)
+            self._topic_id = found.topic_id
+        if found.topic_id != self._topic_id:
+            raise PossibleLoss(
+                f"{name} was deleted and created again, so the mirror's positions are lost. "
+                "A new start copies all records again"
+            )
+
+    def _check_policy(self, brokers: Brokers) -> None:
+        configs = topic_configs(brokers, [self.topic], ["cleanup.policy"])[self.topic]
+        if isinstance(configs, ClientError):
+            raise ClientError(f"can't read the configs of {self.topic}: {configs}")
+        if configs["cleanup.policy"].value != "compact":
+            raise ClientError(
+                f"{self.topic} needs cleanup.policy=compact, or it loses the mirror's positions"
+            )
+
+    def read_stable(self, brokers: Brokers) -> None:
+        """Read up to the first open transaction, which may hide newer values."""
+        bounds = self._bounds(brokers)
+        self._read(brokers, range(bounds.start, bounds.stable_end))
+
+    def read_all(self, brokers: Brokers) -> None:
+        """Read to the high watermark. This waits for the open transactions of other mirrors."""
+        bounds = self._bounds(brokers)
+        self._read(brokers, range(bounds.start, bounds.end))
+
+    def _bounds(self, brokers: Brokers) -> Bounds:
+        bounds = bounds_in(brokers, [self._key], retry_s=brokers.retry_s)[self._key]
+        if isinstance(bounds, ClientError):
+            raise ClientError(f"can't read {self.topic}: {bounds}")
+        return bounds
+
+    def _read(self, brokers: Brokers, offsets: range) -> None:
+        """Raises ClientError if nothing arrives within the session's timeout."""
+        key = self._key
+        self._offset = max(self._offset, offsets.start)
+        progress_s = time.monotonic()
+        while self._offset < offsets.stop:
+            if time.monotonic() - progress_s > brokers.session.timeout_s:
+                raise ClientError(
+                    f"can't read the positions in {self.topic} until "
+                    f"{name_open_transaction(brokers, key)} has ended or timed out"
+                )
+            fetched = fetch_partitions(
+                brokers, {key: self._offset}, LIMITS, retry_s=brokers.retry_s, is_committed=True
+            )[key]
+            if isinstance(fetched, ClientError):
+                raise ClientError(f"can't read {self.topic}: {fetched}")
+            batches = Batches(key, fetched.data, self._offset, aborted=fetched.aborted)
+            for record in batches.checked():
+                if record.value is None:
+                    self.values.pop(record.key or b"", None)
+                else:
+                    self.values[record.key or b""] = record.value
+            if batches.offset > self._offset:
+                self._offset = batches.offset
+                progress_s = time.monotonic()

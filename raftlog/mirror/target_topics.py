@@ -1,0 +1,57 @@
+"""Creates the topics of a target, and gives them the partitions and configs of their sources."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import TYPE_CHECKING
+
+from raftlog.admin.queries.configs import SET, TOPIC, Change, Resource, alter_configs
+from raftlog.admin.queries.topics import create_partitions, create_topics
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import AlreadyExists, ClientError, Refused
+from raftlog.ids import TopicName
+
+if TYPE_CHECKING:
+    from raftlog.protocol.messages import Fields
+
+
+def existing_topics(brokers: Brokers, names: Collection[TopicName]) -> dict[TopicName, Fields]:
+    """Return the metadata of those of these topics that exist. Raises ClientError."""
+    metadata = brokers.retry(lambda: brokers.metadata(sorted(set(names))))
+    return {topic.name: topic for topic in metadata.topics if topic.partitions}
+
+
+def create_topic(
+    brokers: Brokers, name: TopicName, partition_count: int, configs: Mapping[str, str]
+) -> ClientError | None:
+    """Return the error, or None if the topic exists now. Raises ClientError."""
+    error = create_topics(brokers, [name], partitions=partition_count, configs=configs)[name]
+    if error is None or isinstance(error, AlreadyExists):  # Another mirror was faster.
+        return None
+    return Refused(error.code, f"can't create {name} on the target: {error}")
+
+
+def add_partitions(brokers: Brokers, target: Fields, count: int) -> None:
+    """Give a topic at least `count` partitions. Raises ClientError."""
+    name = target.name
+    is_short = len(target.partitions) < count
+    if is_short and (error := create_partitions(brokers, [name], count)[name]):
+        raise Refused(error.code, f"can't add partitions to {name}: {error}")
+
+
+def follow_configs(
+    brokers: Brokers, name: TopicName, *, present: Mapping[str, str], wanted: Mapping[str, str]
+) -> str | None:
+    """Set the configs that differ. Return a warning if that is refused. Raises ClientError."""
+    changed = {key: value for key, value in wanted.items() if present.get(key) != value}
+    problem = set_configs(brokers, name, changed)
+    return f"{name} does not have the configs of its source: {problem}" if problem else None
+
+
+def set_configs(brokers: Brokers, name: TopicName, values: Mapping[str, str]) -> ClientError | None:
+    """Return the error, or None. Raises ClientError."""
+    if not values:
+        return None
+    resource = Resource(TOPIC, name)
+    changes = [Change(key, SET, value) for key, value in values.items()]
+    return alter_configs(brokers, {resource: changes})[resource]

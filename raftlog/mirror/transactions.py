@@ -1,0 +1,284 @@
+"""Writes one source topic into one target topic, in transactions that include the positions.
+
+Each such copy has its own transactional id. So two mirrors fence each other exactly if they could
+write the same records. After any error the producer is dropped. The next one fences it, which
+settles an unclear commit, and the positions are read again.
+
+A broker also answers "fenced" after a transaction has timed out, as in each long outage. So only a
+newer `Claim` proves that another mirror has taken over.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.client.session import Session
+from raftlog.ids import TopicName
+from raftlog.records.delivery_problems import error_of_kind
+from raftlog.records.fetching.request_size import RequestSize
+from raftlog.records.fetching.unpacking import Batches
+from raftlog.records.sending.producers import LINGER_MS, QUEUE_KIB_MAX, RECORD_BYTES_MAX, has_topic
+from raftlog.records.text.lines import Consumed
+
+from .positions import Claim, StoredPositions, TopicIds, encode_claim, encode_position
+from .target import Chunk, Fenced, LastRecord, Overtaken, Position
+from .target_topics import existing_topics
+
+if TYPE_CHECKING:
+    from confluent_kafka import KafkaError, Producer
+
+# After a mirror is killed, the target's consumers wait this long, unless it starts again.
+TRANSACTION_S_MAX: Final = 60
+FENCE_S_MAX: Final = 30
+ABORT_S_MAX: Final = 1.0
+STEP_S: Final = 0.5  # Python handles no signal during a call of librdkafka.
+BATCH_BYTES_MAX: Final = 1_000_000
+BATCH_MARGIN_BYTES: Final = 256  # Compression can make a batch a little larger.
+RECORD_BYTES_MIN: Final = 16  # What a record counts without its key, value and headers.
+
+
+class Destination(NamedTuple):
+    """What a producer must know of the target topic. A change needs a new producer."""
+
+    ids: TopicIds
+    partition_count: int
+    batch_bytes_max: int
+
+
+class TopicWriter:
+    """The writer of one copy. It can write after `fence` and `resume`, until an error.
+
+    `write` may run in another thread than the rest. All methods raise ClientError.
+    """
+
+    def __init__(
+        self, session: Session, stored: StoredPositions, *, source: TopicName, target: TopicName
+    ) -> None:
+        self.copy = f"{source}/{target}"
+        self.claim: Claim | None = None  # The last one that this mirror has committed.
+        self.destination: Destination | None = None  # None while it can't write.
+        self._session = session
+        self._stored = stored
+        self._source = source
+        self._target = target
+        self._lock = threading.Lock()
+        self._producer: Producer | None = None
+        self._positions: dict[int, Position] = {}
+        self._refusals: list[KafkaError] = []  # Of records. They say more than a failed commit.
+
+    def check_claim(self) -> None:
+        """Raise Fenced if another mirror has taken over from this one."""
+        stored = self._stored.claim(self.copy)
+        if self.claim and stored and stored.generation > self.claim.generation:
+            raise Fenced(
+                f"another mirror has taken over copying {self._source} into {self._target}, "
+                "so this one ends. Nothing is lost"
+            )
+
+    def fence(self, destination: Destination) -> None:
+        """End the transactions of all earlier producers of this copy."""
+        batch_bytes = min(destination.batch_bytes_max - BATCH_MARGIN_BYTES, BATCH_BYTES_MAX)
+        refusals: list[KafkaError] = []
+        settings = {
+            "transactional.id": f"{self._stored.topic}/{self.copy}",
+            "transaction.timeout.ms": TRANSACTION_S_MAX * 1000,
+            "compression.type": "zstd",
+            "batch.size": max(batch_bytes, 1),
+            "linger.ms": LINGER_MS,
+            "message.max.bytes": RECORD_BYTES_MAX,
+            "queue.buffering.max.kbytes": QUEUE_KIB_MAX,
+            "queue.buffering.max.messages": 0,
+            "allow.auto.create.topics": False,
+            "delivery.report.only.error": True,
+            "on_delivery": lambda error, _: refusals.append(error),
+        }
+        with self._lock:
+            self.close()
+            self._refusals = refusals
+            self._producer = self._session.producer(**settings)
+            with self._using_producer() as producer:
+                # Without this metadata, librdkafka waits up to a second for each topic.
+                for topic in (self._stored.topic, self._target):
+                    has_topic(producer, topic, timeout_s=self._session.timeout_s)
+                _finish(producer.init_transactions, FENCE_S_MAX)
+
+    def resume(self, destination: Destination) -> None:
+        """Claim the copy. The stored positions must have been read to their end since `fence`."""
+        self.check_claim()
+        stored = self._stored.claim(self.copy)
+        ids = destination.ids
+        next_generation = stored.generation + 1 if stored else 1
+        generation = self.claim.generation if self.claim else next_generation
+        caught_up_ms = stored.caught_up_ms if stored and stored.ids == ids else None
+        with self._lock:
+            self._store_claim(Claim(ids, generation, caught_up_ms))
+            self._positions = {}
+            self.destination = destination
+
+    def position(self, partition: int) -> Position:
+        with self._lock:
+            return self._position(partition)
+
+    def _position(self, partition: int) -> Position:
+        ids = self._writable().ids
+        if partition not in self._positions:
+            self._positions[partition] = self._stored.position(self.copy, partition, ids)
+        return self._positions[partition]
+
+    def note_caught_up(self, time_ms: int) -> None:
+        with self._lock:
+            self._writable()
+            assert self.claim is not None
+            self._store_claim(self.claim._replace(caught_up_ms=time_ms))
+
+    def _store_claim(self, claim: Claim) -> None:
+        with self._using_producer() as producer:
+            producer.begin_transaction()
+            producer.produce(self._stored.topic, encode_claim(claim), self.copy, partition=0)
+            _finish(producer.commit_transaction, TRANSACTION_S_MAX)
+        self.claim = claim
+
+    def write(self, chunks: Sequence[Chunk], brokers: Brokers, size: RequestSize) -> None:
+        """Append the chunks, in transactions that are small enough for the link."""
+        with self._lock:
+            for chunk in chunks:
+                if chunk.start_offset != self._position(chunk.key.partition).offset:
+                    raise Overtaken(f"the position of {chunk.key} has moved")
+
+            records: list[Consumed] = []
+            moved: dict[int, Position] = {}
+            size_bytes = 0
+            for chunk in chunks:
+                number = chunk.key.partition
+                last = self._positions[number].last
+                record = None
+                for record in _records_of(chunk):
+                    records.append(record)
+                    size_bytes += _size_of(record)
+                    if size_bytes >= size.bytes_max:
+                        moved[number] = Position(record.offset + 1, LastRecord.of(record))
+                        with _timed(size, size_bytes):
+                            self._commit(records, moved, brokers)
+                        records = []
+                        moved = {}
+                        size_bytes = 0
+                moved[number] = Position(
+                    chunk.end_offset, LastRecord.of(record) if record else last
+                )
+            with _timed(size, size_bytes):
+                self._commit(records, moved, brokers)
+
+    def _commit(
+        self, records: list[Consumed], moved: dict[int, Position], brokers: Brokers
+    ) -> None:
+        ids, partition_count, _ = self._writable()
+        target = self._target
+        with self._using_producer() as producer:
+            producer.begin_transaction()
+            for record in records:
+                # librdkafka replaces a timestamp of 0 with the current time. 1 is the nearest.
+                time_ms = record.timestamp_ms or 1
+                producer.produce(
+                    target,
+                    record.value,
+                    record.key,
+                    record.partition % partition_count,
+                    timestamp=time_ms,
+                    headers=record.headers or None,  # type: ignore[arg-type]
+                )
+            for number, position in moved.items():
+                value = encode_position(ids, position)
+                producer.produce(self._stored.topic, value, f"{self.copy}/{number}", partition=0)
+            producer.flush(TRANSACTION_S_MAX)
+
+            # librdkafka finds a topic by its name. A new topic of that name is copied from the
+            # start, so it would get these records twice.
+            found = existing_topics(brokers, [target]).get(target)
+            if found is None or found.topic_id.hex != ids.target_topic_id:
+                raise ClientError(f"{target} was deleted")
+            _finish(producer.commit_transaction, TRANSACTION_S_MAX)
+        self._positions |= moved
+
+    def _writable(self) -> Destination:
+        if (destination := self.destination) is None:
+            raise Overtaken(f"the last transaction for {self._target} has failed")
+        return destination
+
+    @contextmanager
+    def _using_producer(self) -> Iterator[Producer]:
+        """Drop the producer after any error, and raise that as a ClientError."""
+        from confluent_kafka import KafkaException
+
+        if (producer := self._producer) is None:
+            raise ClientError(f"the producer for {self._target} is closed")
+        try:
+            yield producer
+        except (KafkaException, BufferError, ClientError) as error:
+            self.close()
+            # If this fails, the next producer or the timeout ends the transaction.
+            with suppress(KafkaException):
+                producer.abort_transaction(ABORT_S_MAX)
+            if isinstance(error, ClientError):
+                raise
+            if isinstance(error, BufferError):
+                raise ClientError(f"the records for {self._target} are too large") from None
+            raise self._explained(self._refusals[0] if self._refusals else error.args[0]) from None
+
+    def _explained(self, error: KafkaError) -> ClientError:
+        from confluent_kafka import KafkaError
+
+        problem = f"can't write into {self._target}: {error.str()}"
+        if error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
+            problem += f"; raise max.message.bytes of {self._target}"
+        elif error.code() == KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED:
+            problem += f"; the transactional id is {self._stored.topic}/{self.copy}"
+        return error_of_kind(error, problem)
+
+    def close(self) -> None:
+        self.destination = None
+        self._producer = None
+
+
+def _records_of(chunk: Chunk) -> Iterator[Consumed]:
+    """Yield the wanted records. Only one batch is unpacked at a time. Raises ClientError."""
+    offset = chunk.first_offset
+    for header, batch in chunk.batches:
+        yield from Batches(chunk.key, bytes(batch), offset).checked()
+        offset = max(offset, header.end_offset)
+
+
+def _size_of(record: Consumed) -> int:
+    size_bytes = RECORD_BYTES_MIN + len(record.key or b"") + len(record.value or b"")
+    for name, value in record.headers:
+        size_bytes += RECORD_BYTES_MIN + len(name) + len(value or b"")
+    return size_bytes
+
+
+@contextmanager
+def _timed(size: RequestSize, size_bytes: int) -> Iterator[None]:
+    started_s = time.monotonic()
+    try:
+        yield
+    finally:
+        size.took(time.monotonic() - started_s, size_bytes=size_bytes)
+
+
+def _finish(step: Callable[[float], object], timeout_s: float) -> None:
+    """Wait for one of librdkafka's transaction calls, which continues after each timeout."""
+    from confluent_kafka import KafkaException
+
+    deadline_s = time.monotonic() + timeout_s
+    while True:
+        try:
+            step(STEP_S)
+            return
+        except KafkaException as error:
+            cause = error.args[0]
+            if cause.code() != cause._TIMED_OUT or time.monotonic() >= deadline_s:
+                raise
