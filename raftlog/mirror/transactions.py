@@ -219,7 +219,7 @@ class TopicWriter:
             raise ClientError(f"the producer for {self._target} is closed")
         try:
             yield producer
-        except (KafkaException, BufferError, ClientError) as error:
+        except (KafkaException, SystemError, BufferError, ClientError) as error:
             self.close()
             # If this fails, the next producer or the timeout ends the transaction.
             with suppress(KafkaException):
@@ -228,7 +228,14 @@ class TopicWriter:
                 raise
             if isinstance(error, BufferError):
                 raise ClientError(f"the records for {self._target} are too large") from None
-            raise self._explained(self._refusals[0] if self._refusals else error.args[0]) from None
+            # confluent-kafka wraps a fatal error in a SystemError if a callback runs after it.
+            cause: BaseException | None = error
+            while isinstance(cause, SystemError):
+                cause = cause.__cause__
+            if not isinstance(cause, KafkaException):
+                raise
+            is_refusal = bool(self._refusals) and not cause.args[0].fatal()
+            raise self._explained(self._refusals[0] if is_refusal else cause.args[0]) from None
 
     def _explained(self, error: KafkaError) -> ClientError:
         from confluent_kafka import KafkaError
