@@ -287,5 +287,8 @@ def _finish(step: Callable[[float], object], timeout_s: float) -> None:
             return
         except KafkaException as error:
             cause = error.args[0]
-            if cause.code() != cause._TIMED_OUT or time.monotonic() >= deadline_s:
+            # After a timeout, the code may be that of the last attempt, such as a loading
+            # coordinator.
+            may_continue = cause.retriable() or cause.code() == cause._TIMED_OUT
+            if not may_continue or time.monotonic() >= deadline_s:
                 raise

@@ -12,17 +12,20 @@ import pytest
 from confluent_kafka import Producer
 from mirror_helpers import Pair, create, delete_records, read, send, transact, transactional
 
+from raftlog import Admin
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.jobs.work import PossibleLoss
 from raftlog.local.ports import free_ports
 from raftlog.mirror import targets, transactions
+from raftlog.mirror.mirror import Mirror
+from raftlog.mirror.options import MirrorOptions
 from raftlog.mirror.positions import positions_topic
 from raftlog.mirror.source import cluster_id_of
 from raftlog.mirror.target import Fenced
 from raftlog.testing import Cluster
 from tests.in_process import run_here
-from tests.waiting import PATIENT, WAIT_S, eventually
+from tests.waiting import PATIENT, WAIT_S, catch_up, eventually
 
 
 @pytest.fixture(scope="module")
@@ -252,6 +255,45 @@ def test_without_into_a_topic_with_records_is_refused(pair: Pair, topic: str, fo
         create(servers, topic)
         send(servers, topic, 1)
     assert "begins only in a new topic" in pair.copy(topic, status=1)
+
+
+def test_the_rights_on_the_target(pair: Pair, topic: str) -> None:
+    module = "org.apache.kafka.common.security.plain.PlainLoginModule required {};"
+    secure = {
+        "listener.security.protocol.map": "PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+        "inter.broker.listener.name": "PLAINTEXT",
+        "sasl.enabled.mechanisms": "PLAIN",
+        "sasl.mechanism.inter.broker.protocol": "PLAIN",
+        "listener.name.plaintext.plain.sasl.jaas.config": module.format(
+            'username="root" password="pw" user_root="pw" user_mirror="pw"'
+        ),
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "super.users": "User:root;User:ANONYMOUS",
+    }
+
+    def login(user: str) -> dict[str, str]:
+        return {
+            "security.protocol": "SASL_PLAINTEXT",
+            "sasl.mechanism": "PLAIN",
+            "sasl.jaas.config": module.format(f'username="{user}" password="pw"'),
+        }
+
+    create(pair.source, topic)
+    send(pair.source, topic, 5)
+    with Cluster(1, PATIENT | secure) as cluster:
+        servers = cluster.bootstrap_servers
+        with Admin(servers, client_config=login("root"), timeout_s=WAIT_S) as admin:
+            operations = ["create", "write", "describe-configs"]
+            admin.create_acls("mirror", operations=operations, topics=["all", "_mirror.*"])
+            admin.create_acls("mirror", operations=["read"], topics="_mirror.*")
+            admin.create_acls("mirror", operations=["write"], transactional_ids="_mirror.*")
+        catch_up(cluster)
+        source = Session(pair.source, timeout_s=WAIT_S)
+        target = Session(servers, inline_config=login("mirror"), timeout_s=WAIT_S)
+        options = MirrorOptions(patterns=(topic,), into="all", until_end=True)
+        reports = []
+        assert Mirror(source, target, options, say=print).run(lambda: False, reports.append)
+    assert reports[-1].copied_count == 5
 
 
 def check_following(pair: Pair, topic: str) -> None:
