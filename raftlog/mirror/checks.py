@@ -25,6 +25,7 @@ from raftlog.protocol.acls import Operation
 from .acls import AclCopier, rules_of
 from .groups import groups_of
 from .options import MirrorOptions
+from .positions import positions_topic
 from .same_offsets import check_origin
 from .source import SourceTopic, asking, cluster_id_of, describe_topics, topic_configs
 from .targets import why_new_offsets
@@ -38,6 +39,9 @@ TARGET_RIGHTS: Final = (
     Operation.DESCRIBE_CONFIGS,
     Operation.ALTER_CONFIGS,
 )
+
+
+SHARED_TOPIC_RIGHTS: Final = (Operation.WRITE, Operation.DESCRIBE_CONFIGS)
 
 
 def check_mirror(source: Session, target: Session, options: MirrorOptions) -> list[str]:
@@ -91,10 +95,13 @@ class _Checks:
             reason = why_new_offsets(self._target, options)
             if reason is not None and (options.copies_groups or options.follows_deletions):
                 yield f"--groups and --deletions need the same offsets, but {reason}"
-            rights = [*TARGET_RIGHTS] if reason is None else [Operation.WRITE]
+            rights = [*(SHARED_TOPIC_RIGHTS if options.into else TARGET_RIGHTS)]
             if options.follows_deletions:
                 rights.append(Operation.DELETE)
             lacking = _lacking(self._target, names, rights)
+            if reason is not None:
+                positions = positions_topic(cluster_id_of(self._source))
+                lacking |= _lacking(self._target, [positions], (Operation.READ, Operation.WRITE))
             yield from (f"target: {text}" for text in lacking.values())
 
             existing = {key.topic for key in self._target.leaders(names)}

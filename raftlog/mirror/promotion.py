@@ -207,9 +207,9 @@ def _refuse_clients(
 ) -> None:
     """Raise ClientError if a client is still at work."""
     held = [key for key, each in activity.bounds.items() if each.stable_end < each.end]
-    problems = [
-        f"{name_open_transaction(source, key)} is open in {key}" for key in held[:NAMED_MAX]
-    ]
+    # A transaction is named once, although it may be open in many partitions.
+    places = {name_open_transaction(source, key): key for key in held[:NAMED_MAX]}
+    problems = [f"{transaction} is open in {key}" for transaction, key in places.items()]
     with asking("source"):
         busy = describe_groups(source, sorted(groups_with_members(source)))
     for name, group in busy.items():

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.ids import JOB_TOPIC_PREFIX
 from raftlog.text.display import duration_text, iso_time, printable
 
 from ..facts import Facts
@@ -35,7 +34,7 @@ TROUBLES: Final[Mapping[JobState, Trouble]] = {
         "Its process or its machine is down, or it can't reach this cluster.",
         (
             Fix("raftlog jobs run FILE", "on its machine or another: it continues where it was"),
-            Fix(f"raftlog topics delete {JOB_TOPIC_PREFIX}NAME", "only if it will never run again"),
+            Fix("raftlog jobs remove NAME", "only if it will never run again"),
         ),
     ),
     "stopped": Trouble(
