@@ -234,6 +234,7 @@ LONGEST = [
     "test_matrix.py",
     "test_readme.py",
     "test_kafka_and_back.py",
+    "test_mirror_from_kafka.py",
     "test_streams.py",
     "test_cli.py",
     "test_chaos.py",

@@ -49,6 +49,8 @@ JAVA = ("java", "-Xmx500m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 HAS_PLUGIN = "KAFKA_PLUGIN_CLASSPATH" in os.environ
 FAR_OFFSET = 5_000_000_000
 DAY_MS = "86400000"
+# Kafka's own tool turns these on when it formats a directory.
+FEATURES = {"group.version": 1, "streams.version": 1, "transaction.version": 2}
 SMALL = {
     "offsets.topic.num.partitions": "1",
     "transaction.state.log.num.partitions": "1",
@@ -159,6 +161,8 @@ def kafka(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kafka]:
         }
     write_properties(place / "kafka.properties", settings, heading="")
     with running_kafka(place / "kafka.properties", kafka.servers):
+        with Admin(kafka.servers, timeout_s=WAIT_S) as admin:
+            admin.upgrade_features(FEATURES)
         yield kafka
 
 
@@ -292,6 +296,29 @@ def test_a_tiered_topic_is_copied_from_its_first_record(kafka: Kafka, pair: Pair
     assert len(read(pair.target, "tiered")) == 210
 
 
+def test_a_topic_that_kafka_has_created_again_stops(kafka: Kafka, pair: Pair) -> None:
+    fill_aborted(kafka, "again")
+    pair.copy("again")
+    kafka.run("topics", "delete", "again", "--yes")
+    fill_aborted(kafka, "again")
+    assert "deleted and created again" in pair.copy("again", status=1)
+
+
+def test_a_promotion_names_the_clients_that_kafka_still_has(kafka: Kafka, pair: Pair) -> None:
+    fill_aborted(kafka, "busy")
+    producer = transactional(kafka.servers, "forgotten")
+    transact(producer, "busy", ["open"], end=None)
+    pair.copy("busy")
+    settings = {"group.id": "late", "group.protocol": "consumer", "auto.offset.reset": "earliest"}
+    with closing(Consumer({"bootstrap.servers": kafka.servers, **settings})) as member:
+        member.subscribe(["busy"])
+        assert member.poll(WAIT_S).error() is None
+        refusal = pair.command("promote", "busy", status=1)
+    producer.abort_transaction(WAIT_S)
+    assert "the transaction of forgotten is open in busy-0" in refusal
+    assert "the group late has members on the source" in refusal
+
+
 # --- who reads a mirror topic ---
 
 
@@ -398,6 +425,28 @@ def wait_for_more(done: Sequence[str]) -> None:
     eventually(lambda: len(done) >= count + 50, "the application")
 
 
+def assert_continues(shop: Shop) -> None:
+    """Let the shop work for a while. Then each order of its whole life must have one invoice."""
+    with shop.billing():
+        with shop.ordering("shop-till-1"), shop.ordering("shop-till-2"):
+            wait_for_more(shop.ordered)
+        eventually(lambda: set(shop.billed) >= set(shop.ordered), "the last invoices")
+    assert sorted(shop.billed) == sorted(shop.ordered)
+
+    def orders_in(topic: str) -> list[str]:
+        decode = shop.decoder(topic)
+        logs = [records for (name, _), records in records_of(shop).items() if name == topic]
+        return sorted(decode(value) for records in logs for _, _, _, value, _ in records)
+
+    eventually(lambda: len(orders_in(INVOICES)) >= len(shop.ordered), "the last markers")
+    assert orders_in(ORDERS) == orders_in(INVOICES) == sorted(shop.ordered)
+
+
+def is_whole(admin: Admin) -> bool:
+    found = admin.describe_cluster()
+    return len(found.brokers) == 3 and not found.under_replicated and not found.leaderless
+
+
 def kill_node(cluster: StoredCluster, number: int) -> None:
     """`raftlog up` starts it again."""
     status = json.loads(run_here("status", "--dir", str(cluster.directory), "--json")[0])
@@ -406,7 +455,8 @@ def kill_node(cluster: StoredCluster, number: int) -> None:
     node.kill()
 
 
-def test_an_application_moves_while_the_mirror_and_nodes_are_killed(kafka, tmp_path) -> None:
+def test_an_application_moves_while_the_mirror_and_nodes_are_killed(kafka, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))  # For the profiles.
     kafka.run("topics", "create", ORDERS, INVOICES, "-p", str(len(PARTITIONS)))
     kafka.run("users", "set", "shop", stdin="old secret")
     kafka.run("acls", "allow", "shop", "read", "write", "--topic", "shop.*")
@@ -429,9 +479,9 @@ def test_an_application_moves_while_the_mirror_and_nodes_are_killed(kafka, tmp_p
         arguments = [
             *("--from", kafka.servers, "--from-registry", old_registry),
             *("--to", cluster.bootstrap_servers, "--to-config", str(login)),
-            *("--groups", "--schemas", "--acls", "--timeout", "60"),
+            *("--schemas", "--acls", "--timeout", "60"),
         ]
-        mirror = [*COMMAND, "mirror", "shop.*", *arguments, "--interval", "0.5"]
+        mirror = [*COMMAND, "mirror", "shop.*", *arguments, "--groups", "--interval", "0.5"]
         log = tmp_path / "mirror.log"
         admin = Admin(cluster.bootstrap_servers, client_config=login)
 
@@ -455,14 +505,13 @@ def test_an_application_moves_while_the_mirror_and_nodes_are_killed(kafka, tmp_p
                         wait_for_the_mirror()
                         eventually(lambda: is_whole(admin), ignoring=ClientError)
                 _, refusal = run_here("mirror", "promote", *arguments, status=1)
-                assert f"the group {GROUP} has members on the source" in refusal
+                assert "nothing was promoted" in refusal
             wait_for_more(old.ordered)  # These orders are billed after the move.
 
         with running(mirror, log) as process:
             eventually(lambda: log.read_text().count(f"mirroring {ORDERS}") == 3)
-            print(*run_here("mirror", "promote", *arguments), refusal)
+            assert "`raftlog users set shop`" in run_here("mirror", "promote", *arguments)[0]
             assert process.wait(WAIT_S) == 0
-        print(log.read_text())
 
         cluster.run("users", "set", "shop", text="new secret")
         new = replace(
@@ -476,21 +525,13 @@ def test_an_application_moves_while_the_mirror_and_nodes_are_killed(kafka, tmp_p
         assert records_of(new) == records_of(old)
         assert positions_of(new) == positions_of(old)
 
-        with new.billing():
-            with new.ordering("shop-till-1"), new.ordering("shop-till-2"):
-                wait_for_more(new.ordered)
-            eventually(lambda: set(new.billed) >= set(new.ordered), "the last invoices")
-        assert sorted(new.billed) == sorted(new.ordered)
+        assert_continues(new)
 
-        def orders_in(topic: str) -> list[str]:
-            decode = new.decoder(topic)
-            logs = [records for (name, _), records in records_of(new).items() if name == topic]
-            return sorted(decode(value) for records in logs for _, _, _, value, _ in records)
-
-        eventually(lambda: len(orders_in(INVOICES)) >= len(new.ordered), "the last markers")
-        assert orders_in(ORDERS) == orders_in(INVOICES) == sorted(new.ordered)
-
-
-def is_whole(admin: Admin) -> bool:
-    found = admin.describe_cluster()
-    return len(found.brokers) == 3 and not found.under_replicated and not found.leaderless
+        # The way back. The records get new offsets, so the group continues at the end.
+        kafka.run("topics", "delete", ORDERS, INVOICES, "--yes")
+        kafka.run("profile", "add", "old")
+        run_here("-b", cluster.bootstrap_servers, "--config", str(login), "profile", "add", "new")
+        back = ("--from", "new", "--to", "old", "--schemas", "--to-registry", old_registry)
+        run_here("mirror", "shop.*", *back, "--until-end", "--timeout", "60")
+        kafka.run("groups", "reset-offsets", GROUP, "--topic", ORDERS, "--to-latest", "--execute")
+        assert_continues(old)
