@@ -24,7 +24,7 @@ from raftlog.client.session import Session
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.work import PossibleLoss
 from raftlog.records.fetching.fetcher import End, Fetched, Fetcher, Gap, Lost, Unreadable
-from raftlog.records.fetching.request_size import RequestSize
+from raftlog.records.fetching.request_size import BYTES_MAX, RequestSize
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.text.display import duration_text, offsets_text
 
@@ -34,8 +34,9 @@ from .target import Batch, Chunk, LastRecord, Target
 from .topics import MirroredPartition, wall_ms
 
 WAIT_S: Final = 0.1
-# One write takes what has been fetched from all brokers, up to this size.
-WRITE_BYTES_MAX: Final = 4 * 1024 * 1024
+# One write takes what has been fetched from all brokers, until it has this size. A full response
+# is a little smaller than its limit, and must be enough: a second one would double the memory.
+WRITE_BYTES_MAX: Final = BYTES_MAX * 7 // 8
 
 
 class Copier:

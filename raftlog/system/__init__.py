@@ -18,6 +18,7 @@ Processes:
   service_manager.py  tells systemd the state of this process
   loops.py            event loops, and their signal handlers
   clocks.py           clocks that no test has replaced
+  memory.py           lets threads share one heap
 
 Network:
   sockets.py          binds, connects and passes sockets

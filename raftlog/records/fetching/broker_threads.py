@@ -95,10 +95,12 @@ def _serve(
                 request.api_key, request.fields, version_max=request.version_max
             )
             answers.put((request, answer))
+            del answer  # It may have megabytes, and the next one is as large.
         except Exception as error:
             if client is not None:
                 client.close()
             client = None
             answers.put((request, error))
+        del request
     if client is not None:
         client.close()

@@ -1,0 +1,23 @@
+"""Settings of the C library's memory allocator."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from typing import Final
+
+_M_ARENA_MAX: Final = -8  # From glibc's malloc.h.
+
+
+def share_heap() -> None:
+    """Let all new threads of this process allocate from the heaps that exist.
+
+    glibc gives each thread a heap of its own, which keeps the most memory that the thread has ever
+    needed. Threads that handle large buffers in turn need much less if they share one.
+    """
+    if sys.platform != "linux":
+        return
+    with suppress(ImportError, OSError, AttributeError):  # musl has no mallopt.
+        import ctypes
+
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
