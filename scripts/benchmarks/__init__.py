@@ -8,4 +8,7 @@ writes them into the manual.
 
 archive.py lists the measurements of the archive. They are in archive_traffic.py and
 archive_starts.py, and share archive_clusters.py.
+
+mirror.py measures `raftlog mirror`. Its clusters and programs are in mirror_setup.py, and its long
+link is delayed_link.py.
 """
