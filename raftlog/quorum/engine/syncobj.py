@@ -7,6 +7,7 @@ that module, so several voters with different clocks can run in one process.
 from __future__ import annotations
 
 import importlib.util
+import socket
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -25,9 +26,12 @@ from raftlog.quorum.messages import Message
 PYSYNCOBJ_VERSION: Final = "0.3.17"
 PROPOSALS_WAITING_MAX: Final = 10_000
 
+_SOCKET_FUNCTIONS: Final = socket.inet_ntop, socket.inet_pton
 # To find the module, Python imports its package. That takes 40 ms, so it must not wait until the
 # event loop runs.
 _SPEC: Final = importlib.util.find_spec("pysyncobj.syncobj")
+# That import replaces these with functions that work only on Windows, for the whole process.
+socket.inet_ntop, socket.inet_pton = _SOCKET_FUNCTIONS
 
 # Private names of SyncObj that the engine uses. They are checked at the start, since they may
 # change in any release.

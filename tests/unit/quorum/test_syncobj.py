@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from types import SimpleNamespace
 
 import pytest
@@ -35,3 +36,7 @@ def test_missing_names_are_reported() -> None:
         syncobj.check(module)
     with pytest.raises(syncobj.EngineMismatch, match="lacks _SyncObj__commandsQueue"):
         syncobj.check_attributes(SimpleNamespace())
+
+
+def test_pysyncobj_leaves_the_socket_module_as_it_is() -> None:
+    assert socket.inet_ntop(socket.AF_INET, bytes([127, 0, 0, 1])) == "127.0.0.1"
