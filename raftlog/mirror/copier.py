@@ -117,12 +117,12 @@ class Copier:
         self._fetcher.seek(key, offset, partition.topic.source.topic_id)
 
     def _sweep(self) -> None:
-        """Stop fetching the partitions of topics that have stopped."""
+        """Stop fetching the partitions whose topic has stopped, or whose position is wrong."""
         if time.monotonic() - self._swept_s < WAIT_S:
             return
         self._swept_s = time.monotonic()
         for key, partition in list(self._partitions.items()):
-            if not partition.topic.is_active:
+            if not partition.topic.is_active or partition.is_target_short:
                 self._drop(key)
                 partition.is_copied = False
         self._topics.intersection_update({key.topic for key in self._partitions})

@@ -35,7 +35,7 @@ def other_log(partition: MirroredPartition, problem: str) -> PossibleLoss:
     return PossibleLoss(
         f"{partition.key}: the source {problem}, so it has lost records or was restored. "
         f"{new_copy(partition.topic.target_name)}. To keep them, and skip the source's new records "
-        f"up to the target's position, {ACCEPT}"
+        f"up to the target's position, wait until the source has passed it, and {ACCEPT}"
     )
 
 

@@ -18,15 +18,17 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from typing import Final
 
+from raftlog.admin.queries.offsets import OffsetAt, list_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.client.lookups import LATEST
 from raftlog.client.session import Session
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.work import OnReport, PossibleLoss, WorkReport
 from raftlog.records.fetching.leaders import DOUBT_S
 
 from .copier import Copier
-from .followers import Followers
+from .followers import Followers, ends_of
 from .losses import deleted_records, other_log
 from .options import MirrorOptions
 from .reporting import HeldBack, summarize
@@ -88,6 +90,7 @@ class Mirror:
             closing(Followers(self._source, brokers, self._options)) as followers,
         ):
             self._target: Target = target
+            self._target_brokers = brokers
             self._followers = followers
             self._target_id = cluster_id_of(brokers)
             self._copier = Copier(self._source_session, target, self._options, warn=self._say_once)
@@ -215,6 +218,7 @@ class Mirror:
         self._observe(self._partitions())
         self._held_back.observe(self._partitions())
         with asking("target"):
+            self._check_target_ends()
             for topic in self.topics.values():
                 if topic.is_active:
                     self._store_progress(topic)
@@ -284,6 +288,21 @@ class Mirror:
                 by_key[key].bounds = None
                 errors[key] = bounds
         return errors
+
+    def _check_target_ends(self) -> None:
+        """Notice records that the target has lost. Raises ClientError.
+
+        The next write would notice that too, but an idle source has nothing to write.
+        """
+        copied = ends_of([topic for topic in self.topics.values() if topic.is_active])
+        if not copied or not self._target.keeps_offsets:
+            return
+        times = {target_key: LATEST for target_key, _ in copied.values()}
+        ends = list_offsets(self._target_brokers, times, retry_s=0)
+        for key, (target_key, offset) in copied.items():
+            end = ends[target_key]
+            if isinstance(end, OffsetAt) and end.offset < offset:
+                self.topics[key.topic].partitions[key.partition].is_target_short = True
 
     def _store_progress(self, topic: MirroredTopic) -> None:
         """Move the target's start, and store when the topic was complete. Raises ClientError."""
@@ -371,6 +390,7 @@ class Mirror:
         partition.skip_offset = bounds.start
         partition.first_offset = bounds.start if is_first else partition.first_offset
         partition.short_s = None
+        partition.is_target_short = False
         partition.offset = position.offset
         self._copier.start(partition)
 

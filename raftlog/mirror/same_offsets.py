@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftlog.admin.queries.offsets import delete_records
@@ -24,6 +25,7 @@ from raftlog.ids import (
     MIRROR_CAUGHT_UP_CONFIG,
     MIRROR_SOURCE_CONFIG,
     MIRROR_TRANSACTIONAL_ID,
+    NO_UUID,
     Offset,
     TopicId,
     TopicName,
@@ -82,12 +84,15 @@ class SameOffsets:
         self._brokers = Brokers(session)
         self._writers = BrokerThreads(session)
         self._answer_s_max = max(session.timeout_s, ANSWER_S_MAX)
+        # On a slow link, a batch takes as long to read as it took to write.
+        self._readers = Brokers(replace(session, timeout_s=self._answer_s_max))
         self._size = RequestSize(bytes_per_s_max=options.bytes_per_s_max)
         self._topic_ids: dict[TopicName, TopicId] = {}  # Of the targets that `prepare` accepted.
         self._routes: dict[TopicPartition, _Route] = {}
 
     def close(self) -> None:
         self._writers.close()
+        self._readers.close()
         self._brokers.close()
 
     # --- topics ---
@@ -171,7 +176,7 @@ class SameOffsets:
             for key, each in bounds.items()
             if isinstance(each, Bounds)
         }
-        records = last_records(self._brokers, offsets)
+        records = last_records(self._readers, offsets)
 
         found: dict[TopicPartition, Position | ClientError] = {}
         for key, target in targets.items():
@@ -302,6 +307,11 @@ def check_origin(
         problem = f"{name} exists on the target, and a mirror begins only in a new topic"
     elif (origin.cluster_id, origin.topic) == (topic.cluster_id, topic.name):
         problem = f"{topic.name} was deleted and created again on the source"
+    elif topic.topic_id != NO_UUID and origin.topic_id == topic.origin.topic_id:
+        problem = (
+            f"the source was restored from the cluster {origin.cluster_id}, "
+            f"so it may lack records of {name}"
+        )
     else:
         problem = f"{name} is a mirror of {origin.topic} in the cluster {origin.cluster_id}"
     raise PossibleLoss(f"{problem}. {new_copy(name)}")

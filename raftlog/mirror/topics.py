@@ -59,6 +59,7 @@ class MirroredPartition:
     topic: MirroredTopic
     is_copied: bool = False
     offset: Offset | None = None  # The target has all committed records below it.
+    is_target_short: bool = False  # The target has lost records, so `offset` must be read again.
     has_records: bool = False  # The target has at least one.
     # The copier reads this record again first, to prove that the source still has the same log.
     unconfirmed: LastRecord | None = None
@@ -114,4 +115,4 @@ class MirroredPartition:
         """True if the target is known to have the source's records below this offset."""
         if self.offset is None or offset is None or self.unconfirmed is not None:
             return False
-        return self.offset >= offset
+        return self.offset >= offset and not self.is_target_short

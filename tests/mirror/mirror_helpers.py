@@ -91,6 +91,7 @@ class Pair:
 
     source: str
     target: str
+    timeout_s: float = WAIT_S  # Of a mirror that is `running`.
 
     def command(self, *arguments: str, status: int = 0) -> str:
         clusters = ("--from", self.source, "--to", self.target, "--timeout", "60")
@@ -115,7 +116,7 @@ class Pair:
     def running(self, *patterns: str, **options) -> Iterator[Running]:
         running = Running()
         stop = threading.Event()
-        sessions = (Session(each, timeout_s=WAIT_S) for each in (self.source, self.target))
+        sessions = (Session(each, timeout_s=self.timeout_s) for each in (self.source, self.target))
         chosen = MirrorOptions(patterns=patterns, **{"interval_s": 0.2, **options})
         mirror = Mirror(*sessions, chosen, say=running.said.append)
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Mapping
 from itertools import groupby
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from raftlog.client.errors import ClientError, Refused
+from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.lookups import BY_NAME_VERSION_MAX, EARLIEST, FETCH_WAIT_MS
 from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import error_of
@@ -133,6 +133,7 @@ class Fetcher:
         """Raises Unreachable if no bootstrap server accepts a connection.
 
         With `on_failure`, the error of one partition ends only its own fetching, and is not raised.
+        A broker that may have restarted is then an error of its partitions.
         With `size`, responses fit the link, and one partition may fill a whole response.
         """
         self._on_failure = on_failure
@@ -149,6 +150,7 @@ class Fetcher:
         self._plan: dict[Address, Wanted] | None = None
         # True if the plan lacks a partition, because its leader is not known.
         self._is_searching = False
+        self._searching_s: float | None = None  # Since when that has been so.
         # The brokers of the plan that have a new position. Their requests do not wait for records.
         self._hurried: set[Address] = set()
         self._sessions: dict[Address, FetchSession] = defaultdict(
@@ -252,6 +254,7 @@ class Fetcher:
 
     def _send(self) -> None:
         now_s = time.monotonic()
+        self._limit_search(now_s)
         if self._plan is None:
             self._plan = self._make_plan()
         for address, wanted in self._plan.items():
@@ -265,6 +268,21 @@ class Fetcher:
         if self._positions:
             is_slow = any(now_s - self._fetching[address] > SLOW_S for address in self._plan)
             self._leaders.refresh(is_searching=self._is_searching, is_slow=is_slow)
+
+    def _limit_search(self, now_s: float) -> None:
+        """Pass partitions that stay without a leader to `on_failure`.
+
+        Their broker may have started from an earlier copy, so a lower leader epoch then counts.
+        """
+        if self._on_failure is None or not self._is_searching:
+            self._searching_s = None
+        elif self._searching_s is None:
+            self._searching_s = now_s
+        elif now_s - self._searching_s > DOUBT_S:
+            self._searching_s = None
+            for key in self._positions.keys() - self._leaders.current.keys():
+                self._leaders.forget_epoch(key)
+                self._fail(key, Unreachable("it has no leader at the moment"))
 
     def _request(self, address: Address, wanted: Wanted, size_bytes: int) -> Request:
         """Return a Fetch for the partitions, or first a ListOffsets for those that need one."""
@@ -300,6 +318,10 @@ class Fetcher:
         code = 0 if not is_fetch or isinstance(answer, Exception) else answer.error_code
         if self._size is not None and is_fetch:
             self._size.took(time.monotonic() - sent_s, size_bytes=_records_bytes(answer))
+        if isinstance(answer, Unreachable):
+            self._give_back(wanted, answer)
+        elif code == Code.FETCH_SESSION_ID_NOT_FOUND:
+            self._give_back(wanted, Unreachable("its leader may have restarted"))
         if code in SESSION_CODES:
             session.restart()
         elif not self._leaders.accept(request, error_of(code) or answer):
@@ -319,6 +341,16 @@ class Fetcher:
                     self._check_stall(wanted, answer)
                 except ClientError as error:
                     self._fail(key, error)
+
+    def _give_back(self, wanted: Wanted, error: ClientError) -> None:
+        """Pass the partitions of a broker that may have restarted to `on_failure`.
+
+        A broker that starts from an earlier copy of its files uses leader epochs a second time. So
+        only the caller can tell whether it still has the same log.
+        """
+        if self._on_failure is not None:
+            for key in wanted.keys() & self._positions.keys():
+                self._fail(key, error)
 
     def _fail(self, key: TopicPartition, error: ClientError) -> None:
         if self._on_failure is None:

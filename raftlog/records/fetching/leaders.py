@@ -125,6 +125,10 @@ class Leaders:
         """Note that a broker has refused to act as the leader of a partition."""
         self.current.pop(key, None)
 
+    def forget_epoch(self, key: TopicPartition) -> None:
+        """Accept the next leader of a partition, even if its epoch is lower than an earlier one."""
+        self._epochs.get(key.topic, {}).pop(key.partition, None)
+
     def accept(self, request: Request, answer: Any) -> bool:
         """Learn from a response or a failure, and return True if the caller should process it.
 

@@ -1,0 +1,261 @@
+"""A source that has lost records stops its topic. A target that has lost some gets them again."""
+
+from __future__ import annotations
+
+import shutil
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Consumer, TopicPartition
+from mirror_helpers import Pair, Running, create, read, send
+
+from raftlog.mirror import mirror as mirror_module
+from raftlog.mirror import promotion
+from raftlog.mirror.same_offsets import SameOffsets
+from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.waiting import PATIENT, WAIT_S, eventually
+
+pytestmark = pytest.mark.long
+
+POLICIES = ("delete", "compact")
+LOST = "so it has lost records or was restored"
+
+
+@pytest.fixture(autouse=True)
+def short_doubt(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mirror_module, "DOUBT_S", 0)
+
+
+@pytest.fixture
+def node() -> Iterator[Cluster]:
+    with Cluster(1, PATIENT) as cluster:
+        yield cluster
+
+
+def copy_directory(node: Cluster, copy: Path) -> None:
+    node.stop(1)
+    shutil.copytree(Path(node.directory, "node-1"), copy / "node-1")
+    node.restart(1)
+
+
+def put_back(node: Cluster, copy: Path) -> None:
+    node.stop(1)
+    shutil.rmtree(Path(node.directory, "node-1"))
+    shutil.copytree(copy / "node-1", Path(node.directory, "node-1"))
+    node.restart(1)
+
+
+@contextmanager
+def unreadable(cluster: Cluster) -> Iterator[None]:
+    """Keep a running mirror from seeing the source before it has grown again."""
+    with (
+        cluster.fail("Fetch", error="NOT_LEADER_OR_FOLLOWER"),
+        cluster.fail("ListOffsets", error="NOT_LEADER_OR_FOLLOWER"),
+    ):
+        yield
+
+
+def losses_of(mirror: Running, count: int) -> list[str]:
+    eventually(lambda: len(mirror.report.losses) == count, "the topics to stop")
+    return list(mirror.report.losses)
+
+
+@pytest.mark.parametrize("is_running", [False, True], ids=["down", "running"])
+def test_a_source_from_an_earlier_copy_stops(pair, topic, node, tmp_path, is_running) -> None:
+    pair = Pair(node.bootstrap_servers, pair.target)
+    # The source gets fewer new records than it has lost, as many, or more.
+    counts = {f"{topic}.{policy}.{count}": count for policy in POLICIES for count in (2, 5, 9)}
+    for name in counts:
+        node.create_topic(name, config={"cleanup.policy": name.split(".")[-2]})
+        send(pair.source, name, 5, **{"linger.ms": 0})
+    intact = f"{topic}.intact"
+    node.create_topic(intact)
+    send(pair.source, intact, 5)
+    copy_directory(node, tmp_path)
+    for name in counts:
+        send(pair.source, name, 5, value="lost", **{"linger.ms": 0})
+    pair.copy(f"{topic}*")
+    copied = {name: read(pair.target, name) for name in counts}
+
+    with ExitStack() as stack:
+        if is_running:
+            mirror = stack.enter_context(pair.running(f"{topic}*"))
+            eventually(lambda: mirror.report.lag_records == 0)
+        with unreadable(node):
+            put_back(node, tmp_path)
+            for name, count in counts.items():
+                send(pair.source, name, count, value="foreign", **{"linger.ms": 0})
+        if not is_running:
+            mirror = stack.enter_context(pair.running(f"{topic}*"))
+        assert all(LOST in loss for loss in losses_of(mirror, len(counts)))
+        send(pair.source, intact, 1)
+        pair.wait_for(intact)
+    assert {name: read(pair.target, name) for name in counts} == copied
+
+    grown = f"{topic}.delete.9"
+    pair.copy(grown, "--accept-loss")
+    send(pair.source, grown, 1)
+    pair.copy(grown)
+    assert read(pair.target, grown) == copied[grown] + read(pair.source, grown)[10:]
+
+
+def test_a_source_that_is_put_back_during_a_slow_write_stops(
+    pair, topic, node, tmp_path, monkeypatch
+) -> None:
+    """The mirror sees no outage, and the source uses the same leader epoch a second time."""
+    source = node.bootstrap_servers
+    pair = Pair(source, pair.target)
+    send(source, topic, 5)
+    copy_directory(node, tmp_path)
+    is_writing, may_write = threading.Event(), threading.Event()
+    write = SameOffsets.write
+
+    def slow_write(*arguments):
+        is_writing.set()
+        may_write.wait(WAIT_S)
+        return write(*arguments)
+
+    with pair.running(topic) as mirror:
+        pair.wait_for(topic)
+        monkeypatch.setattr(SameOffsets, "write", slow_write)
+        send(source, topic, 5, value="lost")
+        assert is_writing.wait(WAIT_S)
+        send(source, topic, 1, value="lost")  # This ends the open fetch.
+        put_back(node, tmp_path)
+        for count in (6, 3):  # A batch ends exactly at the mirror's position.
+            send(source, topic, count, value="foreign")
+        may_write.set()
+        eventually(lambda: mirror.report.losses or mirror.report.copied_count > 11)
+    assert "foreign" not in str(read(pair.target, topic))
+    assert LOST in mirror.report.losses[0]
+
+
+def test_an_unclean_election_stops(pair: Pair, topic: str) -> None:
+    with Cluster(3) as source:
+        pair = Pair(source.bootstrap_servers, pair.target)
+        config = {"unclean.leader.election.enable": True, "min.insync.replicas": 1}
+        source.create_topic(topic, replicas=2, config=config)
+        eventually(lambda: len(source.in_sync_replicas(topic)) == 2)
+        send(pair.source, topic, 5)
+        leader = source.leader_of(topic)
+        (follower,) = set(source.newest_image().partition((topic, 0)).replicas) - {leader}
+        with pair.running(topic) as mirror:
+            source.stop(follower)
+            send(pair.source, topic, 5, value="lost")
+            copied = read(pair.source, topic)
+            pair.wait_for(topic)
+            with unreadable(source):
+                source.stop(leader)
+                source.restart(follower)
+                send(pair.source, topic, 9, value="foreign")
+            assert LOST in losses_of(mirror, 1)[0]
+        assert LOST in pair.copy(topic, status=1)
+    assert read(pair.target, topic) == copied
+
+
+def test_a_last_record_that_the_source_has_compacted_stops_nothing(pair: Pair, topic: str) -> None:
+    eager = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0", "segment.ms": "1"}
+    create(pair.source, topic, **eager)
+    send(pair.source, topic, 3)
+    pair.copy(topic)
+
+    def is_compacted() -> bool:
+        send(pair.source, topic, 3)
+        first_offset, *_ = read(pair.source, topic)[0]
+        return first_offset >= 3
+
+    eventually(is_compacted, "compaction")
+    pair.copy(topic)
+    assert read(pair.target, topic)[-3:] == read(pair.source, topic)[-3:]
+
+
+def test_new_leaders_and_restarts_stop_nothing(topic: str, monkeypatch) -> None:
+    monkeypatch.undo()
+    with Cluster(3) as cluster:
+        # The cluster is both the source and the target, so each restart hits both.
+        pair = Pair(cluster.bootstrap_servers, cluster.bootstrap_servers)
+        names = [f"{topic}.{policy}" for policy in POLICIES]
+        for name, policy in zip(names, POLICIES, strict=True):
+            cluster.create_topic(name, config={"cleanup.policy": policy})
+
+        def send_and_wait() -> None:
+            for name in names:
+                send(pair.source, name, 5, **{"enable.idempotence": True, "linger.ms": 0})
+            for name in names:
+                cluster.records(f"copy.{name}", count=len(cluster.records(name)), timeout=120)
+
+        with pair.running(*names, prefix="copy.") as mirror:
+            send_and_wait()
+            for node_id in cluster.node_ids:
+                cluster.stop(node_id)
+                send_and_wait()
+                cluster.restart(node_id)
+                eventually(lambda: all(len(cluster.in_sync_replicas(n)) == 3 for n in names))
+            for node_id in cluster.node_ids:
+                cluster.kill(node_id)
+            cluster.restart(*cluster.node_ids)
+            send_and_wait()
+            assert not mirror.report.losses
+        for name in names:
+            assert read(pair.target, f"copy.{name}") == read(pair.source, name)
+
+
+@pytest.mark.parametrize("is_running", [False, True], ids=["down", "running"])
+def test_a_target_from_an_earlier_copy_continues(pair, topic, node, tmp_path, is_running) -> None:
+    """The source gets no new record, so no refused write shows what the target has lost."""
+    pair = Pair(pair.source, node.bootstrap_servers)
+    send(pair.source, topic, 5)
+    pair.copy(topic)
+    copy_directory(node, tmp_path)
+    send(pair.source, topic, 5)
+    pair.copy(topic)
+    if is_running:
+        with pair.running(topic) as mirror:
+            eventually(lambda: mirror.report.lag_records == 0)
+            put_back(node, tmp_path)
+            pair.wait_for(topic)
+    else:
+        put_back(node, tmp_path)
+        assert "copied 5 records" in pair.copy(topic)
+    pair.assert_same(topic)
+
+
+def test_a_standby_takes_over_and_gives_back(node: Cluster, monkeypatch) -> None:
+    monkeypatch.setattr(promotion, "QUIET_S", 0)
+
+    def commit(servers: str, offset: int) -> None:
+        with closing(Consumer({"bootstrap.servers": servers, "group.id": "billing"})) as consumer:
+            consumer.commit(offsets=[TopicPartition("orders", 0, offset)], asynchronous=False)
+
+    with Cluster(1, PATIENT) as second:
+        main, standby = node.bootstrap_servers, second.bootstrap_servers
+        send(main, "orders", 10)
+        commit(main, 7)
+        Pair(main, standby).copy("*", "--groups")
+        send(main, "orders", 2, value="lost")
+        node.kill(1)
+
+        printed = run_here("mirror", "promote", "--to", standby, "--force", "--yes")
+        assert "from offset 10 on" in "".join(printed)
+        assert second.committed("billing") == {("orders", 0): 7}
+        send(standby, "orders", 5, value="new")
+        commit(standby, 13)
+
+        node.restart(1)
+        place = ("--partition", "0", "--offset", "10")
+        saved, _ = run_here("consume", "orders", *place, "--json", "-b", main)
+        assert saved.count("lost") == len(saved.splitlines()) == 2
+        run_here("topics", "delete", "orders", "-y", "-b", main)
+        back = Pair(standby, main)
+        back.copy("*", "--groups")
+        back.command("promote")
+        back.assert_same("orders")
+        assert node.committed("billing") == {("orders", 0): 13}
+
+        run_here("topics", "delete", "orders", "-y", "-b", standby)
+        assert "copied 15 records" in Pair(main, standby).copy("*", "--groups")
+        assert second.committed("billing") == {("orders", 0): 13}
