@@ -303,6 +303,8 @@ class _Walk:
         """
         expected = self._expected
         layout = expected.layout
+        if self.result.missing:
+            return False  # A repair ends a segment early only if its index reaches no further.
         if layout is not None:
             return layout.size_bytes == self.position and layout.end_offset == expected.end_offset
         if self._indexes is not None and self._indexes.has_entries_left:

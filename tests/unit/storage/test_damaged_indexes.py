@@ -353,6 +353,21 @@ def test_a_read_from_a_gap_between_segments_closes_the_damaged_one(damaged_byte:
     assert log.damage.covers(range(5, 6))
 
 
+def test_lost_first_offsets_beyond_the_reach_of_an_index_are_no_valid_gap() -> None:
+    files = MemoryFiles()
+    log = new_log(files)
+    far = 3_000_000_000
+    log.append_as_follower(far.to_bytes(8) + bytes(batch(timestamp_ms=T0))[8:])
+    run(log.flush())
+    for name in files.list(log.directory):
+        if name.startswith("0" * 20):
+            files.remove(f"{log.directory}/{name}")
+    log = open_log(files)
+    assert log.segments.bases[0] == far
+    run(SegmentRepairs(log, files, ManualClock()).insert_missing(range(far)))
+    assert run(log.inspect(log.segments.holding(0))).problem is not None
+
+
 def with_a_lost_young_segment(*, has_timestamps: bool = True) -> MemoryFiles:
     """Return the files of an old segment and the active one. The segment between them is gone."""
     files = MemoryFiles()
