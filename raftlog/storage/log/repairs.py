@@ -114,8 +114,9 @@ class SegmentRepairs:
         writer = self._begin(offsets, timestamp_ms=self._newest_ms(segment))
         try:
             has_own_end = await self._fill(writer, segment, offsets, how, changes)
-            if how.must_be_complete and writer.missing:
-                first = writer.missing[0]
+            rest = range(writer.end_offset, offsets.stop)
+            if how.must_be_complete and (writer.missing or rest):
+                first = writer.missing[0] if writer.missing else rest
                 raise RepairPostponed(
                     f"offsets {first.start} to {first.stop - 1} can't be read, "
                     "and have no other copy"
@@ -144,7 +145,6 @@ class SegmentRepairs:
 
         await self._retire(segment, is_kept=how.keeps_original)
         # If the new segment has become full, the next attempt puts the rest into another one.
-        rest = range(writer.end_offset, offsets.stop)
         if rest:
             await self.insert_missing(rest, had_gaps=had_gaps)
             return [*writer.missing, rest]

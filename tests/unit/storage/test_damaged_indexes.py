@@ -14,7 +14,7 @@ from raftlog.errors import RecordsDamaged
 from raftlog.protocol.batches import iterate_headers, parse_header
 from raftlog.storage.damage.salvage import Salvaged
 from raftlog.storage.log.log import Log
-from raftlog.storage.log.repairs import Replacement, SegmentRepairs
+from raftlog.storage.log.repairs import RepairPostponed, Replacement, SegmentRepairs
 from raftlog.storage.reads import zero_copy
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.storage.segments import segment, segment_checks
@@ -319,6 +319,21 @@ def test_a_truncation_checks_the_base_offsets_on_both_sides_of_the_cut(
     file.write_at(positions[damaged_offset], ((damaged_offset ^ 4).to_bytes(8),))
     with pytest.raises(RecordsDamaged):
         log.end_after_cut(6)
+
+
+def test_a_segment_that_must_be_complete_stays_although_the_next_one_is_far_away() -> None:
+    async def no_copies(offsets: range):
+        yield offsets
+
+    files = MemoryFiles()
+    log = new_log(files, cleanup_policy=("compact",))
+    for offset in (0, 1, 3_000_000_000):
+        log.append_as_follower(offset.to_bytes(8) + bytes(batch(timestamp_ms=T0))[8:])
+    first = log.segments.holding(0)
+    first.file.write_at(first.size_bytes - 5, (b"wrong",))
+    how = Replacement(copies=no_copies, must_be_complete=True)
+    with pytest.raises(RepairPostponed, match="have no other copy"):
+        run(SegmentRepairs(log, files, ManualClock()).replace(first, how))
 
 
 def test_a_batch_beyond_the_end_is_damage_although_gaps_were_accepted_before() -> None:
