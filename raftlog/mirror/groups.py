@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Container, Mapping
+from contextlib import suppress
 from typing import Final, TypeAlias
 
 from raftlog.admin.queries.groups import (
@@ -23,7 +24,7 @@ from raftlog.admin.queries.groups import (
     list_groups,
 )
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.ids import GroupId, Offset, TopicPartition
 
 from .source import asking
@@ -54,39 +55,44 @@ def groups_with_members(brokers: Brokers) -> set[GroupId]:
 
 
 class GroupCopier:
-    """Copies the offsets that have changed since its last call."""
+    """Copies the offsets that differ from the target's."""
 
     def __init__(self, source: Brokers, target: Brokers) -> None:
         self._source = source
         self._target = target
-        self._copied: dict[GroupId, Mapping[TopicPartition, Offset]] = {}
         self._refreshed_s = time.monotonic()
 
     def copy(self, ends: Ends) -> list[str]:
         """Return a warning for each group that was not copied. Raises ClientError."""
-        if time.monotonic() - self._refreshed_s > REFRESH_S:
-            self._copied = {}
-            self._refreshed_s = time.monotonic()
         with asking("source"):
             groups = groups_of(self._source, ends)
         with asking("target"):
             busy = groups_with_members(self._target)
+            present = self._present(list(groups))
 
         warnings = []
         for name, offsets in groups.items():
             wanted = _on_target(
                 {key: Commit(offset, MARK) for key, offset in offsets.items()}, ends
             )
-            positions = {key: commit.offset for key, commit in wanted.items()}
+            positions = {(key, commit.offset) for key, commit in wanted.items()}
             if name in busy:
                 warnings.append(f"the group {name} has members on the target, and is not copied")
-            elif positions != self._copied.get(name):
+            elif not positions.issubset(present.get(name, {}).items()):
                 try:
                     _commit(self._target, name, wanted)
-                    self._copied[name] = positions
                 except ClientError as error:
                     warnings.append(f"the group {name} is not copied: {error}")
         return warnings
+
+    def _present(self, names: list[GroupId]) -> Mapping[GroupId, Mapping[TopicPartition, Offset]]:
+        """Return the target's offsets, or none if all must be committed. Raises ClientError."""
+        if time.monotonic() - self._refreshed_s > REFRESH_S:
+            self._refreshed_s = time.monotonic()
+            return {}
+        with suppress(NotAuthorized):  # The commit of that group gives a warning.
+            return committed_by_name(self._target, names)
+        return {}
 
 
 def copy_for_good(source: Brokers, target: Brokers, name: GroupId, ends: Ends) -> None:

@@ -68,6 +68,16 @@ def test_a_group_follows_in_both_directions_and_without_an_epoch(pair: Pair, mir
         assert (position.offset, position.leader_epoch) == (offset, None)
 
 
+@pytest.mark.parametrize("kind", ["topics", "groups"])
+def test_offsets_that_the_target_has_lost_return(pair: Pair, mirrored: str, kind: str) -> None:
+    commit(pair.source, mirrored, 4)
+    with pair.running(mirrored, copies_groups=True, interval_s=1):
+        eventually(lambda: committed(pair.target, mirrored).offset == 4)
+        run_here(kind, "delete", mirrored, "-y", "-b", pair.target)
+        pair.wait_for(mirrored)
+        eventually(lambda: committed(pair.target, mirrored).offset == 4)
+
+
 def test_a_group_is_not_moved_past_the_end(pair: Pair, mirrored: str) -> None:
     commit(pair.source, mirrored, 50)
     pair.copy(mirrored, "--groups")
