@@ -30,6 +30,7 @@ from raftlog.ids import GroupId, Offset, TopicPartition
 from .source import asking
 
 MARK: Final = "raftlog mirror"
+NO_COMMIT: Final = Commit(-1, "")
 # Unchanged offsets are committed again after this time, so that they do not expire on the target.
 REFRESH_S: Final = 3600.0
 
@@ -101,6 +102,27 @@ def copy_for_good(source: Brokers, target: Brokers, name: GroupId, ends: Ends) -
         commits = {key: commit for key, commit in commits_of(source, name).items() if key in ends}
     with asking(f"target: group {name}"):
         _commit(target, name, _on_target(commits, ends))
+
+
+def forget_deleted(source: Brokers, target: Brokers, ends: Ends) -> None:
+    """Remove the copied offsets that the source no longer has. Raises ClientError.
+
+    A group that a consumer has used on the target keeps its offsets.
+    """
+    origins = {target_key: key for key, (target_key, _) in ends.items()}
+    with asking("target"):
+        names = groups_of(target, origins).keys() - groups_with_members(target)
+    for name in sorted(names):
+        with asking(f"target: group {name}"):
+            copied = {key: each for key, each in commits_of(target, name).items() if key in origins}
+        if any(commit.metadata != MARK for commit in copied.values()):
+            continue
+        with asking(f"source: group {name}"):
+            kept = commits_of(source, name)
+        # Unlike OffsetDelete, this commit needs no further right.
+        if deleted := {key: NO_COMMIT for key in copied if origins[key] not in kept}:
+            with asking(f"target: group {name}"):
+                _commit(target, name, deleted)
 
 
 def _on_target(

@@ -46,7 +46,7 @@ from raftlog.jobs.work import OnReport, WorkReport
 from raftlog.records.text.lines import Consumed
 from raftlog.text.display import counted, iso_time
 
-from .groups import Ends, copy_for_good, groups_of, groups_with_members
+from .groups import Ends, copy_for_good, forget_deleted, groups_of, groups_with_members
 from .last_records import last_records
 from .mirror import Mirror
 from .options import MirrorOptions, matches
@@ -125,6 +125,7 @@ def promote(
     time.sleep(max(seen_s + QUIET_S - time.monotonic(), 0))
     ends = _require_same_ends(source, target, before, names)
 
+    forget_deleted(source, target, ends)
     for group in before.groups:
         copy_for_good(source, target, group, ends)
     _open_topics(target, mirrors)

@@ -117,6 +117,14 @@ def test_a_promotion_copies_the_rest_and_opens_the_topic(pair: Pair, mirrored: s
     assert "or it is promoted" in pair.command("promote", mirrored, status=1)
 
 
+def test_a_promotion_forgets_a_group_that_the_source_has_deleted(pair: Pair, mirrored: str) -> None:
+    commit(pair.source, mirrored, 8)
+    pair.copy(mirrored, "--groups")
+    run_here("groups", "delete", mirrored, "-y", "-b", pair.source)
+    pair.command("promote", mirrored)
+    assert committed(pair.target, mirrored).offset < 0
+
+
 def test_a_running_mirror_ends_at_the_promotion(pair: Pair, mirrored: str) -> None:
     with pair.running(mirrored, copies_groups=True) as mirror:
         eventually(lambda: mirror.report.lag_records == 0)
