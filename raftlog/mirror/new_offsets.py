@@ -21,7 +21,7 @@ from raftlog.records.fetching.request_size import RequestSize
 from .losses import ACCEPT, new_copy
 from .options import MirrorOptions
 from .positions import Claim, StoredPositions, TopicIds, positions_topic
-from .source import RECORD_CONFIGS, TUNING_CONFIGS, SourceTopic, bounds_in, topic_configs
+from .source import RECORD_CONFIGS, TUNING_CONFIGS, Config, SourceTopic, bounds_in, topic_configs
 from .target import Chunk, Fenced, Position, TargetTopic
 from .target_topics import add_partitions, create_topic, existing_topics, follow_configs
 from .transactions import BATCH_BYTES_MAX, Destination, TopicWriter
@@ -75,7 +75,7 @@ class NewOffsets:
                     raise present
                 values = {key: config.value for key, config in present.items()}
                 self._check(topic, existing[name], values)
-                warnings[topic.name] = self._update(topic, existing[name], values)
+                warnings[topic.name] = self._update(topic, existing[name], present)
         errors |= self._resume(warnings)
 
         found: dict[TopicName, TargetTopic | ClientError] = dict(errors)
@@ -154,15 +154,19 @@ class NewOffsets:
                 return True
         return False
 
-    def _update(self, topic: SourceTopic, target: Fields, values: Mapping[str, str]) -> str | None:
+    def _update(
+        self, topic: SourceTopic, target: Fields, present: Mapping[str, Config]
+    ) -> str | None:
         """Follow the source, unless the topic is shared. Return a warning, or None."""
+        values = {key: config.value for key, config in present.items()}
         count = len(target.partitions)
         warning = None
         if self._options.into is None:
             add_partitions(self._brokers, target, topic.partition_count)
             count = max(count, topic.partition_count)
-            wanted = self._wanted_configs(topic) if self._options.follows_configs else {}
-            warning = follow_configs(self._brokers, target.name, present=values, wanted=wanted)
+            if self._options.follows_configs:
+                wanted = self._wanted_configs(topic)
+                warning = follow_configs(self._brokers, target.name, present=present, wanted=wanted)
         if warning is None and values.get(TIME_TYPE) == "LogAppendTime":
             warning = f"{target.name} has {TIME_TYPE}=LogAppendTime, so records get new times"
 

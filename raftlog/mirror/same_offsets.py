@@ -141,8 +141,10 @@ class SameOffsets:
         self._topic_ids[topic.name] = target.topic_id
 
         add_partitions(self._brokers, target, topic.partition_count)
-        wanted = self._wanted_configs(topic) if self._options.follows_configs else {}
-        warning = follow_configs(self._brokers, name, present=values, wanted=wanted)
+        warning = None
+        if self._options.follows_configs:
+            wanted = self._wanted_configs(topic)
+            warning = follow_configs(self._brokers, name, present=present, wanted=wanted)
         return TargetTopic(target.topic_id, stored_ms if stored_ms >= 0 else None, warning)
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:

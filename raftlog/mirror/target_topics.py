@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
-from raftlog.admin.queries.configs import SET, TOPIC, Change, Resource, alter_configs
+from raftlog.admin.queries.configs import DELETE, SET, TOPIC, Change, Resource, alter_configs
 from raftlog.admin.queries.topics import create_partitions, create_topics
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, Refused
 from raftlog.ids import TopicName
+
+from .source import TUNING_CONFIGS, Config
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -40,18 +42,24 @@ def add_partitions(brokers: Brokers, target: Fields, count: int) -> None:
 
 
 def follow_configs(
-    brokers: Brokers, name: TopicName, *, present: Mapping[str, str], wanted: Mapping[str, str]
+    brokers: Brokers, name: TopicName, *, present: Mapping[str, Config], wanted: Mapping[str, str]
 ) -> str | None:
     """Set the configs that differ. Return a warning if that is refused. Raises ClientError."""
-    changed = {key: value for key, value in wanted.items() if present.get(key) != value}
+    values = {key: config.value for key, config in present.items()}
+    unset = {key: None for key in TUNING_CONFIGS if key in present and present[key].is_own}
+    changed = {key: new for key, new in {**unset, **wanted}.items() if values.get(key) != new}
     problem = set_configs(brokers, name, changed)
     return f"{name} does not have the configs of its source: {problem}" if problem else None
 
 
-def set_configs(brokers: Brokers, name: TopicName, values: Mapping[str, str]) -> ClientError | None:
-    """Return the error, or None. Raises ClientError."""
+def set_configs(
+    brokers: Brokers, name: TopicName, values: Mapping[str, str | None]
+) -> ClientError | None:
+    """Return the error, or None. The value None restores the default. Raises ClientError."""
     if not values:
         return None
     resource = Resource(TOPIC, name)
-    changes = [Change(key, SET, value) for key, value in values.items()]
+    changes = [
+        Change(key, DELETE if value is None else SET, value) for key, value in values.items()
+    ]
     return alter_configs(brokers, {resource: changes})[resource]

@@ -151,6 +151,15 @@ def test_new_topics_partitions_and_configs_follow(pair: Pair, topic: str) -> Non
     assert "3000000" in config(pair.target, topic, "max.message.bytes")
 
 
+def test_a_config_that_the_source_no_longer_sets_is_removed(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"segment.ms": "61234"})
+    pair.copy(topic)
+    run_here("configs", "unset", "topic", topic, "segment.ms", "-b", pair.source)
+    eventually(lambda: "61234" not in config(pair.source, topic, "segment.ms"))
+    pair.copy(topic)
+    eventually(lambda: "61234" not in config(pair.target, topic, "segment.ms"))
+
+
 def test_a_second_mirror_does_no_harm(pair: Pair, topic: str) -> None:
     create(pair.source, topic)
     with pair.running(topic) as first, pair.running(topic) as second:
