@@ -23,14 +23,25 @@ from .options import MirrorOptions
 from .positions import Claim, StoredPositions, TopicIds, positions_topic
 from .source import RECORD_CONFIGS, TUNING_CONFIGS, Config, SourceTopic, bounds_in, topic_configs
 from .target import Chunk, Fenced, Position, TargetTopic
-from .target_topics import add_partitions, create_topic, existing_topics, follow_configs
+from .target_topics import (
+    add_partitions,
+    create_topic,
+    existing_topics,
+    follow_configs,
+    set_configs,
+)
 from .transactions import BATCH_BYTES_MAX, Destination, TopicWriter
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
 
 TIME_TYPE: Final = "message.timestamp.type"
-AGE_MAX: Final = "message.timestamp.before.max.ms"
+# The target must take the times of the source's records, whatever they are. Kafka has these two
+# configs only since 3.6, and refuses to create a topic with an unknown one.
+ANY_TIME: Final = {
+    "message.timestamp.before.max.ms": str(2**63 - 1),
+    "message.timestamp.after.max.ms": str(2**63 - 1),
+}
 
 
 class NewOffsets:
@@ -97,11 +108,13 @@ class NewOffsets:
             name = names[topic.name]
             if error := create_topic(self._brokers, name, topic.partition_count, configs):
                 errors[topic.name] = error
+            else:
+                limits = {key: configs.get(key, value) for key, value in ANY_TIME.items()}
+                set_configs(self._brokers, name, limits)  # An older Kafka refuses this.
         return existing_topics(self._brokers, names.values()) if missing else existing
 
     def _wanted_configs(self, topic: SourceTopic) -> dict[str, str]:
-        """The target must take the times of the source's records, however old they are."""
-        configs = {key: value for key, value in topic.configs.items() if key != AGE_MAX}
+        configs = {key: value for key, value in topic.configs.items() if key not in ANY_TIME}
         return {**configs, TIME_TYPE: "CreateTime", **self._options.topic_configs}
 
     def _writer(self, name: TopicName) -> TopicWriter:

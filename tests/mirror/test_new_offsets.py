@@ -243,6 +243,17 @@ def test_a_large_record_waits_for_a_higher_limit(pair: Pair, topic: str) -> None
         wait_for_copy(pair, topic)
 
 
+def test_a_record_from_before_a_limit_on_times_arrives(pair: Pair, topic: str, foreign) -> None:
+    limit = "message.timestamp.after.max.ms"
+    create(pair.source, topic, **{limit: str(2**62)})
+    producer = Producer({"bootstrap.servers": pair.source})
+    producer.produce(topic, "early", timestamp=2**42)
+    assert producer.flush(WAIT_S) == 0
+    run_here("configs", "set", "topic", topic, f"{limit}=3600000", "-b", pair.source)
+    pair.copy(topic)
+    assert contents(pair.target, topic) == contents(pair.source, topic)
+
+
 def test_a_mirror_topic_and_the_source_itself_are_refused(pair: Pair, topic: str) -> None:
     create(pair.source, topic)
     pair.copy(topic)
