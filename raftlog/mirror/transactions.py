@@ -243,6 +243,7 @@ class TopicWriter:
         problem = f"can't write into {self._target}: {error.str()}"
         if error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
             problem += f"; raise max.message.bytes of {self._target}"
+            problem += ", with --topic-config unless the mirror has --into"
         elif error.code() == KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED:
             problem += f"; the transactional id is {self._stored.topic}/{self.copy}"
         return error_of_kind(error, problem)

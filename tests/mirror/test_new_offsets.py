@@ -239,6 +239,7 @@ def test_a_large_record_waits_for_a_higher_limit(pair: Pair, topic: str) -> None
         wait_for_copy(pair, topic)
         send(pair.source, topic, 1, value=os.urandom(5000).hex())
         eventually(lambda: "raise max.message.bytes" in str(mirror.report.error))
+        eventually(lambda: "--topic-config" in str(mirror.report.error))
         run_here("configs", "set", "topic", topic, "max.message.bytes=50000", "-b", pair.target)
         wait_for_copy(pair, topic)
 
