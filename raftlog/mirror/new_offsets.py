@@ -55,7 +55,8 @@ class NewOffsets:
         self._brokers = Brokers(session)
         self._writing_brokers = Brokers(session)  # For the thread that calls `write`.
         self._size = RequestSize(bytes_per_s_max=options.bytes_per_s_max)
-        self._stored = StoredPositions(positions_topic(source_id))
+        self._stored = StoredPositions(positions_topic(source_id), on_truncation=self._start_again)
+        self._truncation_count = 0
         self._writers: dict[TopicName, TopicWriter] = {}
         self._destinations: dict[TopicName, Destination] = {}
 
@@ -64,6 +65,12 @@ class NewOffsets:
             writer.close()
         self._writing_brokers.close()
         self._brokers.close()
+
+    def _start_again(self) -> None:
+        """Forget all positions, because the target has lost records."""
+        self._truncation_count += 1
+        for writer in self._writers.values():
+            writer.close()
 
     # --- topics ---
 
@@ -93,7 +100,8 @@ class NewOffsets:
         for name in warnings.keys() - errors.keys():
             claim = self._writers[name].claim
             assert claim is not None
-            found[name] = TargetTopic(claim.ids, claim.caught_up_ms, warnings[name])
+            identity = claim.ids, self._truncation_count
+            found[name] = TargetTopic(identity, claim.caught_up_ms, warnings[name])
         return found
 
     def _create_missing(

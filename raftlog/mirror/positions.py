@@ -72,8 +72,12 @@ def _encode(ids: TopicIds, **fields: object) -> bytes:
 class StoredPositions:
     """The newest committed value of each key, as far as the topic has been read."""
 
-    def __init__(self, topic: TopicName) -> None:
+    def __init__(
+        self, topic: TopicName, *, on_truncation: Callable[[], None] = lambda: None
+    ) -> None:
+        """`on_truncation` is called if the topic has lost records, before it is read again."""
         self.topic = topic
+        self._on_truncation = on_truncation
         self.values: dict[bytes, bytes] = {}
         self._key = TopicPartition(topic, 0)
         self._topic_id: TopicId | None = None
@@ -154,6 +158,10 @@ class StoredPositions:
         bounds = bounds_in(brokers, [self._key], retry_s=brokers.retry_s)[self._key]
         if isinstance(bounds, ClientError):
             raise ClientError(f"can't read {self.topic}: {bounds}")
+        if bounds.end < self._offset:
+            self._on_truncation()
+            self.values = {}
+            self._offset = 0
         return bounds
 
     def _read(self, brokers: Brokers, offsets: range) -> None:

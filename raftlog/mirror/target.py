@@ -59,8 +59,8 @@ class Chunk(NamedTuple):
 class TargetTopic(NamedTuple):
     """The target of one source topic.
 
-    `identity` changes if it is deleted and created again. `caught_up_ms` is the last value of
-    `Target.note_caught_up`, or None before the first.
+    `identity` changes if its positions no longer hold, as when it is deleted and created again.
+    `caught_up_ms` is the last value of `Target.note_caught_up`, or None before the first.
     """
 
     identity: object

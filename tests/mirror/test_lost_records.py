@@ -259,3 +259,25 @@ def test_a_standby_takes_over_and_gives_back(node: Cluster, monkeypatch) -> None
         run_here("topics", "delete", "orders", "-y", "-b", standby)
         assert "copied 15 records" in Pair(main, standby).copy("*", "--groups")
         assert second.committed("billing") == {("orders", 0): 13}
+
+
+@pytest.mark.parametrize("later_count", [0, 1], ids=["idle", "busy"])
+def test_new_offsets_continue_in_a_target_from_an_earlier_copy(
+    pair, topic, node, tmp_path, later_count
+) -> None:
+    pair = Pair(pair.source, node.bootstrap_servers)
+
+    def values(servers: str) -> list[bytes]:
+        return [value for _, _, value, *_ in read(servers, topic)]
+
+    send(pair.source, topic, 3)
+    pair.copy(topic, "--into", topic)
+    copy_directory(node, tmp_path)
+    with pair.running(topic, into=topic) as mirror:
+        send(pair.source, topic, 3, value="lost")
+        eventually(lambda: mirror.report.copied_count == 3 and mirror.report.lag_records == 0)
+        put_back(node, tmp_path)
+        send(pair.source, topic, later_count, value="later")
+        wanted = values(pair.source)
+        eventually(lambda: wanted[-1] in values(pair.target), "the last record")
+    assert values(pair.target) == wanted
