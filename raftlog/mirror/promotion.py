@@ -128,6 +128,7 @@ def promote(
     forget_deleted(source, target, ends)
     for group in before.groups:
         copy_for_good(source, target, group, ends)
+    ahead = list(_groups_ahead(target, before, ends))
     _open_topics(target, mirrors)
     say(f"promoted {counted(len(mirrors), 'topic')}; watching the source for {QUIET_S:g} s")
 
@@ -142,7 +143,7 @@ def promote(
         ends=dict(ends.values()),
         groups=tuple(sorted(before.groups)),
         missing=missing,
-        notes=(*warnings, *notes),
+        notes=(*warnings, *ahead, *notes),
     )
 
 
@@ -260,6 +261,21 @@ def _require_same_ends(
             raise ClientError(f"nothing was promoted: {key} is not copied to its end; try again")
         ends[key] = target_key, bounds.end
     return ends
+
+
+def _groups_ahead(target: Brokers, activity: _Activity, ends: Ends) -> Iterator[str]:
+    """Yield the groups that will skip records, because they have committed on the target."""
+    with asking("target"):
+        present = groups_of(target, dict(ends.values()))
+    for name, offsets in activity.groups.items():
+        for key, offset in offsets.items():
+            target_key, _ = ends[key]
+            if (found := present.get(name, {}).get(target_key, 0)) > offset:
+                yield (
+                    f"the group {name} keeps {target_key} at offset {found} on the target, and at "
+                    f"{offset} on the source. Reset it, unless it has handled the records between"
+                )
+                break
 
 
 def _open_topics(target: Brokers, topics: Collection[TopicName]) -> None:

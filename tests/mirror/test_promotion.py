@@ -177,3 +177,9 @@ def test_the_way_back_is_a_new_mirror(pair: Pair, mirrored: str) -> None:
     back.command("promote", mirrored)
     back.assert_same(mirrored)
     assert offsets(pair.source, mirrored) == range(15)
+
+
+def test_a_promotion_names_a_group_that_is_ahead_on_the_target(pair: Pair, mirrored: str) -> None:
+    commit(pair.source, mirrored, 2)
+    commit(pair.target, mirrored, 9)
+    assert "at offset 9 on the target, and at 2" in pair.command("promote", mirrored)
