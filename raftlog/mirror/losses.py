@@ -9,7 +9,7 @@ from raftlog.jobs.work import PossibleLoss
 from raftlog.text.display import duration_text, offsets_text
 from raftlog.text.shell import shell_command
 
-from .topics import MirroredPartition
+from .topics import LONG_AGO_MS, MirroredPartition
 
 ACCEPT: Final = "run the mirror of this topic once with --accept-loss --until-end"
 
@@ -40,8 +40,12 @@ def other_log(partition: MirroredPartition, problem: str) -> PossibleLoss:
 
 
 def missed_tombstones(partition: MirroredPartition, *, behind_ms: int) -> PossibleLoss:
+    if partition.topic.caught_up_ms == LONG_AGO_MS:
+        lag = "a clock is or was wrong, so the mirror may be behind by"
+    else:
+        lag = f"the mirror is {duration_text(behind_ms / 1000)} behind, which is"
     return PossibleLoss(
-        f"{partition.key}: the mirror is {duration_text(behind_ms / 1000)} behind, which is more "
+        f"{partition.key}: {lag} more "
         "than the source's delete.retention.ms, and compaction has removed records meanwhile. Keys "
         f"that were deleted could stay on the target. {new_copy(partition.topic.target_name)}. "
         f"To keep such keys, {ACCEPT}"

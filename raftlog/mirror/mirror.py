@@ -35,7 +35,7 @@ from .reporting import HeldBack, summarize
 from .source import Bounds, SourceTopic, asking, bounds_in, cluster_id_of, describe_topics
 from .target import Fenced, Position, Promoted, Target, TargetTopic
 from .targets import open_target
-from .topics import MirroredPartition, MirroredTopic, wall_ms
+from .topics import MirroredPartition, MirroredTopic, believed_ms, wall_ms
 
 TICK_S: Final = 0.02
 REPORT_S: Final = 0.25
@@ -256,7 +256,8 @@ class Mirror:
         """Return the state of a topic, which is new if one of its two ends is."""
         topic = self.topics.get(source.name)
         is_stopped = topic is not None and topic.loss is not None
-        if topic is not None and is_stopped and (target.caught_up_ms or 0) > (topic.stored_ms or 0):
+        stored_ms = believed_ms(target.caught_up_ms or 0)
+        if topic is not None and is_stopped and stored_ms > (topic.stored_ms or 0):
             topic = None  # Another mirror has accepted the loss.
         if topic is None or topic.target_identity != target.identity:
             name = self._options.target_name(source.name)
@@ -267,8 +268,9 @@ class Mirror:
             self._say_once(f"mirroring {source.name}{renamed}, {how}")
         topic.source = source
         topic.warning = target.warning
-        topic.stored_ms = max(filter(None, (target.caught_up_ms, topic.stored_ms)), default=None)
-        topic.caught_up_ms = max(topic.caught_up_ms, topic.stored_ms or 0)
+        stored_times_ms = filter(None, (target.caught_up_ms, topic.stored_ms))
+        topic.stored_ms = max(map(believed_ms, stored_times_ms), default=None)
+        topic.caught_up_ms = max(believed_ms(topic.caught_up_ms), topic.stored_ms or 0)
         topic.add_partitions()
         return topic
 

@@ -20,10 +20,17 @@ from .target import LastRecord, Overtaken
 
 RETRY_MS_FIRST: Final = 50
 RETRY_MS_MAX: Final = 5000
+CLOCK_SKEW_MS_MAX: Final = 60_000  # Between the machines that run a mirror in turn.
+LONG_AGO_MS: Final = 1
 
 
 def wall_ms() -> int:
     return int(time.time() * 1000)
+
+
+def believed_ms(time_ms: int) -> int:
+    """Return a time at which the mirror was complete. A time in the future proves nothing."""
+    return time_ms if time_ms <= wall_ms() + CLOCK_SKEW_MS_MAX else LONG_AGO_MS
 
 
 @dataclass(eq=False)

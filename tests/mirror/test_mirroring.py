@@ -240,6 +240,20 @@ def test_a_source_that_was_created_again_stops(pair: Pair, topic: str) -> None:
     pair.assert_same(topic)
 
 
+def test_a_clock_that_was_ahead_hides_no_tombstone(pair: Pair, topic: str, monkeypatch) -> None:
+    create(pair.source, topic, **COMPACTED, **{"delete.retention.ms": "200"})
+    send(pair.source, topic, 2)
+    with monkeypatch.context() as patch:
+        for module in ("mirror", "topics"):
+            patch.setattr(f"raftlog.mirror.{module}.wall_ms", lambda: 4_000_000_000_000)
+        pair.copy(topic)
+    send(pair.source, topic, 1, value=None)
+    compact_until(pair, topic, lambda records: all(key != b"k0" for _, key, *_ in records))
+    assert "a clock is or was wrong" in pair.copy(topic, status=1)
+    pair.copy(topic, "--accept-loss")
+    assert "4000000000000" not in config(pair.target, topic, "mirror.caught.up.ms")
+
+
 def test_a_missed_tombstone_stops(pair: Pair, topic: str) -> None:
     create(pair.source, topic, **COMPACTED, **{"delete.retention.ms": "200"})
     send(pair.source, topic, 2)
