@@ -170,7 +170,7 @@ class Mirror:
     # --- the surveyor ---
 
     def _keep_surveying(self, ended: threading.Event) -> None:
-        due_s = time.monotonic() + self._options.interval_s
+        due_s = time.monotonic()  # The first survey with positions stores when the mirror began.
         while not ended.wait(TICK_S):
             try:
                 self._start_waiting()
@@ -383,6 +383,10 @@ class Mirror:
                 topic.loss = deleted_records(partition, offset=position.offset, start=bounds.start)
                 return
             self._say(f"{partition.key}: continuing at offset {bounds.start}, after a loss")
+
+        if topic.stored_ms is None and last is not None and not partition.has_records:
+            # An earlier run has ended before it stored its time. It ran after this record's time.
+            topic.caught_up_ms = min(topic.caught_up_ms, max(last.timestamp_ms, 1))
 
         is_comparable = last is not None and last.offset >= bounds.start and not accepts_loss
         partition.unconfirmed = last if is_comparable else None

@@ -225,6 +225,17 @@ def test_deleted_records_stop_only_their_topic(pair: Pair, topic: str, copied_co
     assert read(pair.target, topic)[copied_count:] == read(pair.source, topic)
 
 
+def test_a_run_that_stored_no_time_hides_no_tombstone(pair: Pair, topic: str, monkeypatch) -> None:
+    create(pair.source, topic, **COMPACTED, **{"delete.retention.ms": "2000"})
+    send(pair.source, topic, 2)
+    with monkeypatch.context() as patch:
+        patch.setattr("raftlog.mirror.same_offsets.SameOffsets.note_caught_up", lambda *_: None)
+        pair.copy(topic)
+    send(pair.source, topic, 1, value=None)
+    compact_until(pair, topic, lambda records: all(key != b"k0" for _, key, *_ in records))
+    assert "delete.retention.ms" in pair.copy(topic, status=1)
+
+
 def test_a_source_that_was_created_again_stops(pair: Pair, topic: str) -> None:
     create(pair.source, topic)
     send(pair.source, topic, 3)
