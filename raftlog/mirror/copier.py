@@ -277,7 +277,7 @@ class Copier:
             self.copied_count += sum(header.record_count for header, _ in chunk.batches)
             self.copied_count -= skipped_count
             partition.has_records = True
-            partition.last_timestamp_ms = last.max_timestamp_ms
+            partition.note_last_timestamp(last.max_timestamp_ms)
         partition.offset = chunk.end_offset
         partition.succeed()
 

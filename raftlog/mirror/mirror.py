@@ -392,7 +392,7 @@ class Mirror:
         partition.unconfirmed = last if is_comparable else None
         partition.is_last_seen = False
         partition.has_records = last is not None
-        partition.last_timestamp_ms = -1 if last is None else last.timestamp_ms
+        partition.note_last_timestamp(-1 if last is None else last.timestamp_ms)
         partition.skip_offset = bounds.start
         partition.first_offset = bounds.start if is_first else partition.first_offset
         partition.short_s = None

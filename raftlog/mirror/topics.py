@@ -100,6 +100,10 @@ class MirroredPartition:
         self.retry_s = time.monotonic() + self.backoff.next_pause_ms() / 1000
         self.is_copied = False
 
+    def note_last_timestamp(self, time_ms: int) -> None:
+        """Take the time of the last copied record. One in the future would hide any lag."""
+        self.last_timestamp_ms = time_ms if time_ms <= wall_ms() else -1
+
     def succeed(self) -> None:
         self.error = None
         self.backoff.reset()

@@ -83,6 +83,18 @@ def test_only_committed_records_arrive_and_the_ends_are_equal(pair: Pair, topic:
     pair.assert_same(topic)
 
 
+def test_a_record_from_the_future_hides_no_lag(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    producer = transactional(pair.source, topic)
+    producer.begin_transaction()
+    producer.produce(topic, "early", timestamp=int(time.time() * 1000) + 3_000_000)
+    producer.commit_transaction(WAIT_S)
+    transact(producer, topic, ["held back"], end=None)
+    with pair.running(topic) as mirror:
+        eventually(lambda: mirror.report.copied_count == 1 and mirror.report.lag_s)
+    producer.abort_transaction(WAIT_S)
+
+
 def test_an_open_transaction_is_named(pair: Pair, topic: str, monkeypatch) -> None:
     monkeypatch.setattr(reporting, "HELD_BACK_S", 0)
     create(pair.source, topic)
