@@ -30,7 +30,7 @@ from raftlog.records.fetching.leaders import DOUBT_S
 from .copier import Copier
 from .followers import Followers, ends_of
 from .losses import deleted_records, other_log
-from .options import MirrorOptions
+from .options import MirrorOptions, matches
 from .reporting import HeldBack, summarize
 from .source import Bounds, SourceTopic, asking, bounds_in, cluster_id_of, describe_topics
 from .target import Fenced, Position, Promoted, Target, TargetTopic
@@ -71,6 +71,7 @@ class Mirror:
         self.topics: Mapping[TopicName, MirroredTopic] = {}
         self._refusals: Mapping[TopicName, ClientError] = {}  # Of topics that are not in `topics`.
         self._promoted: set[TopicName] = set()
+        self._unseen: list[str] = []  # Patterns and earlier topics that the source does not show.
         self._error: ClientError | None = None  # Of the last survey.
         self._ended = threading.Event()
         self._is_done = False
@@ -158,6 +159,11 @@ class Mirror:
     def _report(self) -> WorkReport:
         problems = [*filter(None, [self._error]), *self._refusals.values()]
         warnings = [*self._held_back.warnings, *self._followers.warnings]
+        # A source also hides a topic from a user who has lost the right to see it.
+        unseen = "is deleted, misspelled, or hidden from this user"
+        warnings += (f"{name} is not copied: it {unseen}" for name in self._unseen)
+        if self._unseen and not (self.topics or self._refusals or self._promoted):
+            problems.append(ClientError(f"source: each topic to copy {unseen}"))
         return summarize(
             self.topics.values(), problems, warnings, copied_count=self._copier.copied_count
         )
@@ -249,8 +255,17 @@ class Mirror:
             topic.is_dropped = topics.get(name) is not topic
             if name not in found:
                 self._say(f"the source no longer has {name}; the target keeps {topic.target_name}")
+        self._unseen = self._unseen_among({*found, *self._promoted})
         self._refusals = refusals
         self.topics = topics
+
+    def _unseen_among(self, names: set[TopicName]) -> list[str]:
+        expected = {*self._options.patterns, *self.topics, *self._unseen}
+        return sorted(
+            pattern
+            for pattern in expected - names
+            if not any(matches(name, (pattern,)) for name in names)
+        )
 
     def _followed(self, source: SourceTopic, target: TargetTopic) -> MirroredTopic:
         """Return the state of a topic, which is new if one of its two ends is."""

@@ -305,5 +305,15 @@ def test_wrong_options_get_one_error(pair: Pair, arguments: tuple[str, ...], pro
     assert problem in pair.copy(*arguments, status=2)
 
 
+def test_a_mirror_without_its_topics_does_not_look_healthy(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    with pair.running(f"{topic}*", "misspelled") as mirror:
+        eventually(lambda: "misspelled is not copied" in str(mirror.report.warnings))
+        assert mirror.report.error is None
+        run_here("topics", "delete", topic, "-y", "-b", pair.source)
+        eventually(lambda: mirror.report.error)
+        assert f"{topic} is not copied" in str(mirror.report.warnings)
+
+
 def test_a_missing_topic_is_an_error(pair: Pair) -> None:
     assert "no topic of the source matches nothing" in pair.copy("nothing", status=1)
