@@ -40,6 +40,8 @@ from .topics import MirroredPartition, MirroredTopic, believed_ms, wall_ms
 TICK_S: Final = 0.02
 REPORT_S: Final = 0.25
 STOP_S_MAX: Final = 2.0
+# The lag is measured, and a failed survey is repeated, this often even with a longer interval.
+OBSERVE_S_MAX: Final = 5.0
 # With `until_end`, the mirror gives up after an error has stopped all progress for this long.
 RETRY_S_MAX: Final = 30.0
 # The target's copy of `caught_up_ms` may be older by this share of `delete.retention.ms`.
@@ -75,6 +77,7 @@ class Mirror:
         self._error: ClientError | None = None  # Of the last survey.
         self._ended = threading.Event()
         self._is_done = False
+        self._observed_s = 0.0
         self._crash: Exception | None = None
 
     def run(self, is_stopped: Callable[[], bool], report: OnReport) -> bool:
@@ -188,9 +191,12 @@ class Mirror:
                     if is_at_end and self._is_at_end():
                         self._is_done = True
                         ended.set()
+                elif time.monotonic() - self._observed_s > OBSERVE_S_MAX:
+                    self._observe_all()
             except (PossibleLoss, Fenced):
                 raise
             except ClientError as error:
+                due_s = min(due_s, time.monotonic() + OBSERVE_S_MAX)
                 self._error = error
                 for partition in self._partitions():
                     partition.bounds = None
@@ -221,8 +227,7 @@ class Mirror:
         # Consumers need a schema before its first record arrives.
         self._followers.before_records(found.keys())
         self._follow_topics(found)
-        self._observe(self._partitions())
-        self._held_back.observe(self._partitions())
+        self._observe_all()
         with asking("target"):
             self._check_target_ends()
             for topic in self.topics.values():
@@ -305,6 +310,11 @@ class Mirror:
                 by_key[key].bounds = None
                 errors[key] = bounds
         return errors
+
+    def _observe_all(self) -> None:
+        self._observed_s = time.monotonic()
+        self._observe(self._partitions())
+        self._held_back.observe(self._partitions())
 
     def _check_target_ends(self) -> None:
         """Notice records that the target has lost. Raises ClientError.

@@ -191,6 +191,15 @@ def test_a_cluster_does_not_mirror_its_own_mirrors(pair: Pair, topic: str) -> No
     assert read(pair.source, f"a.{topic}") == read(pair.source, topic)
 
 
+def test_a_long_interval_hides_no_lag(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    send(pair.source, topic, 1)
+    with pair.running(topic, interval_s=600, bytes_per_s_max=2000) as mirror:
+        eventually(lambda: mirror.report.lag_records == 0)
+        send(pair.source, topic, 300, value="x" * 1000, **{"batch.size": 2000})
+        eventually(lambda: mirror.report.lag_records)
+
+
 def test_the_rate_is_limited(pair: Pair, topic: str) -> None:
     create(pair.source, topic)
     send(pair.source, topic, 150, value="x" * 1000, **{"batch.size": 5000})
