@@ -42,7 +42,7 @@ def read_jobs(path: Path, kinds: Collection[str]) -> list[Job]:
         tables = tomllib.loads(read_text(path))
     except (OSError, NotText) as error:
         raise InvalidArgument(str(file_error(path, error))) from None
-    except (tomllib.TOMLDecodeError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise InvalidArgument(f"{path} is not valid TOML: {error}") from None
     if not tables:
         raise InvalidArgument(f"{path} has no jobs; `raftlog docs run-jobs` has an example")
@@ -50,6 +50,8 @@ def read_jobs(path: Path, kinds: Collection[str]) -> list[Job]:
         return [_job_of(name, table, kinds) for name, table in tables.items()]
     except InvalidArgument as error:
         raise InvalidArgument(f"{path}: {error}") from None
+    except RecursionError:
+        raise InvalidArgument(f"{path} has a key that is nested too deeply") from None
 
 
 def with_variables(text: str) -> str:
@@ -75,7 +77,11 @@ def _job_of(name: str, table: Any, kinds: Collection[str]) -> Job:
         )
     found = [kind for kind in kinds if kind in table]
     if len(found) != 1:
-        raise InvalidArgument(f"job {name} needs exactly one of the keys {' and '.join(kinds)}")
+        inner = [key for key, value in table.items() if isinstance(value, dict)]
+        is_dotted = bool(inner) and len(inner) == len(table)
+        hint = f'; a name with a dot needs quotes: ["{name}.{inner[0]}"]' if is_dotted else ""
+        keys = " and ".join(kinds)
+        raise InvalidArgument(f"job {name} needs exactly one of the keys {keys}{hint}")
     values = {key: _value_of(value, f"job {name}: {key}") for key, value in table.items()}
     return Job(name, found[0], values)
 

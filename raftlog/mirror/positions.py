@@ -112,7 +112,7 @@ class StoredPositions:
             if fields["version"] == VERSION:
                 return parse(TopicIds(fields["source_topic_id"], fields["target_topic_id"]), fields)
             problem = f"has version {fields['version']}, so it needs a newer release of raftlog"
-        except (ValueError, KeyError, TypeError, OverflowError):
+        except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             problem = "was not written by a mirror"
         raise PossibleLoss(f"the record with the key {key} in {self.topic} {problem}")
 
