@@ -7,7 +7,7 @@ from typing import Final
 from raftlog.ids import Offset, TopicName
 from raftlog.jobs.work import PossibleLoss
 from raftlog.text.display import duration_text, offsets_text
-from raftlog.text.shell import shell_command
+from raftlog.text.shell import shell_command, with_options
 
 from .topics import LONG_AGO_MS, MirroredPartition
 
@@ -16,7 +16,9 @@ ACCEPT: Final = "run the mirror of this topic once with --accept-loss --until-en
 
 def new_copy(name: TopicName) -> str:
     """Return the advice for a topic of the target that can't be continued."""
-    delete = shell_command("raftlog", "topics", "delete", names=[name])
+    # Without a cluster, the command would go to the default one, which is often the source.
+    words = with_options([name], "--profile", "TARGET")
+    delete = shell_command("raftlog", "topics", "delete", *words)
     return (
         "For a new copy, choose another name with --as or --prefix, "
         f"or give up the target's records with `{delete}`"

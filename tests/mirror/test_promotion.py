@@ -167,6 +167,12 @@ def test_a_forced_promotion_says_what_may_be_missing(pair: Pair, mirrored: str) 
     assert produce_one(pair.target, mirrored) == 10
 
 
+def test_the_advice_to_delete_a_topic_names_the_cluster(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    create(pair.target, topic)
+    assert f"topics delete {topic} --profile TARGET`" in pair.copy(topic, status=1)
+
+
 def test_the_way_back_is_a_new_mirror(pair: Pair, mirrored: str) -> None:
     pair.command("promote", mirrored)
     send(pair.target, mirrored, 5)
