@@ -303,7 +303,8 @@ def check_origin(
         return
     if origin is None and was_mirror:
         raise Promoted(
-            f"{name} was promoted, so it takes no records from a mirror. {new_copy(name)}"
+            f"{name} was promoted, so it takes no records from a mirror, and may have records "
+            "that the source lacks. Remove it from this mirror or job"
         )
     if origin is None:
         problem = f"{name} exists on the target, and a mirror begins only in a new topic"
