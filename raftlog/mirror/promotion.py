@@ -152,8 +152,11 @@ def promote_by_force(
 ) -> Promotion:
     """Promote mirror topics without their source. `confirm` may raise. Raises ClientError."""
     mirrors = _mirrors(target, options, cluster_id=None)
-    if len({origin.cluster_id for origin in mirrors.values()}) > 1 and options.patterns == ("*",):
-        raise InvalidArgument("the target has mirrors of several clusters; name the topics")
+    if len({origin.cluster_id for origin in mirrors.values()}) > 1:
+        raise InvalidArgument(
+            f"these are mirrors of several clusters: {', '.join(sorted(mirrors))}; "
+            "name those of one cluster"
+        )
     confirm(_forced(target, mirrors))
     if options.copies_schemas:
         from .schemas import end_imports
@@ -166,18 +169,31 @@ def promote_by_force(
 def _mirrors(
     target: Brokers, options: MirrorOptions, *, cluster_id: str | None
 ) -> dict[TopicName, Origin]:
-    """Return the mirror topics whose name, here or on the source, matches. Raises ClientError."""
+    """Return the mirror topics that match. Raises ClientError.
+
+    A pattern that matches no name on the target stands for names on the source.
+    """
     with asking("target"):
         topics = describe_topics(target, lambda _name: True)
-    found = {}
+    origins = {}
     for name, topic in topics.items():
         if isinstance(topic, ClientError):
             continue  # Without the right to see its configs, it can't be promoted either.
         origin = topic.mirrored_from
         if origin is not None and cluster_id in (None, origin.cluster_id):
-            is_named = options.matches(name) or options.matches(origin.topic)
-            if is_named or options.patterns == ("*",):
-                found[name] = origin
+            origins[name] = origin
+    of_source_names = tuple(
+        pattern
+        for pattern in options.patterns
+        if not any(matches(name, (pattern,)) for name in topics)
+    )
+    found = {
+        name: origin
+        for name, origin in origins.items()
+        if options.patterns == ("*",)
+        or options.matches(name)
+        or matches(origin.topic, of_source_names)
+    }
     if not found:
         of_source = "" if cluster_id is None else " of this source"
         raise ClientError(f"the target has no such mirror topic{of_source}, or it is promoted")

@@ -136,6 +136,15 @@ def test_a_running_mirror_ends_at_the_promotion(pair: Pair, mirrored: str) -> No
     assert mirror.outcome is True
 
 
+@pytest.mark.parametrize("options", [(), ("--force",)])
+def test_a_name_promotes_only_its_own_topic(pair: Pair, mirrored: str, options) -> None:
+    copy = f"{mirrored}.copy"
+    pair.copy(mirrored, "--as", copy)
+    pair.command("promote", mirrored, *options, "--yes")
+    assert produce_one(pair.target, mirrored) == 10
+    assert produce_one(pair.target, copy).name() == "POLICY_VIOLATION"
+
+
 def test_a_promotion_refuses_an_open_transaction(pair: Pair, mirrored: str) -> None:
     producer = transactional(pair.source, "forgotten")
     transact(producer, mirrored, ["open"], end=None)
