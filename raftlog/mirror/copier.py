@@ -49,12 +49,14 @@ class Copier:
         options: MirrorOptions,
         *,
         warn: Callable[[str], object],
+        before_write: Callable[[], None],
     ) -> None:
         self.copied_count = 0
         self._source = source
         self._target = target
         self._options = options
         self._warn = warn
+        self._before_write = before_write
         self._started: SimpleQueue[MirroredPartition] = SimpleQueue()
         self._partitions: dict[TopicPartition, MirroredPartition] = {}
         self._topics: set[TopicName] = set()  # The fetcher looks up their leaders.
@@ -258,6 +260,7 @@ class Copier:
         if not chunks:
             return
         try:
+            self._before_write()
             errors = self._target.write(chunks)
         except PossibleLoss:
             raise

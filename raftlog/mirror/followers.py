@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
@@ -24,6 +25,8 @@ class Followers:
         self._options = options
         self._groups = GroupCopier(source, target) if options.copies_groups else None
         self._schemas: SchemaCopier | None = None
+        self._schemas_lock = threading.Lock()
+        self._topics: Collection[TopicName] = ()
         self._acls: AclCopier | None = None
         if options.copies_schemas:
             from . import schemas
@@ -45,8 +48,18 @@ class Followers:
 
     def before_records(self, topics: Collection[TopicName]) -> None:
         """Raises ClientError, and PossibleLoss for conflicting ids."""
+        self._topics = topics
+        self.before_write()
+
+    def before_write(self) -> None:
+        """Copy the schemas that records fetched so far may name. Any thread may call this.
+
+        A record that is earlier than its schema would be read with another site's schema of that
+        id, or not at all. Raises like `before_records`.
+        """
         if self._schemas is not None:
-            self._warnings["schemas"] = self._schemas.copy(topics)
+            with self._schemas_lock:
+                self._warnings["schemas"] = self._schemas.copy(self._topics)
 
     def after_records(self, topics: Sequence[MirroredTopic]) -> None:
         """Raises ClientError."""

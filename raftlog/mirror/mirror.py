@@ -97,7 +97,13 @@ class Mirror:
             self._target_brokers = brokers
             self._followers = followers
             self._target_id = cluster_id_of(brokers)
-            self._copier = Copier(self._source_session, target, self._options, warn=self._say_once)
+            self._copier = Copier(
+                self._source_session,
+                target,
+                self._options,
+                warn=self._say_once,
+                before_write=followers.before_write,
+            )
             self._survey()
             self._check_start()
             with self._running(self._keep_surveying), self._running(self._copier.run):

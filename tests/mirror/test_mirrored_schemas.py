@@ -25,7 +25,7 @@ from raftlog.mirror.schemas import NO_SCHEMAS, SchemaCopier
 from raftlog.records.schemas.registry import Missing, SchemaRegistry
 from raftlog.registry.embedded import EmbeddedRegistry
 from raftlog.testing import Cluster
-from tests.waiting import PATIENT, WAIT_S
+from tests.waiting import PATIENT, WAIT_S, eventually
 
 
 def avro(name: str, *fields: str, kind: str = "string") -> str:
@@ -239,3 +239,27 @@ def test_the_private_registry_needs_its_password(target: Side) -> None:
             for login in (None, ("mirror", "wrong"), ("mirror", "right"))
         ]
     assert statuses == [401, 401, 200]
+
+
+def test_a_new_schema_arrives_before_its_first_record(source: Side, target: Side) -> None:
+    create(source.servers, "orders")
+    source.produce("orders", avro("Order", "a"), {"a": "1"})
+    pair = Pair(source.servers, target.servers)
+    with pair.running("orders", copies_schemas=True, interval_s=3600):
+        pair.wait_for("orders")
+        source.produce("orders", avro("Order", "a", "b"), {"a": "2", "b": "3"})
+        pair.wait_for("orders")
+    assert target.values("orders") == [{"a": "1"}, {"a": "2", "b": "3"}]
+
+
+def test_no_record_arrives_whose_new_id_is_taken(source: Side, target: Side) -> None:
+    create(source.servers, "orders")
+    source.produce("orders", avro("Order", "a"), {"a": "1"})
+    pair = Pair(source.servers, target.servers)
+    with pair.running("orders", into="all", copies_schemas=True, interval_s=3600) as running:
+        eventually(lambda: running.report.copied_count == 1)
+        target.register("all-value", avro("Order", "a", "other"))
+        source.produce("orders", avro("Order", "a", "b"), {"a": "2", "b": "3"})
+        eventually(lambda: running.outcome is not None or running.report.copied_count == 2)
+    assert target.values("all") == [{"a": "1"}]
+    assert isinstance(running.outcome, PossibleLoss)
