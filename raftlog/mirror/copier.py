@@ -181,7 +181,8 @@ class Copier:
             if partition.key not in self._chunks:
                 partition.succeed()
         elif isinstance(fetched, Gap):
-            if not partition.topic.source.compacts:
+            source = partition.topic.source
+            if not source.compacts and source.mirrored_from is None:
                 offsets = offsets_text(fetched.offsets.start, fetched.offsets.stop)
                 self._warn(f"{fetched.key}: the source has no offsets {offsets}, as if compacted")
         elif isinstance(fetched, Unreadable):

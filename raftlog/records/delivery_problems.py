@@ -13,6 +13,7 @@ from raftlog.admin.queries.configs import TOPIC, Resource, describe_configs
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.session import Session
+from raftlog.ids import MIRROR_CAUGHT_UP_CONFIG, MIRROR_SOURCE_CONFIG
 from raftlog.text.shell import shell_command
 
 if TYPE_CHECKING:
@@ -70,13 +71,17 @@ def why_key_needed(session: Session, topic: str) -> Refusal | None:
     return None
 
 
-def may_be_compacted(session: Session, topic: str) -> bool:
-    """Return False only if the cluster says that the topic is not compacted.
+def may_have_gaps(session: Session, topic: str) -> bool:
+    """Return False only if the cluster says that the topic is not compacted, and was no mirror.
 
-    The result is True if the user may not read the topic's settings.
+    A mirror leaves out markers and aborted records. The result is True if the user may not read
+    the topic's settings.
     """
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
-        return _config(brokers, topic, COMPACTED) != "delete"
+        names = [COMPACTED, MIRROR_SOURCE_CONFIG, MIRROR_CAUGHT_UP_CONFIG]
+        configs = describe_configs(brokers, Resource(TOPIC, topic), names)
+        found = {each.name: each.value for each in configs if each.name in names and each.value}
+        return found != {COMPACTED: "delete"}
     return True
 
 

@@ -326,3 +326,15 @@ def test_a_mirror_without_its_topics_does_not_look_healthy(pair: Pair, topic: st
 
 def test_a_missing_topic_is_an_error(pair: Pair) -> None:
     assert "no topic of the source matches nothing" in pair.copy("nothing", status=1)
+
+
+def test_the_offsets_of_markers_are_not_reported_as_lost(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    producer = transactional(pair.source, topic)
+    for value in "abc":
+        transact(producer, topic, [value])
+    pair.copy(topic)
+    query = ("sql", f'select count(*) from "{topic}"', "-b", pair.target)
+    assert "lost" not in "".join(run_here(*query))
+    pair.command("promote", topic, "-y")
+    assert "lost" not in "".join(run_here(*query))

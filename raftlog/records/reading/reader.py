@@ -27,7 +27,7 @@ from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
-from raftlog.records.delivery_problems import may_be_compacted, why_silent, why_unread
+from raftlog.records.delivery_problems import may_have_gaps, why_silent, why_unread
 from raftlog.records.text.lines import Consumed
 
 from .membership import Membership
@@ -161,7 +161,7 @@ class Reader:
         # The problem of each partition whose leader can't read the next records.
         self._unreadable: dict[Place, str] = {}
         self._with_gaps: set[Place] = set()  # Partitions that lack offsets between their batches.
-        self._is_compacted: dict[str, bool] = {}  # For the topics of those partitions.
+        self._may_have_gaps: dict[str, bool] = {}  # For the topics of those partitions.
         # Topics that were created again meanwhile. All their records are new.
         self._recreated: set[str] = set()
         # The offset at which to stop in each partition.
@@ -476,7 +476,7 @@ class Reader:
             self._fetcher.seek(key, lost.end)
 
     def _note_gap(self, gap: Gap) -> None:
-        """Warn of missing offsets once for each partition, unless compaction explains them.
+        """Warn of missing offsets once for each partition, unless its topic may have gaps.
 
         A gap is not an error, because the topic may have been compacted in the past.
         """
@@ -484,9 +484,9 @@ class Reader:
         if key in self._with_gaps or (key in self._ends and gap.offsets.start >= self._ends[key]):
             return
         self._with_gaps.add(key)
-        if key.topic not in self._is_compacted:
-            self._is_compacted[key.topic] = may_be_compacted(self._session, key.topic)
-        if not self._is_compacted[key.topic]:
+        if key.topic not in self._may_have_gaps:
+            self._may_have_gaps[key.topic] = may_have_gaps(self._session, key.topic)
+        if not self._may_have_gaps[key.topic]:
             self._events.warn(
                 f"{key}: {gap.broker} has no records from offset {gap.offsets.start} to "
                 f"{gap.offsets[-1]}. The topic is not compacted. "

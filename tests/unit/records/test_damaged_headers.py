@@ -55,7 +55,7 @@ class Broker:
         self.error_codes: list[int] = []
         self.sends_nothing_at: int | None = None
         self.is_compacted = False
-        monkeypatch.setattr(reader, "may_be_compacted", lambda _session, _topic: self.is_compacted)
+        monkeypatch.setattr(reader, "may_have_gaps", lambda _session, _topic: self.is_compacted)
         self.warnings: list[str] = []
         self._index = {
             parse_header(batches[number]).base_offset: number
