@@ -22,7 +22,7 @@ from raftlog.errors import RaftlogError
 from .health import Health
 from .job_file import Job
 from .redaction import Redaction
-from .standby import Election
+from .standby import SESSION_S, Election
 from .status import REPORT_INTERVAL_S, JobState, JobStatus, StatusWriter
 from .work import PossibleLoss, Task, WorkReport
 
@@ -137,11 +137,22 @@ class _Reporter:
         self._redact = Redaction(job)
         self._writer = StatusWriter(brokers)
         self._written_s = time.monotonic()
+        self._ticked_s = self._quiet_until_s = self._written_s
         self._written: JobStatus | None = None
         self._logged: tuple[JobState, str | None] | None = None
         self._is_failing = False
 
     def tick(self, worker: _Worker) -> None:
+        now_s = time.monotonic()
+        # A process that was frozen may have a successor, whose status it must not replace. The
+        # group soon tells it.
+        if now_s - self._ticked_s > SESSION_S:
+            self._quiet_until_s = now_s + SESSION_S
+        if now_s >= self._quiet_until_s:
+            self._write_if_due(worker)
+        self._ticked_s = time.monotonic()
+
+    def _write_if_due(self, worker: _Worker) -> None:
         waited_s = time.monotonic() - self._written_s
         has_news = worker.has_begun and (
             self._written is None or _gist(self._status(worker)) != _gist(self._written)

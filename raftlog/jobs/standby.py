@@ -21,10 +21,11 @@ if TYPE_CHECKING:
     from confluent_kafka import Consumer, TopicPartition
 
 LOOK_INTERVAL_S: Final = 5.0
+SESSION_S: Final = 6  # The lowest that brokers accept by default.
 SETTINGS: Final = {
     # With this assignor, a standby that joins or leaves does not take the partition away.
     "partition.assignment.strategy": "cooperative-sticky",
-    "session.timeout.ms": 6000,  # The lowest that brokers accept by default.
+    "session.timeout.ms": SESSION_S * 1000,
     "heartbeat.interval.ms": 1000,
     "max.poll.interval.ms": 120_000,
     "enable.auto.commit": False,

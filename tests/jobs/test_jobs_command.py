@@ -193,3 +193,29 @@ def test_a_standby_takes_over_from_a_crashed_sink(cluster: Cluster, tmp_path: Pa
             eventually(lambda: len(admin.describe_group("_jobs.lake").members) == 1)
             eventually(lambda: first_log.read_text().count("lake: running") >= 2)
     assert sorted(Lake("delta", tmp_path / "lake").column()) == [0, 1]
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform == "win32", reason="it sends signals")
+def test_a_frozen_instance_leaves_the_status_to_its_successor(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    cluster.create_topic("iced")
+    file = write(tmp_path, '[iced]\nsink = "iced"\ndelta = "lake"')
+    log = tmp_path / "first"
+    with running(file, log):
+        eventually(lambda: is_caught_up("iced"))
+        (child,) = map(int, re.findall(r"started as process (\d+)", log.read_text()))
+        os.kill(child, signal.SIGSTOP)
+        try:
+            # The successor must fail, so that its reports differ.
+            write(tmp_path, '[iced]\nsink = "absent"\ndelta = "other"')
+            with running(file, tmp_path / "second"):
+                eventually(lambda: status_of("iced")["state"] == "retrying")
+                first_ms = status_of("iced")["reported_ms"]
+                eventually(lambda: status_of("iced")["reported_ms"] > first_ms)
+                os.kill(child, signal.SIGCONT)
+                eventually(lambda: "standby" in log.read_text())
+                assert status_of("iced")["state"] == "retrying"
+        finally:
+            os.kill(child, signal.SIGCONT)
