@@ -126,7 +126,7 @@ def read_status(brokers: Brokers, name: str) -> JobStatus:
     except (ClientError, RaftlogError) as error:
         return _unknown(name, f"its status can't be read: {error}")
     if status is None:
-        return _unknown(name, f"the topic {job_topic(name)} has no status that this release reads")
+        return _unknown(name, "it has not reported yet, or its release is newer than this one")
     return as_seen_at(status, now_ms=int(time.time() * 1000))
 
 
