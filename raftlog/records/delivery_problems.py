@@ -80,8 +80,10 @@ def may_have_gaps(session: Session, topic: str) -> bool:
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
         names = [COMPACTED, MIRROR_SOURCE_CONFIG, MIRROR_CAUGHT_UP_CONFIG]
         configs = describe_configs(brokers, Resource(TOPIC, topic), names)
-        found = {each.name: each.value for each in configs if each.name in names and each.value}
-        return found != {COMPACTED: "delete"}
+        values = {each.name: each.value for each in configs}
+        was_mirror = int(values.get(MIRROR_CAUGHT_UP_CONFIG) or -1) >= 0
+        is_mirror = bool(values.get(MIRROR_SOURCE_CONFIG))
+        return values.get(COMPACTED) != "delete" or is_mirror or was_mirror
     return True
 
 
