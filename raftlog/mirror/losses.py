@@ -11,7 +11,11 @@ from raftlog.text.shell import shell_command, with_options
 
 from .topics import LONG_AGO_MS, MirroredPartition
 
-ACCEPT: Final = "run the mirror of this topic once with --accept-loss --until-end"
+ACCEPT: Final = "run the same mirror once, with all its options plus --accept-loss --until-end"
+
+
+class MissedTombstones(PossibleLoss):
+    """The one loss whose evidence can vanish, if the source's configs change afterwards."""
 
 
 def new_copy(name: TopicName) -> str:
@@ -43,10 +47,10 @@ def other_log(partition: MirroredPartition, problem: str) -> PossibleLoss:
 
 def missed_tombstones(partition: MirroredPartition, *, behind_ms: int) -> PossibleLoss:
     if partition.topic.caught_up_ms == LONG_AGO_MS:
-        lag = "a clock is or was wrong, so the mirror may be behind by"
+        lag = "the mirror has been behind, or a clock has been wrong, by"
     else:
         lag = f"the mirror is {duration_text(behind_ms / 1000)} behind, which is"
-    return PossibleLoss(
+    return MissedTombstones(
         f"{partition.key}: {lag} more "
         "than the source's delete.retention.ms, and compaction has removed records meanwhile. Keys "
         f"that were deleted could stay on the target. {new_copy(partition.topic.target_name)}. "

@@ -29,13 +29,13 @@ from raftlog.records.fetching.leaders import DOUBT_S
 
 from .copier import Copier
 from .followers import Followers, ends_of
-from .losses import deleted_records, other_log
+from .losses import MissedTombstones, deleted_records, other_log
 from .options import MirrorOptions, matches
 from .reporting import HeldBack, summarize
 from .source import Bounds, SourceTopic, asking, bounds_in, cluster_id_of, describe_topics
 from .target import Fenced, Position, Promoted, Target, TargetTopic
 from .targets import open_target
-from .topics import MirroredPartition, MirroredTopic, believed_ms, wall_ms
+from .topics import LONG_AGO_MS, MirroredPartition, MirroredTopic, believed_ms, wall_ms
 
 TICK_S: Final = 0.02
 REPORT_S: Final = 0.25
@@ -239,6 +239,10 @@ class Mirror:
             for topic in self.topics.values():
                 if topic.is_active:
                     self._store_progress(topic)
+                elif isinstance(topic.loss, MissedTombstones) and topic.stored_ms != LONG_AGO_MS:
+                    # No later `delete.retention.ms` of the source can excuse this time.
+                    self._target.note_caught_up(topic.source.name, LONG_AGO_MS)
+                    topic.stored_ms = LONG_AGO_MS
         self._followers.after_records([each for each in self.topics.values() if each.is_active])
 
     def _is_wanted(self, name: TopicName) -> bool:

@@ -23,13 +23,8 @@ from .options import MirrorOptions
 from .positions import Claim, StoredPositions, TopicIds, positions_topic
 from .source import RECORD_CONFIGS, TUNING_CONFIGS, Config, SourceTopic, bounds_in, topic_configs
 from .target import Chunk, Fenced, Position, TargetTopic
-from .target_topics import (
-    add_partitions,
-    create_topic,
-    existing_topics,
-    follow_configs,
-    set_configs,
-)
+from .target_configs import TargetConfigs
+from .target_topics import add_partitions, create_topic, existing_topics, set_configs
 from .transactions import BATCH_BYTES_MAX, Destination, TopicWriter
 
 if TYPE_CHECKING:
@@ -53,6 +48,7 @@ class NewOffsets:
         self._session = session
         self._options = options
         self._brokers = Brokers(session)
+        self._configs = TargetConfigs(self._brokers, options.topic_configs)
         self._writing_brokers = Brokers(session)  # For the thread that calls `write`.
         self._size = RequestSize(bytes_per_s_max=options.bytes_per_s_max)
         self._stored = StoredPositions(positions_topic(source_id), on_truncation=self._start_again)
@@ -187,7 +183,7 @@ class NewOffsets:
             count = max(count, topic.partition_count)
             if self._options.follows_configs:
                 wanted = self._wanted_configs(topic)
-                warning = follow_configs(self._brokers, target.name, present=present, wanted=wanted)
+                warning = self._configs.follow(target.name, present=present, wanted=wanted)
         if warning is None and values.get(TIME_TYPE) == "LogAppendTime":
             warning = f"{target.name} has {TIME_TYPE}=LogAppendTime, so records get new times"
 

@@ -50,13 +50,8 @@ from .source import (
     topic_configs,
 )
 from .target import Chunk, LastRecord, Overtaken, Position, Promoted, TargetTopic
-from .target_topics import (
-    add_partitions,
-    create_topic,
-    existing_topics,
-    follow_configs,
-    set_configs,
-)
+from .target_configs import TargetConfigs
+from .target_topics import add_partitions, create_topic, existing_topics, set_configs
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -82,6 +77,7 @@ class SameOffsets:
     def __init__(self, session: Session, options: MirrorOptions) -> None:
         self._options = options
         self._brokers = Brokers(session)
+        self._configs = TargetConfigs(self._brokers, options.topic_configs)
         self._writers = BrokerThreads(session)
         self._answer_s_max = max(session.timeout_s, ANSWER_S_MAX)
         # On a slow link, a batch takes as long to read as it took to write.
@@ -144,7 +140,7 @@ class SameOffsets:
         warning = None
         if self._options.follows_configs:
             wanted = self._wanted_configs(topic)
-            warning = follow_configs(self._brokers, name, present=present, wanted=wanted)
+            warning = self._configs.follow(name, present=present, wanted=wanted)
         return TargetTopic(target.topic_id, stored_ms if stored_ms >= 0 else None, warning)
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:

@@ -1,4 +1,4 @@
-"""Creates the topics of a target, and gives them the partitions and configs of their sources."""
+"""Creates and changes the topics of a target."""
 
 from __future__ import annotations
 
@@ -10,8 +10,6 @@ from raftlog.admin.queries.topics import create_partitions, create_topics
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, Refused
 from raftlog.ids import TopicName
-
-from .source import TUNING_CONFIGS, Config
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -39,17 +37,6 @@ def add_partitions(brokers: Brokers, target: Fields, count: int) -> None:
     is_short = len(target.partitions) < count
     if is_short and (error := create_partitions(brokers, [name], count)[name]):
         raise Refused(error.code, f"can't add partitions to {name}: {error}")
-
-
-def follow_configs(
-    brokers: Brokers, name: TopicName, *, present: Mapping[str, Config], wanted: Mapping[str, str]
-) -> str | None:
-    """Set the configs that differ. Return a warning if that is refused. Raises ClientError."""
-    values = {key: config.value for key, config in present.items()}
-    unset = {key: None for key in TUNING_CONFIGS if key in present and present[key].is_own}
-    changed = {key: new for key, new in {**unset, **wanted}.items() if values.get(key) != new}
-    problem = set_configs(brokers, name, changed)
-    return f"{name} does not have the configs of its source: {problem}" if problem else None
 
 
 def set_configs(

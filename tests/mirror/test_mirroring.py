@@ -141,7 +141,7 @@ def test_a_compacted_topic_keeps_its_gaps_and_tombstones(pair: Pair, topic: str)
 
 
 def test_new_topics_partitions_and_configs_follow(pair: Pair, topic: str) -> None:
-    create(pair.source, topic, **{"min.insync.replicas": "1", "max.message.bytes": "3000000"})
+    create(pair.source, topic, **{"max.message.bytes": "3000000"})
     with pair.running(f"{topic}*", topic_configs={"retention.bytes": "12345678"}):
         create(pair.source, f"{topic}.late")
         send(pair.source, f"{topic}.late", 3)
@@ -163,6 +163,12 @@ def test_new_topics_partitions_and_configs_follow(pair: Pair, topic: str) -> Non
     assert "3000000" in config(pair.target, topic, "max.message.bytes")
 
 
+def test_the_configs_of_replication_are_the_target_s_own(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"min.insync.replicas": "345"})
+    pair.copy(topic)
+    assert "345" not in config(pair.target, topic, "min.insync.replicas")
+
+
 def test_a_config_that_the_source_no_longer_sets_is_removed(pair: Pair, topic: str) -> None:
     create(pair.source, topic, **{"segment.ms": "61234"})
     pair.copy(topic)
@@ -170,6 +176,29 @@ def test_a_config_that_the_source_no_longer_sets_is_removed(pair: Pair, topic: s
     eventually(lambda: "61234" not in config(pair.source, topic, "segment.ms"))
     pair.copy(topic)
     eventually(lambda: "61234" not in config(pair.target, topic, "segment.ms"))
+
+
+def test_a_forgotten_topic_config_deletes_no_records(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"cleanup.policy": "compact", "retention.ms": "86400000"})
+    archive = ("--topic-config", "cleanup.policy=delete", "--topic-config", "retention.ms=-1")
+    pair.copy(topic, *archive)
+    assert "keeps more records than its source" in pair.copy(topic)
+    assert "-1" in config(pair.target, topic, "retention.ms")
+    eventually(lambda: "delete" not in config(pair.target, topic, "cleanup.policy"))
+    assert "compact" not in config(pair.target, topic, "cleanup.policy")
+
+    chosen = ("--topic-config", "cleanup.policy=delete", "--topic-config", "retention.ms=7654321")
+    assert "keeps more" not in pair.copy(topic, *chosen)
+    eventually(lambda: "7654321" in config(pair.target, topic, "retention.ms"))
+
+
+def test_a_running_mirror_follows_a_shorter_retention(pair: Pair, topic: str) -> None:
+    create(pair.source, topic)
+    send(pair.source, topic, 1)
+    with pair.running(topic):
+        pair.wait_for(topic)
+        run_here("configs", "set", "topic", topic, "retention.ms=7654321", "-b", pair.source)
+        eventually(lambda: "7654321" in config(pair.target, topic, "retention.ms"))
 
 
 def test_a_second_mirror_does_no_harm(pair: Pair, topic: str) -> None:
@@ -281,7 +310,7 @@ def test_a_clock_that_was_ahead_hides_no_tombstone(pair: Pair, topic: str, monke
         pair.copy(topic)
     send(pair.source, topic, 1, value=None)
     compact_until(pair, topic, lambda records: all(key != b"k0" for _, key, *_ in records))
-    assert "a clock is or was wrong" in pair.copy(topic, status=1)
+    assert "a clock has been wrong" in pair.copy(topic, status=1)
     pair.copy(topic, "--accept-loss")
     assert "4000000000000" not in config(pair.target, topic, "mirror.caught.up.ms")
 
@@ -297,6 +326,12 @@ def test_a_missed_tombstone_stops(pair: Pair, topic: str) -> None:
     assert isinstance(mirror.outcome, PossibleLoss)
     assert "delete.retention.ms" in str(mirror.outcome)
     assert offsets(pair.target, topic).stop == 2
+
+    run_here("configs", "set", "topic", topic, "delete.retention.ms=100000000", "-b", pair.source)
+    eventually(lambda: "100000000" in config(pair.source, topic, "delete.retention.ms"))
+    assert "delete.retention.ms" in pair.copy(topic, status=1)
+    pair.copy(topic, "--accept-loss")
+    pair.copy(topic)
 
 
 @pytest.mark.parametrize(
