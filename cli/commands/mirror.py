@@ -75,7 +75,7 @@ def mirror(
     groups: Annotated[bool, _option("--groups", None, "Also copy the offsets of groups.")] = False,
     acls: Annotated[bool, _option("--acls", None, "Also copy the ACLs of the topics.")] = False,
     schemas: Annotated[
-        bool, _option("--schemas", None, "Also copy the topics' schemas, with their ids.")
+        bool, _option("--schemas", None, "Also copy all schemas, with their ids.")
     ] = False,
     source_registry: Annotated[
         str | None, _option("--from-registry", "URL", "The source's schema registry.")

@@ -15,7 +15,7 @@ from .status import JobState
 from .work import WorkReport
 
 STUCK_AFTER_S: Final = 120.0
-# The lag in an older report is not known any more.
+# The lag counts as unknown if the last report is older than this.
 FRESH_S: Final = 30.0
 
 

@@ -23,7 +23,7 @@ Value: TypeAlias = bool | list[str]
 
 @dataclass(frozen=True)
 class Job:
-    """One table of the file. `kind` is the key that names the command and has its arguments.
+    """One table of the file. `kind` is "sink" or "mirror", the key with the arguments.
 
     The variables in `values` are not replaced yet.
     """

@@ -1,9 +1,9 @@
 """Chooses the active one among the instances of a job.
 
 They form a consumer group on the job's topic, and the member that has its partition is active. The
-group only keeps two instances from disturbing each other. It is the destination that fences, so
-two active instances lose and repeat nothing. An instance therefore stays active while it is cut
-off from the group, and becomes active if the cluster does not let it join.
+group only keeps two instances from disturbing each other. Safety comes from the destination,
+which fences stale writes, so two active instances lose and repeat nothing. An instance therefore
+stays active while it is cut off from the group, and becomes active if it is not allowed to join.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Election:
         self._news: str | None = None
 
     def poll(self, wait_s: float) -> None:
-        # Look again and again: if the topic is deleted, no member has its partition.
+        # A standby checks the topic regularly: if it is deleted, no member gets its partition.
         if not self._has_partition and time.monotonic() >= self._look_s:
             self._join()
             self._look_s = time.monotonic() + LOOK_INTERVAL_S

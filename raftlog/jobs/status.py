@@ -1,4 +1,4 @@
-"""The status of jobs, as the cluster has it.
+"""Writes and reads the status of jobs in the cluster.
 
 Each job has a compacted topic with one partition. Its status is the last record with the key
 `status`: a JSON object with a `version` and the fields of `JobStatus`, except the name and the
@@ -33,7 +33,7 @@ VERSION: Final = 1
 KEY: Final = b"status"
 REPORT_INTERVAL_S: Final = 10.0
 DEAD_AFTER_S: Final = 45.0  # A few reports may fail while the leader of the topic changes.
-# A job in one of these states has said why it does no work, so it needs no further reports.
+# A job keeps these states even if its last report is old. It does not become `dead`.
 FINAL_STATES: Final = ("stopped", "ended")
 LAST_RECORDS_MAX: Final = 20  # How far from the end of the topic a status is looked for.
 BATCH_BYTES_MAX: Final = 1 << 20
@@ -51,7 +51,7 @@ class JobStatus:
 
     Only the state `running` is healthy. A job is `retrying` after an error, `stuck` if it lags and
     makes no progress, and `stopped` at a possible loss. It is `dead` if it has stopped reporting,
-    and `ended` if it was asked to stop.
+    and `ended` if it has finished or was asked to stop.
 
     A job without a readable report is `dead`, and its `reported_ms` is 0.
     """

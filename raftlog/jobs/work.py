@@ -1,4 +1,4 @@
-"""What a long-running tool, such as a mirror or a sink, has in common with the job runtime."""
+"""The interface between the job runtime and a long-running tool, such as a mirror or a sink."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class PossibleLoss(ClientError):
 class WorkReport:
     """How the work is doing. A value that is None is not known, which is not the same as zero."""
 
-    copied_count: int = 0  # The records that this process has delivered.
+    copied_count: int = 0  # The records that this attempt has delivered.
     lag_records: int | None = None
     lag_s: float | None = None  # All that the source had this long ago is delivered.
     # How long it takes until the source's retention may delete records that are not delivered.
@@ -39,13 +39,13 @@ class Work(Protocol):
     def __call__(self, is_stopped: Callable[[], bool], report: OnReport) -> object:
         """Work until it is done or `is_stopped` returns True, and report every few seconds.
 
-        Raises PossibleLoss, and ClientError for anything that another attempt may get past.
+        Raises PossibleLoss, and ClientError for any failure that should be retried.
         """
 
 
 @dataclass(frozen=True)
 class Task:
-    """The work that a command's options describe. Making it connects to nothing."""
+    """The work that a command's options describe. Creating a Task opens no connection."""
 
     session: Session  # The cluster to which it reports as a job.
     open: Callable[[], AbstractContextManager[Work]]  # Prepares one attempt.

@@ -5,7 +5,7 @@ and may be killed at any time.
 
     options.py       what to copy, and under which names
     mirror.py        one run: looks at both clusters regularly, and starts and stops partitions
-    topics.py        what is known of a mirrored topic and its partitions
+    topics.py        the in-memory state of each mirrored topic and partition
     copier.py        the loop that fetches from the source, checks, and writes to the target
     losses.py        the reasons for which a topic stops
     reporting.py     the lag, and the warnings
@@ -14,7 +14,7 @@ and may be killed at any time.
 
 The two clusters
     source.py        the topics and offsets of the source
-    target.py        what a mirror needs from a target
+    target.py        the interface that both kinds of targets implement
     targets.py       chooses between the two kinds of targets
     same_offsets.py  a raftlog cluster, whose mirror topics keep the offsets
     batches.py       PURE: turns fetched batches into those of a mirror topic
@@ -24,7 +24,7 @@ The two clusters
     positions.py     the topic of the target that stores these positions
     target_topics.py creates and updates the topics of both kinds of targets
 
-What follows the records
+Groups, schemas and ACLs
     followers.py     calls the copiers of groups, schemas and ACLs
     groups.py        the committed offsets of groups
     schemas.py       schemas, with their ids

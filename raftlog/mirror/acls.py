@@ -1,6 +1,6 @@
 """Copies the ACLs of the mirrored topics, and those of their users' groups and transactional ids.
 
-The target may have other users and topics, so a copy allows as little as possible:
+The target may have other users and topics, so the copied ACLs allow as little as possible:
 
 - An ACL of a topic is copied for exactly its name on the target, even if it has a prefix or `*`.
 - Permissions for the cluster, for all groups or for all transactional ids are only reported.
@@ -104,7 +104,7 @@ class Rule(NamedTuple):
 
 
 class AclCopier:
-    """The methods raise ClientError."""
+    """Copies ACLs from the source to the target. The methods raise ClientError."""
 
     def __init__(self, source: Brokers, target: Brokers, options: MirrorOptions) -> None:
         if options.into is not None:
@@ -241,7 +241,7 @@ def _of_topics(rules: Iterable[Rule], names: Mapping[TopicName, TopicName]) -> s
 
 
 def _of_clients(rules: set[Rule], of_topics: set[Rule]) -> set[Rule]:
-    """Return what the topics' users may do with groups and transactional ids, and its limits."""
+    """Return the group and transactional id ACLs of the topics' users, with related denials."""
     allowed: set[Rule] = set()
     for kind, operation in NEEDED_FOR.items():
         users = {

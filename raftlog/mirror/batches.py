@@ -1,8 +1,8 @@
 """PURE. Turns the batches of a source into those of a mirror topic.
 
-A mirror topic has a batch for each offset, and knows no producers: see `core/log/mirrored.py`. So
-empty batches take the offsets of markers and of aborted or compacted records, and the others lose
-their producer. Nearly all batches keep their records as they are, still compressed.
+A mirror topic has no gaps between batches, and no producer ids: see `core/log/mirrored.py`. So
+empty batches fill the offsets of markers and of aborted or compacted batches, and the producer id
+is removed from all other batches. Nearly all keep their records unchanged, still compressed.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Piece(NamedTuple):
 
 
 def pieces_of(chunk: Chunk, *, size_bytes_max: int) -> list[Piece]:
-    """Return the batches for all offsets of a chunk. A larger batch is a piece of its own.
+    """Return the batches for all offsets of a chunk. An oversized batch is its own piece.
 
     Raises RaftlogError if a batch must be opened and is malformed, or if a gap is too large.
     """
@@ -147,7 +147,7 @@ def _rebuilt(header: BatchHeader, batch: bytes | memoryview, start_offset: Offse
 def _moved(
     content: bytes, records: Sequence[PlacedRecord], *, base_offset: Offset, shift_ms: int
 ) -> Iterator[bytes]:
-    """Yield the records with deltas that count from another base offset and base timestamp."""
+    """Yield the records with deltas relative to a new base offset and base timestamp."""
     for record in records:
         _, position = read_varint(content, record.body)
         _, position = read_varint(content, position)

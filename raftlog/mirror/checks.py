@@ -177,7 +177,7 @@ class _Checks:
 
 
 def _problems(*checks: Callable[[], Iterable[str]]) -> list[str]:
-    """Run all checks. An error ends only its own."""
+    """Run all checks, and return their problems. An error ends only the check that raised it."""
     found = []
     for check in checks:
         try:
@@ -197,9 +197,10 @@ def _reach(brokers: Brokers, side: str) -> Iterable[str]:
 
 
 def _may_commit(brokers: Brokers, group: GroupId) -> bool:
-    """Commit an offset of a topic that can't exist. Any broker checks the group's ACLs first.
+    """True if the user may commit offsets for the group.
 
-    A search for the group's coordinator would create the topic of the offsets.
+    The test commit names a topic that can't exist, so it stores nothing. It goes to any broker,
+    which checks the group's ACLs first. FindCoordinator would create `__consumer_offsets`.
     """
     partition = {"partition_index": 0, "committed_offset": 0, "committed_metadata": ""}
     request = {
@@ -229,7 +230,7 @@ def _lacking(
 
 
 def _missing(granted: int, needed: Iterable[Operation]) -> list[str]:
-    """Return the names of the operations that a bit set lacks. A negative one is not known."""
+    """Return the needed operations that the bit set `granted` lacks. Negative means unknown."""
     if granted < 0:
         return []
     return [each.name.title().replace("_", "") for each in needed if not granted & 1 << each]

@@ -1,13 +1,12 @@
 """The loop that copies records: it fetches from the source, checks, and writes to the target.
 
-The next fetch runs while a write waits for its answer. After any doubt about a partition, the
-copier stops fetching it and gives it back. The mirror then reads its position from the target.
+The next fetch runs while a write waits for its answer. After any error in a partition, the copier
+stops fetching it. The surveyor (see mirror.py) reads its position again, and restarts it.
 
 Two losses show only in the fetched batches:
 
-- The source has another log than the one that was copied. The fetcher notices that by leader
-  epochs. To cover the time before it began, it begins at the target's last record, which the source
-  must still have.
+- The source's log has diverged from the copied one. While the fetcher runs, leader epochs show
+  that. At each start, the copier fetches the target's last record from the source and compares it.
 - Compaction has removed records that were not copied yet, and one of them may be a tombstone.
 """
 
@@ -34,8 +33,8 @@ from .target import Batch, Chunk, LastRecord, Target
 from .topics import MirroredPartition, wall_ms
 
 WAIT_S: Final = 0.1
-# One write takes what has been fetched from all brokers, until it has this size. A full response
-# is a little smaller than its limit, and must be enough: a second one would double the memory.
+# A write collects fetch responses until it has this size. It is below the limit of a response, so
+# that one nearly full response starts a write. Collecting a second one would double the memory.
 WRITE_BYTES_MAX: Final = BYTES_MAX * 7 // 8
 
 
@@ -72,7 +71,7 @@ class Copier:
         self._started.put(partition)
 
     def run(self, ended: threading.Event) -> None:
-        """Copy until `ended` is set. Raises PossibleLoss if the whole target refuses."""
+        """Copy until `ended` is set. Raises PossibleLoss if `Target.write` raises it."""
         try:
             while not ended.is_set():
                 started_s = time.monotonic()
@@ -192,7 +191,7 @@ class Copier:
                 raise other_log(partition, f"was truncated at offset {fetched.end}")
             raise ClientError(f"it was truncated at offset {fetched.end}")
         else:
-            # The offsets of the source tell the mirror what has happened.
+            # The surveyor finds the cause when it compares the source's offsets with the position.
             raise ClientError("it no longer has the next offset")
 
     def _take_batches(self, partition: MirroredPartition, fetched: Batches) -> None:

@@ -1,4 +1,4 @@
-"""Copies what belongs to the records: schemas before them, and groups and ACLs after them."""
+"""Copies schemas before the records, and ACLs and group offsets after them."""
 
 from __future__ import annotations
 
@@ -47,6 +47,7 @@ class Followers:
         return [text for texts in self._warnings.values() for text in texts]
 
     def before_records(self, topics: Collection[TopicName]) -> None:
+<<<<<<< ours
         """Raises ClientError, and PossibleLoss for conflicting ids."""
         self._topics = topics
         self.before_write()
@@ -57,12 +58,15 @@ class Followers:
         A record that is earlier than its schema would be read with another site's schema of that
         id, or not at all. Raises like `before_records`.
         """
+=======
+        """Copy the schemas. Raises ClientError, and PossibleLoss for conflicting ids."""
+>>>>>>> theirs
         if self._schemas is not None:
             with self._schemas_lock:
                 self._warnings["schemas"] = self._schemas.copy(self._topics)
 
     def after_records(self, topics: Sequence[MirroredTopic]) -> None:
-        """Raises ClientError."""
+        """Copy the ACLs and the group offsets. Raises ClientError."""
         if self._acls is not None:
             self._warnings["acls"] = self._acls.copy([topic.source.name for topic in topics])
         if self._groups is not None:
@@ -70,7 +74,7 @@ class Followers:
 
 
 def ends_of(topics: Sequence[MirroredTopic]) -> Ends:
-    """Return the partitions whose target is known to be a prefix of the source."""
+    """Return the target's end of each partition that is known to be a prefix of its source."""
     return {
         partition.key: (TopicPartition(topic.target_name, partition.key.partition), offset)
         for topic in topics

@@ -1,10 +1,10 @@
 """Copies the committed offsets of groups. They stay valid, because the records keep their offsets.
 
-An offset is never beyond the end of the target, where a consumer would start all over again. It has
+An offset is never beyond the end of the target, where a consumer would reset its offset. It has
 no leader epoch, because the target has its own epochs.
 
-The mirror's commits carry a mark, and follow the source in both directions. An offset without the
-mark is the work of a consumer on the target, so the mirror only moves it forward.
+The mirror's commits have MARK as their metadata, and follow the source forward and backward. Any
+other offset was committed by a consumer on the target or by a promotion, and only moves forward.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def groups_of(
 
 
 def groups_with_members(brokers: Brokers) -> set[GroupId]:
-    """Raises ClientError."""
+    """Return the names of the groups that have members. Raises ClientError."""
     return {group.name for group in list_groups(brokers) if group.state not in WITHOUT_MEMBERS}
 
 
@@ -97,7 +97,7 @@ class GroupCopier:
 
 
 def copy_for_good(source: Brokers, target: Brokers, name: GroupId, ends: Ends) -> None:
-    """Copy a group with its own metadata in place of the mark. Raises ClientError."""
+    """Copy a group for a promotion, with its own metadata, not MARK. Raises ClientError."""
     with asking("source"):
         commits = {key: commit for key, commit in commits_of(source, name).items() if key in ends}
     with asking(f"target: group {name}"):
@@ -136,7 +136,7 @@ def _on_target(
 
 
 def _commit(target: Brokers, name: GroupId, wanted: Mapping[TopicPartition, Commit]) -> None:
-    """Commit those offsets that are not a consumer's own, newer ones. Raises ClientError."""
+    """Commit the offsets, but never move one without MARK backward. Raises ClientError."""
     present = commits_of(target, name)
     changed = {
         key: commit

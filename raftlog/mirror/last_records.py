@@ -17,7 +17,7 @@ from raftlog.records.text.lines import Consumed
 # The first limit is small, because the link may be slow. It grows while batches do not fit.
 PARTITION_BYTES_FIRST: Final = 16 * 1024
 RESPONSE_BYTES_MAX: Final = 2 * 1024 * 1024
-# A leader sends nothing while it waits for its archive.
+# A leader returns empty responses while it reads from its archive.
 WAIT_MS: Final = 500
 SILENT_ROUNDS_MAX: Final = 20
 
@@ -45,7 +45,7 @@ class _Search:
         self.next_offset = self.probe
 
     def take(self, key: TopicPartition, fetched: FetchedPartition) -> bool:
-        """Learn from a response. Return False if it had no whole batch. Raises ClientError."""
+        """Narrow the search. Return False if no whole batch was fetched. Raises ClientError."""
         batches = Batches(key, fetched.data, self.next_offset, broker=f"broker {fetched.leader}")
         records = deque(batches.checked(self.high), maxlen=1)
         if records:

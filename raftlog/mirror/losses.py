@@ -37,7 +37,10 @@ def deleted_records(partition: MirroredPartition, *, offset: Offset, start: Offs
 
 
 def other_log(partition: MirroredPartition, problem: str) -> PossibleLoss:
-    """The advice skips records, because the target's offsets can't be used a second time."""
+    """Return the error for a source whose log has diverged from the target's.
+
+    Accepting this loss skips records, because the target can't use an offset a second time.
+    """
     return PossibleLoss(
         f"{partition.key}: the source {problem}, so it has lost records or was restored. "
         f"{new_copy(partition.topic.target_name)}. To keep them, and skip the source's new records "

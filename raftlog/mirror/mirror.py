@@ -6,7 +6,8 @@ user has accepted a loss. A topic for which that is in doubt stops, and the othe
 There are three threads, so that a slow request delays neither the records nor the reports:
 
 - The copier fetches and writes records: see copier.py.
-- The surveyor repeats `_survey`, and gives the copier each partition that waits for its position.
+- The surveyor polls both clusters for changes, in `_survey`. It also reads the position of each
+  new or failed partition from the target, and hands that partition to the copier.
 - The caller's thread reports, and decides when the run ends.
 """
 
@@ -40,18 +41,22 @@ from .topics import LONG_AGO_MS, MirroredPartition, MirroredTopic, believed_ms, 
 TICK_S: Final = 0.02
 REPORT_S: Final = 0.25
 STOP_S_MAX: Final = 2.0
+<<<<<<< ours
 # The lag is measured, and a failed survey is repeated, this often even with a longer interval.
 OBSERVE_S_MAX: Final = 5.0
 # With `until_end`, the mirror gives up after an error has stopped all progress for this long.
+=======
+# With `until_end`, the mirror gives up after errors without any progress for this long.
+>>>>>>> theirs
 RETRY_S_MAX: Final = 30.0
-# The target's copy of `caught_up_ms` may be older by this share of `delete.retention.ms`.
+# The target's copy of `caught_up_ms` may be older by this fraction of `delete.retention.ms`.
 STORED_AGE_SHARE: Final = 0.1
 
 
 class Mirror:
     """Copies the topics that match. Call `run` once.
 
-    `say` gets what the user should read once, such as a new topic or a warning.
+    `say` is called with each message for the user, such as a new topic or a warning.
     """
 
     def __init__(
@@ -134,7 +139,7 @@ class Mirror:
             yield
         finally:
             self._ended.set()
-            # A request that hangs may be left behind: the target has the position.
+            # It is safe to abandon a request that hangs, because the target has the position.
             thread.join(STOP_S_MAX)
 
     # --- the caller's thread ---
@@ -224,7 +229,7 @@ class Mirror:
         """Follow the changes of the source. Raises ClientError."""
         with asking("source"):
             found = describe_topics(self._source, self._is_wanted)
-        # A topic that came from the target would go round in circles.
+        # Skip the mirrors of topics of the target, which would form a replication loop.
         found = {
             name: topic
             for name, topic in found.items()
@@ -283,7 +288,7 @@ class Mirror:
         )
 
     def _followed(self, source: SourceTopic, target: TargetTopic) -> MirroredTopic:
-        """Return the state of a topic, which is new if one of its two ends is."""
+        """Return the state of a topic. It is reset after a new topic id or an accepted loss."""
         topic = self.topics.get(source.name)
         is_stopped = topic is not None and topic.loss is not None
         stored_ms = believed_ms(target.caught_up_ms or 0)
@@ -307,7 +312,7 @@ class Mirror:
     def _observe(
         self, partitions: Iterable[MirroredPartition]
     ) -> dict[TopicPartition, ClientError]:
-        """Get the source's offsets, and return the errors of those that are not known."""
+        """Read the source's offsets, and return the errors of the partitions that fail."""
         by_key = {partition.key: partition for partition in partitions}
         time_ms = wall_ms()
         errors = {}
@@ -342,7 +347,7 @@ class Mirror:
                 self.topics[key.topic].partitions[key.partition].is_target_short = True
 
     def _store_progress(self, topic: MirroredTopic) -> None:
-        """Move the target's start, and store when the topic was complete. Raises ClientError."""
+        """Advance the target's log start, and store `caught_up_ms`. Raises ClientError."""
         partitions = topic.partitions
         is_new = topic.stored_ms is None
         if is_new and not all(each.has_reached(each.skip_offset) for each in partitions):
@@ -380,7 +385,8 @@ class Mirror:
         if not waiting:
             return
         try:
-            # The target comes first. Another mirror can move it past any older end of the source.
+            # Read the target first. Otherwise a second mirror could move it past the source's end
+            # that was just read, which would look like a truncated source.
             with asking("target"):
                 positions = self._target.positions([partition.key for partition in waiting])
             for partition in waiting:
@@ -436,7 +442,7 @@ class Mirror:
         self._copier.start(partition)
 
     def _note_short_source(self, partition: MirroredPartition, bounds: Bounds) -> None:
-        """Stop a topic whose source ends before the target, once that has lasted.
+        """Stop a topic whose source has ended before the target for DOUBT_S.
 
         A leader that is being replaced may not know the real end.
         """

@@ -1,7 +1,8 @@
-"""Any Kafka cluster as a target. Records get new offsets, and transactions keep them unique.
+"""Any Kafka cluster as a target. Records get new offsets, and transactions prevent duplicates.
 
-A copy continues in three steps: fence its earlier producers, read the stored positions to their
-end, and claim it. See transactions.py and positions.py.
+A "copy" is a pair of a source topic and a target topic. Resuming one has three steps: fence its
+earlier producers, read all stored positions, and store a `Claim`. See transactions.py and
+positions.py.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ ANY_TIME: Final = {
 
 
 class NewOffsets:
-    """See `Target`."""
+    """The `Target` that writes records and positions in transactions."""
 
     keeps_offsets = False
 
@@ -118,7 +119,12 @@ class NewOffsets:
         return existing_topics(self._brokers, names.values()) if missing else existing
 
     def _wanted_configs(self, topic: SourceTopic) -> dict[str, str]:
+<<<<<<< ours
         configs = {key: value for key, value in topic.configs.items() if key not in ANY_TIME}
+=======
+        """Return the source's configs, changed so that the target keeps old timestamps."""
+        configs = {key: value for key, value in topic.configs.items() if key != AGE_MAX}
+>>>>>>> theirs
         return {**configs, TIME_TYPE: "CreateTime", **self._options.topic_configs}
 
     def _writer(self, name: TopicName) -> TopicWriter:
@@ -130,7 +136,7 @@ class NewOffsets:
         return self._writers[name]
 
     def _check(self, topic: SourceTopic, target: Fields, values: Mapping[str, str]) -> None:
-        """Raise ClientError if a topic must not be copied. That fences no other mirror."""
+        """Raise ClientError if a topic must not be copied. This check fences no mirror."""
         name = target.name
         if not target.topic_id or target.topic_id == NO_UUID:
             raise ClientError("the target has no topic ids, which need Kafka 2.8 or later")
@@ -171,11 +177,16 @@ class NewOffsets:
                 return True
         return False
 
+<<<<<<< ours
     def _update(
         self, topic: SourceTopic, target: Fields, present: Mapping[str, Config]
     ) -> str | None:
         """Follow the source, unless the topic is shared. Return a warning, or None."""
         values = {key: config.value for key, config in present.items()}
+=======
+    def _update(self, topic: SourceTopic, target: Fields, values: Mapping[str, str]) -> str | None:
+        """Copy partition count and configs, except with --into. Return a warning, or None."""
+>>>>>>> theirs
         count = len(target.partitions)
         warning = None
         if self._options.into is None:
@@ -223,7 +234,7 @@ class NewOffsets:
         self, partitions: Collection[TopicPartition]
     ) -> Mapping[TopicPartition, Position | ClientError]:
         names = {key.topic for key in partitions}
-        # A mirror that knows of its successor leaves it undisturbed.
+        # Check the claims before fencing, so that a replaced mirror does not fence its successor.
         self._stored.read_stable(self._brokers)
         for name in names:
             self._writers[name].check_claim()
@@ -250,13 +261,13 @@ class NewOffsets:
 
 
 def _claim_of(target: Fields, claim: Claim | None) -> Claim | None:
-    """Return the claim, unless it is for an earlier topic of the target's name."""
+    """Return the claim, or None if it is for a deleted target topic of the same name."""
     return claim if claim and claim.ids.target_topic_id == target.topic_id.hex else None
 
 
 @contextmanager
 def _noting(errors: dict[TopicName, ClientError], name: TopicName) -> Iterator[None]:
-    """Keep the first error of a topic, so that the others continue, unless it concerns them all."""
+    """Store a topic's first error in `errors`. Fenced and Unreachable are raised."""
     try:
         yield
     except (Fenced, Unreachable):

@@ -1,8 +1,8 @@
-"""The topic in which a target with new offsets remembers how far it has one source cluster.
+"""The topic in which a target with new offsets stores the positions for one source cluster.
 
-A copy is one source topic in one target topic. It has a `Claim` under the key `SOURCE/TARGET`, and
-a position for each partition under `SOURCE/TARGET/PARTITION`. The values are JSON, and a stored
-format: later releases must read them.
+A "copy" is a pair of a source topic and a target topic. It has a `Claim` under the key
+`SOURCE/TARGET`, and a position for each partition under `SOURCE/TARGET/PARTITION`. The values are
+JSON, and later releases must be able to read them.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ LIMITS: Final = FetchLimits(256 * 1024, 256 * 1024, wait_ms=100)
 
 
 class TopicIds(NamedTuple):
-    """The ids of the two ends of a copy, in hexadecimal. Its positions hold only for these."""
+    """The topic ids of a copy, in hexadecimal. Its positions are valid only for these ids."""
 
     source_topic_id: str
     target_topic_id: str
 
 
 class Claim(NamedTuple):
-    """The state of a copy. Each mirror that takes it over raises `generation`."""
+    """The state of a copy. Each mirror that takes it over increments `generation`."""
 
     ids: TopicIds
     generation: int
@@ -84,7 +84,7 @@ class StoredPositions:
         self._offset: Offset = 0
 
     def claim(self, copy: str) -> Claim | None:
-        """Raises PossibleLoss if the value can't be read."""
+        """Return the claim of a copy, or None. Raises PossibleLoss if it can't be read."""
 
         def parse(ids: TopicIds, fields: Any) -> Claim:
             time_ms = fields["caught_up_ms"]
@@ -93,7 +93,7 @@ class StoredPositions:
         return self._decode(copy, parse)
 
     def position(self, copy: str, partition: int, ids: TopicIds) -> Position:
-        """Raises PossibleLoss if the value can't be read."""
+        """Return the stored position, or offset 0. Raises PossibleLoss if it can't be read."""
 
         def parse(stored_ids: TopicIds, fields: Any) -> Position | None:
             if stored_ids != ids:

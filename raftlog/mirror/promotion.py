@@ -9,8 +9,8 @@ A planned promotion loses and repeats nothing, if the clients of the source have
 5. Remove `mirror.source` from the topics.
 6. Look at the source again, because nothing keeps a forgotten client from writing there.
 
-Until step 5, nothing has changed that a mirror would not change. After an interruption, a second
-call promotes the remaining topics.
+Until step 5, the topics are still mirrors. After step 4, the copied group offsets only move
+forward: see groups.py. After an interruption, a second call promotes the remaining topics.
 """
 
 from __future__ import annotations
@@ -150,7 +150,10 @@ def promote(
 def promote_by_force(
     target: Brokers, options: MirrorOptions, *, confirm: Callable[[Promotion], object]
 ) -> Promotion:
-    """Promote mirror topics without their source. `confirm` may raise. Raises ClientError."""
+    """Promote mirror topics without their source. Raises ClientError.
+
+    `confirm` gets the expected result first, and raises an exception to cancel the promotion.
+    """
     mirrors = _mirrors(target, options, cluster_id=None)
     if len({origin.cluster_id for origin in mirrors.values()}) > 1:
         raise InvalidArgument(
@@ -223,7 +226,7 @@ def _activity(source: Brokers, topics: Collection[TopicName]) -> _Activity:
 def _refuse_clients(
     source: Brokers, target: Brokers, activity: _Activity, topics: Collection[TopicName]
 ) -> None:
-    """Raise ClientError if a client is still at work."""
+    """Raise ClientError if a transaction is open, or a group of the topics has members."""
     held = [key for key, each in activity.bounds.items() if each.stable_end < each.end]
     # A transaction is named once, although it may be open in many partitions.
     places = {name_open_transaction(source, key): key for key in held[:NAMED_MAX]}
@@ -264,7 +267,7 @@ def _changes(before: _Activity, after: _Activity) -> Iterator[str]:
 def _require_same_ends(
     source: Brokers, target: Brokers, before: _Activity, names: Mapping[TopicName, TopicName]
 ) -> Ends:
-    """Return the ends of the target. Raises ClientError unless they are those of a quiet source."""
+    """Return the target's ends. Raises ClientError if the source has changed or ends elsewhere."""
     now = _activity(source, names)
     _refuse(list(_changes(before, now)))
     _refuse_clients(source, target, now, names)

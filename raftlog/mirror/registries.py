@@ -32,7 +32,10 @@ DELETED: Final = {"deleted": "true"}
 
 
 def registry_of(session: Session, url: str | None) -> ServerRegistry | TopicRegistry:
-    """Raises ClientError."""
+    """Return the registry at `url` or in the session's properties, or else the topic `_schemas`.
+
+    Raises ClientError.
+    """
     url = url or session.properties.get(f"{PREFIX}url")
     return ServerRegistry(open_registry(session, url)) if url else TopicRegistry(session)
 
@@ -143,7 +146,7 @@ class ServerRegistry:
 
     def refresh(self) -> bool:
         subjects = self._get("subjects", list[str], **DELETED)
-        # The summary comes first, so that a schema that arrives during the listing changes it.
+        # Read the summary first, so that the next call notices a schema added during the listing.
         last_ids = self._last_ids()
         summary = subjects, last_ids
         if summary == self._summary and None not in last_ids.values():

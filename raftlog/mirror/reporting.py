@@ -14,7 +14,7 @@ from raftlog.jobs.work import PossibleLoss, WorkReport
 from .source import name_open_transaction
 from .topics import MirroredPartition, MirroredTopic, wall_ms
 
-# The mirror warns when it is behind by this share of what the source keeps.
+# The mirror warns when it is behind by this fraction of the source's retention.
 RETENTION_SHARE: Final = 0.75
 HELD_BACK_S: Final = 10.0
 NAMED_MAX: Final = 3
@@ -39,7 +39,7 @@ def summarize(
     lags = [_lag_records(partition) for partition in partitions]
     ages_s = [_lag_s(partition, now_ms) for partition in partitions]
     margins_s = [margin for each in partitions if (margin := _margin_s(each, now_ms)) is not None]
-    is_whole = not any(losses)  # A topic that is not copied has a lag that nobody measures.
+    is_whole = not any(losses)  # The lag of a stopped or refused topic is unknown.
     return WorkReport(
         copied_count=copied_count,
         lag_records=sum(filter(None, lags)) if is_whole and None not in lags else None,
@@ -83,7 +83,7 @@ def _margin_s(partition: MirroredPartition, now_ms: int) -> float | None:
     source = partition.topic.source
     margins_s = [] if source.retention_ms is None else [source.retention_ms / 1000 - lag_s]
     if source.compacts:
-        # The age of the records does not matter for tombstones, only the time of the mirror.
+        # For tombstones, the time since the mirror last caught up counts, not the records' age.
         behind_ms = now_ms - max(partition.topic.caught_up_ms, partition.complete_ms or 0)
         margins_s.append((source.delete_retention_ms - behind_ms) / 1000)
     return max(min(margins_s), 0) if margins_s else None
@@ -105,7 +105,7 @@ def _is_in_danger(partition: MirroredPartition, now_ms: int) -> bool:
     margin_s = _margin_s(partition, now_ms)
     if limit_s is not None and margin_s is not None and margin_s < (1 - RETENTION_SHARE) * limit_s:
         return True
-    # Retention by size shows only in a start that moves.
+    # Retention by size is visible only when the source's log start offset advances.
     bounds = partition.bounds
     if bounds is None or partition.offset is None or bounds.start <= partition.skip_offset:
         return False

@@ -62,7 +62,7 @@ REPLICATION_TIMEOUT_MS: Final = 20_000
 
 
 class _Route(NamedTuple):
-    """Where the batches of a partition go. The topic's id protects another topic of its name."""
+    """Where the batches of a partition go. The id keeps them out of a recreated topic."""
 
     address: Address
     topic_id: TopicId
@@ -70,7 +70,7 @@ class _Route(NamedTuple):
 
 
 class SameOffsets:
-    """See `Target`."""
+    """The `Target` that appends whole batches to mirror topics."""
 
     keeps_offsets = True
 
@@ -153,7 +153,7 @@ class SameOffsets:
         for key, outcome in delete_records(self._brokers, wanted).items():
             # A compacted topic has no start to move.
             is_compacted = isinstance(outcome, Refused) and outcome.code == Code.POLICY_VIOLATION
-            # Without --deletions, only empty batches would go. That is not worth the right Delete.
+            # Without --deletions, only empty batches are deleted, so the Delete right is optional.
             is_optional = isinstance(outcome, NotAuthorized) and not self._options.follows_deletions
             if isinstance(outcome, ClientError) and not is_compacted and not is_optional:
                 raise ClientError(f"can't move the start of {key} on the target: {outcome}")

@@ -92,7 +92,7 @@ class SchemaCopier:
             self._target.forget()
             self._copied_for = None
             self._refreshed_s = time.monotonic()
-        # After an error, the next call must not take the source for unchanged.
+        # After an error, the next call must not assume that the source is unchanged.
         copied_for = self._copied_for
         self._copied_for = None
         with asking("source"):
@@ -141,7 +141,8 @@ class SchemaCopier:
 
     def _plan(self, wanted: Sequence[Wanted], settings: dict[str, Any]) -> _Plan:
         imports, deletions = self._compare(wanted)
-        # The settings of other topics are only a start. These topics may be in use on the target.
+        # Subjects of topics that are not mirrored get their settings only once, because those
+        # topics may be in use on the target.
         foreign = {each.schema.subject for each in wanted if each.is_foreign}
         kept = foreign & {each.subject for each in self._target.versions()}
         changes = {}
@@ -157,7 +158,7 @@ class SchemaCopier:
         return _Plan(changes, imports, importing, deletions)
 
     def _is_same(self, schema: StoredSchema, present: StoredSchema) -> bool:
-        """True if the target takes both for one schema. Registries format the text as they like."""
+        """True if the target treats both as one schema. Each registry formats the text itself."""
         if _outline(schema) != _outline(present):
             return False
         if (schema.schema, schema.needs) == (present.schema, present.needs):

@@ -48,7 +48,7 @@ class Origin(NamedTuple):
 
     @classmethod
     def parse(cls, text: str | None) -> Origin | None:
-        """Return None for a topic that is no mirror."""
+        """Return None for a topic that is not a mirror."""
         if not text:
             return None
         rest, _, topic_id = text.rpartition("/")
@@ -101,7 +101,7 @@ class Bounds(NamedTuple):
 
 
 def cluster_id_of(brokers: Brokers) -> str:
-    """Raises ClientError."""
+    """Return the cluster's id, or "" if it has none. Raises ClientError."""
     return str(brokers.retry(lambda: brokers.metadata(())).cluster_id or "")
 
 
@@ -205,7 +205,7 @@ def name_open_transaction(brokers: Brokers, key: TopicPartition) -> str:
 
 @contextmanager
 def asking(cluster: str) -> Iterator[None]:
-    """Say in an error which of the two clusters it came from. The error keeps its type."""
+    """Prefix the message of a ClientError with `cluster`, unless it is a PossibleLoss."""
     try:
         yield
     except ClientError as error:

@@ -18,7 +18,7 @@ Batch: TypeAlias = tuple[BatchHeader, bytes | memoryview]
 
 
 class Promoted(PossibleLoss):
-    """The target's topic was a mirror, and now belongs to its producers."""
+    """The target's topic was a mirror, and has been promoted."""
 
 
 class LastRecord(NamedTuple):
@@ -36,7 +36,7 @@ class LastRecord(NamedTuple):
 
 
 class Position(NamedTuple):
-    """How far a target has a partition. `last` is None if it has no record of it any more."""
+    """The next offset to copy, and the last copied record, or None if the target has none."""
 
     offset: Offset = 0
     last: LastRecord | None = None
@@ -69,7 +69,7 @@ class TargetTopic(NamedTuple):
 
 
 class Target(Protocol):
-    """A cluster that takes records exactly once, and remembers how far it has them.
+    """A cluster that appends each record exactly once, and stores the position of each partition.
 
     One thread calls `write`, and another calls the rest, but never for the same partition at once.
     All methods raise ClientError if the whole cluster fails.
@@ -93,7 +93,8 @@ class Target(Protocol):
     def write(self, chunks: Sequence[Chunk]) -> Mapping[TopicPartition, ClientError]:
         """Append one chunk for each of some partitions, and return the errors of those that fail.
 
-        A part of a failed chunk may have been appended. A PossibleLoss ends the whole mirror.
+        A part of a failed chunk may have been appended. A returned PossibleLoss stops its topic,
+        and a raised one ends the whole mirror.
         """
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:

@@ -1,7 +1,7 @@
-"""What a running mirror knows of its topics and their partitions.
+"""The in-memory state of a running mirror's topics and partitions.
 
-Two threads share this state. A partition belongs to the copier while it `is_copied`, and to the
-mirror's own thread otherwise. Only its owner changes its position.
+Two threads share this state. The copier owns a partition while `is_copied` is True, and the
+surveyor owns it otherwise. Only its owner changes its position.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def believed_ms(time_ms: int) -> int:
 
 @dataclass(eq=False)
 class MirroredTopic:
-    """One topic of the source, while it and its target stay the same topics."""
+    """One topic of the source. The state is replaced if either cluster recreates the topic."""
 
     source: SourceTopic
     target_name: TopicName
@@ -64,13 +64,13 @@ class MirroredPartition:
 
     key: TopicPartition
     topic: MirroredTopic
-    is_copied: bool = False
+    is_copied: bool = False  # True while the copier is copying it.
     offset: Offset | None = None  # The target has all committed records below it.
     is_target_short: bool = False  # The target has lost records, so `offset` must be read again.
     has_records: bool = False  # The target has at least one.
     # The copier reads this record again first, to prove that the source still has the same log.
     unconfirmed: LastRecord | None = None
-    is_last_seen: bool = False
+    is_last_seen: bool = False  # True once the source has returned `unconfirmed`.
     # The source no longer has the offsets below this one, and the target is to skip them.
     skip_offset: Offset = 0
     first_offset: Offset = 0  # The start of the source when the mirror began.
@@ -78,22 +78,23 @@ class MirroredPartition:
 
     bounds: Bounds | None = None  # On the source, if the last request for them has succeeded.
     goal_offset: Offset | None = None  # The end of the committed records, when first seen.
-    # The end of the committed records at some time, which the position has not reached yet.
+    # The source's last stable offset, and the time in ms at which it was read. That time becomes
+    # `complete_ms` when the position reaches that offset.
     next_mark: tuple[Offset, int] | None = None
     complete_ms: int | None = None  # The target has all that was committed at this time.
     last_timestamp_ms: int = -1  # Of the last record that was copied.
 
     error: str | None = None
     short_s: float | None = None  # Since when the source has ended before the target.
-    retry_s: float = 0.0
+    retry_s: float = 0.0  # The monotonic time of the next attempt.
     backoff: Backoff = field(
         default_factory=lambda: Backoff(first_ms=RETRY_MS_FIRST, max_ms=RETRY_MS_MAX)
     )
 
     def fail(self, error: ClientError, cluster: str | None) -> None:
-        """Give the partition back to the mirror, which finds its position again after a pause.
+        """Give the partition back to the surveyor, which reads its position after a backoff.
 
-        `cluster` says where the error came from, unless the error says it.
+        `cluster` is "source" or "target", or None if the message already names the cluster.
         """
         if not isinstance(error, Overtaken):
             self.error = str(error) if cluster is None else f"{cluster}: {self.key}: {error}"

@@ -2,7 +2,7 @@
 
 Each such copy has its own transactional id. So two mirrors fence each other exactly if they could
 write the same records. After any error the producer is dropped. The next one fences it, which
-settles an unclear commit, and the positions are read again.
+commits or aborts its last transaction. Then the positions are read again.
 
 A broker also answers "fenced" after a transaction has timed out, as in each long outage. So only a
 newer `Claim` proves that another mirror has taken over.
@@ -40,7 +40,7 @@ ABORT_S_MAX: Final = 1.0
 STEP_S: Final = 0.5  # Python handles no signal during a call of librdkafka.
 BATCH_BYTES_MAX: Final = 1_000_000
 BATCH_MARGIN_BYTES: Final = 256  # Compression can make a batch a little larger.
-RECORD_BYTES_MIN: Final = 16  # What a record counts without its key, value and headers.
+RECORD_BYTES_MIN: Final = 16  # The assumed overhead of each record and each header.
 
 
 class Destination(NamedTuple):
@@ -70,7 +70,7 @@ class TopicWriter:
         self._lock = threading.Lock()
         self._producer: Producer | None = None
         self._positions: dict[int, Position] = {}
-        self._refusals: list[KafkaError] = []  # Of records. They say more than a failed commit.
+        self._refusals: list[KafkaError] = []  # More precise than the error of the commit.
 
     def check_claim(self) -> None:
         """Raise Fenced if another mirror has taken over from this one."""

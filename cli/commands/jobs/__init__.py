@@ -1,5 +1,5 @@
 """`raftlog jobs`.
 
 command.py  the subcommands
-tasks.py    gives the keys of a job to the command of its kind
+tasks.py    parses a job's keys as the options of `sink` or `mirror`
 """

@@ -1,4 +1,4 @@
-"""Gives the keys of a job to the command of its kind, so that each option is declared once."""
+"""Parses a job's keys as the options of `sink` or `mirror`, so that each is declared once."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from ...common_options import Given, add_common_options
 
 # The module of each kind. Its function of that name has the options, and returns a Task.
 KINDS: Final = {"sink": "..records.sink", "mirror": "..mirror"}
+# These options of the commands are not allowed as keys.
 NO_KEYS: Final = ("json", "version", "traceback", "yes", "force")
 CLUSTER_KEYS: Final = frozenset(("bootstrap-server", "client-config", "config", "profile"))
 

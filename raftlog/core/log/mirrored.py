@@ -4,7 +4,7 @@ A mirror topic accepts only a mirror's requests. Their first batch begins exactl
 log, and each other batch where the previous one ends. So the end of the log is the mirror's
 position: a repeated request, or that of a second mirror, is refused and changes nothing.
 
-Empty batches take the offsets that have no committed record. The log therefore has no gaps, and is
+Empty batches fill the offsets between the committed batches. The log therefore has no gaps, and is
 replicated, checked and repaired like any other. Its batches have no producer, so it has no
 transactions either.
 """

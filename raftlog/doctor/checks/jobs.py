@@ -26,7 +26,7 @@ class Trouble(NamedTuple):
     fixes: tuple[Fix, ...]
 
 
-# A job that has `ended` was asked to stop, so that state is no finding.
+# The state `ended` is not reported: the job has finished, or was asked to stop.
 TROUBLES: Final[Mapping[JobState, Trouble]] = {
     "dead": Trouble(
         Level.PROBLEM,
