@@ -47,8 +47,7 @@ class Followers:
         return [text for texts in self._warnings.values() for text in texts]
 
     def before_records(self, topics: Collection[TopicName]) -> None:
-<<<<<<< ours
-        """Raises ClientError, and PossibleLoss for conflicting ids."""
+        """Copy the schemas. Raises ClientError, and PossibleLoss for conflicting ids."""
         self._topics = topics
         self.before_write()
 
@@ -58,9 +57,6 @@ class Followers:
         A record that is earlier than its schema would be read with another site's schema of that
         id, or not at all. Raises like `before_records`.
         """
-=======
-        """Copy the schemas. Raises ClientError, and PossibleLoss for conflicting ids."""
->>>>>>> theirs
         if self._schemas is not None:
             with self._schemas_lock:
                 self._warnings["schemas"] = self._schemas.copy(self._topics)

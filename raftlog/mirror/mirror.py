@@ -41,13 +41,9 @@ from .topics import LONG_AGO_MS, MirroredPartition, MirroredTopic, believed_ms, 
 TICK_S: Final = 0.02
 REPORT_S: Final = 0.25
 STOP_S_MAX: Final = 2.0
-<<<<<<< ours
 # The lag is measured, and a failed survey is repeated, this often even with a longer interval.
 OBSERVE_S_MAX: Final = 5.0
-# With `until_end`, the mirror gives up after an error has stopped all progress for this long.
-=======
 # With `until_end`, the mirror gives up after errors without any progress for this long.
->>>>>>> theirs
 RETRY_S_MAX: Final = 30.0
 # The target's copy of `caught_up_ms` may be older by this fraction of `delete.retention.ms`.
 STORED_AGE_SHARE: Final = 0.1

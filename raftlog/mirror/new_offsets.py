@@ -119,12 +119,8 @@ class NewOffsets:
         return existing_topics(self._brokers, names.values()) if missing else existing
 
     def _wanted_configs(self, topic: SourceTopic) -> dict[str, str]:
-<<<<<<< ours
-        configs = {key: value for key, value in topic.configs.items() if key not in ANY_TIME}
-=======
         """Return the source's configs, changed so that the target keeps old timestamps."""
-        configs = {key: value for key, value in topic.configs.items() if key != AGE_MAX}
->>>>>>> theirs
+        configs = {key: value for key, value in topic.configs.items() if key not in ANY_TIME}
         return {**configs, TIME_TYPE: "CreateTime", **self._options.topic_configs}
 
     def _writer(self, name: TopicName) -> TopicWriter:
@@ -177,16 +173,11 @@ class NewOffsets:
                 return True
         return False
 
-<<<<<<< ours
     def _update(
         self, topic: SourceTopic, target: Fields, present: Mapping[str, Config]
     ) -> str | None:
-        """Follow the source, unless the topic is shared. Return a warning, or None."""
-        values = {key: config.value for key, config in present.items()}
-=======
-    def _update(self, topic: SourceTopic, target: Fields, values: Mapping[str, str]) -> str | None:
         """Copy partition count and configs, except with --into. Return a warning, or None."""
->>>>>>> theirs
+        values = {key: config.value for key, config in present.items()}
         count = len(target.partitions)
         warning = None
         if self._options.into is None:
