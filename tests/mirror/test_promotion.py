@@ -123,6 +123,8 @@ def test_a_promotion_forgets_a_group_that_the_source_has_deleted(pair: Pair, mir
     run_here("groups", "delete", mirrored, "-y", "-b", pair.source)
     pair.command("promote", mirrored)
     assert committed(pair.target, mirrored).offset < 0
+
+
 def test_a_mirror_does_not_advise_to_delete_a_promoted_topic(pair: Pair, mirrored: str) -> None:
     pair.command("promote", mirrored)
     assert "delete" not in pair.copy(mirrored, status=1)
