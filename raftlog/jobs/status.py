@@ -104,11 +104,6 @@ class StatusWriter:
         self._partition = partition
 
 
-def write_status(brokers: Brokers, status: JobStatus) -> None:
-    """Write one report. Raises ClientError."""
-    StatusWriter(brokers).write(status)
-
-
 def list_jobs(brokers: Brokers) -> list[JobStatus]:
     """Return the jobs that the user may see, sorted by name. Raises ClientError."""
     topics = sorted(topic.name for topic in brokers.retry(brokers.metadata).topics)

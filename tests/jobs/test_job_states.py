@@ -16,7 +16,7 @@ from raftlog.jobs import status
 from raftlog.jobs.health import STUCK_AFTER_S, Health
 from raftlog.jobs.job_file import Job
 from raftlog.jobs.redaction import Redaction
-from raftlog.jobs.status import JobStatus, as_seen_at, list_jobs, read_status, write_status
+from raftlog.jobs.status import JobStatus, StatusWriter, as_seen_at, list_jobs, read_status
 from raftlog.jobs.work import WorkReport
 from raftlog.local.kept_process import KeptProcess
 from raftlog.testing import Cluster
@@ -70,7 +70,7 @@ def test_an_old_report_or_one_from_the_future_is_dead(now_ms: int) -> None:
 def test_the_status_survives_a_wrong_clock_garbage_and_new_fields(
     cluster: Cluster, brokers: Brokers
 ) -> None:
-    write_status(brokers, RUNNING)
+    StatusWriter(brokers).write(RUNNING)
     status.ensure_job_topic(brokers, "empty")
     garbage = [b"\xff", b"[]", None, b'{"version": 2, "state": "ended"}', b"[" * 100_000]
     with Admin(cluster.bootstrap_servers, timeout_s=30) as admin:

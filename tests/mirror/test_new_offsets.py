@@ -313,7 +313,7 @@ def check_following(pair: Pair, topic: str) -> None:
     send(pair.source, topic, 300)
     assert "the target is not raftlog" in pair.copy(topic)
     run_here("topics", "add-partitions", topic, "--to", "2", "-b", pair.source)
-    run_here("configs", "set", "topic", topic, "retention.ms=123456789", "-b", pair.source)
+    run_here("configs", "set", "topic", topic, "retention.ms=1234567890", "-b", pair.source)
     send(pair.source, topic, 5, partition=1)
     assert "copied 5 records" in pair.copy(topic)
 
@@ -323,7 +323,7 @@ def check_following(pair: Pair, topic: str) -> None:
 
     eventually(lambda: with_times(pair.target) == with_times(pair.source))
     get = ("configs", "get", "topic", topic, "retention.ms", "-b", pair.target)
-    eventually(lambda: "123456789" in run_here(*get)[0])
+    eventually(lambda: "1234567890" in run_here(*get)[0])
 
 
 def test_without_into_partitions_and_configs_follow(pair: Pair, topic: str, foreign) -> None:

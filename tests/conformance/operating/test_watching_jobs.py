@@ -43,7 +43,7 @@ def cluster() -> Iterator[Cluster]:
     with Cluster(1) as started, Brokers(session_of(started)) as brokers:
         for name, fields in REPORTS.items():
             defaults = {"name": name, "kind": "mirror", "host": "a", "reported_ms": 1}
-            status.write_status(brokers, JobStatus(**defaults | fields))
+            status.StatusWriter(brokers).write(JobStatus(**defaults | fields))
         status.ensure_job_topic(brokers, "mute")
         yield started
 
@@ -92,7 +92,7 @@ def test_the_doctor_does_not_call_a_job_dead_that_the_user_may_not_read() -> Non
     with Cluster(1, settings) as cluster, Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
         with Brokers(session_of(cluster)) as brokers:
             job = JobStatus(name="lake", kind="sink", state="running", host="a", reported_ms=1)
-            status.write_status(brokers, job)
+            status.StatusWriter(brokers).write(job)
         output(cluster, "acls", "allow", "ANONYMOUS", "describe", "--topic", "_jobs.lake")
         eventually(lambda: all(job.state != "running" for job in admin.list_jobs()))
         assert [each for each in admin.diagnose() if each.check == "jobs"] == []
