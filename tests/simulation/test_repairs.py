@@ -909,29 +909,6 @@ def test_a_gap_that_all_replicas_have_is_no_loss(
     with_cluster(scenario)
 
 
-def test_a_lost_first_segment_is_repaired_with_the_gaps_that_all_replicas_have() -> None:
-    """A new replica of a formerly compacted topic has no checkpoint of the cleaner."""
-
-    async def scenario(cluster: Cluster) -> None:
-        config = {"name": "cleanup.policy", "value": "delete", "config_operation": 0}
-        resources = [{"resource_type": 2, "resource_name": COMPACTED.topic, "configs": [config]}]
-        await cluster.broker(1).channel.request(
-            ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": resources}, timeout_ms=5000
-        )
-        await until(lambda: not cluster.log(3, COMPACTED).config.compacts)
-        path = cluster.log(3, COMPACTED).segments.holding(0).path()
-        await cluster.stop(3)
-        cluster.disks[3].remove("/node-3/cleaner-offset-checkpoint")
-        cluster.disks[3].remove(path)
-        cluster.start(3)
-        await cluster.wait_until_ready()
-        await asyncio.sleep(120)
-        assert not open_damage(cluster, 3)
-        await require_whole(cluster, COMPACTED)
-
-    with_cluster(scenario)
-
-
 def test_a_start_removes_the_stale_snapshots_of_a_topic_that_its_own_config_compacts() -> None:
     """A log is opened with the node's defaults, before its topic's config is known."""
 

@@ -10,21 +10,19 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
-from raftlog.broker.replication.disks.lost_segments import REMOVED
 from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaRead, ReplicaReads
 from raftlog.core.archive.backups import Head
-from raftlog.core.log.placeholders import Placeholder, is_missing, placeholders, stands_for_damage
+from raftlog.core.log.placeholders import is_missing, stands_for_damage
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, ErrorCode, OffsetOutOfRange, RaftlogError
-from raftlog.ids import NO_TIMESTAMP, NodeId, Offset
+from raftlog.ids import NodeId, Offset
 from raftlog.protocol.batches import verify
 from raftlog.storage.damage.inspection import has_known_epoch
 from raftlog.storage.damage.salvage import BATCH_BYTES_MAX, Salvaged
 from raftlog.storage.log.repairs import Piece, RepairPostponed
-from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX
 
 ARCHIVE_READ_BYTES: Final = 256 * 1024
 
@@ -83,7 +81,6 @@ class RepairSources:
         segment = log.segments.holding(offsets.start)
         is_dense = log.expected(segment).is_dense and not segment.has_copied_gaps
         next_offset = offsets.stop
-        gap_count = 0  # The replicas that have a gap at the first offset, and no damage there.
         for node_id in self.node_ids:
             found = await self._ask(node_id, offsets)
             if found is None:
@@ -100,17 +97,10 @@ class RepairSources:
                 gap_end = batches[0].header.base_offset if batches else found.next_offset
                 if gap_end > offsets.start:
                     next_offset = min(next_offset, gap_end)
-                    gap_count += 1
             if found.error_code in _LACKS_OFFSETS and found.next_offset > offsets.start:
                 next_offset = min(next_offset, found.next_offset)
         if archived := await self._from_archive(offsets):
             return archived, archived[-1].header.end_offset
-        # Nothing says whether a removed first segment had gaps, so trust those of all replicas.
-        is_removed = log.damage.confirmed_reason(offsets[:1]) == REMOVED
-        if is_removed and 0 < gap_count == len(self.node_ids) and None not in self.obstacles:
-            gap = range(offsets.start, next_offset)[:RELATIVE_OFFSET_MAX]
-            empty = placeholders(Placeholder.COMPACTED, gap, log.epochs, timestamp_ms=NO_TIMESTAMP)
-            return list(_verified(b"".join(empty))), gap.stop
         return None, next_offset
 
     async def _from_archive(self, offsets: range) -> list[Salvaged]:
