@@ -15,6 +15,7 @@ from raftlog.broker.repair import scrubber
 from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.broker.replication.replica_reads import ReplicaReads
+from raftlog.core.log.placeholders import Placeholder, placeholders
 from raftlog.core.log.producers import EndMarker
 from raftlog.errors import RecordsLost, StorageError
 from raftlog.ids import TopicPartition
@@ -905,6 +906,68 @@ def test_a_gap_that_all_replicas_have_is_no_loss(
         await asyncio.sleep(600)
         assert not open_damage(cluster, 3)
         await require_whole(cluster, COMPACTED)
+
+    with_cluster(scenario)
+
+
+def test_a_lost_first_segment_is_repaired_with_the_gaps_that_all_replicas_have() -> None:
+    """A new replica of a formerly compacted topic has no checkpoint of the cleaner."""
+
+    async def scenario(cluster: Cluster) -> None:
+        config = {"name": "cleanup.policy", "value": "delete", "config_operation": 0}
+        resources = [{"resource_type": 2, "resource_name": COMPACTED.topic, "configs": [config]}]
+        await cluster.broker(1).channel.request(
+            ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": resources}, timeout_ms=5000
+        )
+        await until(lambda: not cluster.log(3, COMPACTED).config.compacts)
+        path = cluster.log(3, COMPACTED).segments.holding(0).path()
+        await cluster.stop(3)
+        cluster.disks[3].remove("/node-3/cleaner-offset-checkpoint")
+        cluster.disks[3].remove(path)
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await asyncio.sleep(120)
+        assert not open_damage(cluster, 3)
+        await require_whole(cluster, COMPACTED)
+
+    with_cluster(scenario)
+
+
+@pytest.mark.parametrize("name", [PLAIN, COMPACTED], ids=str)
+def test_more_lost_offsets_than_an_index_reaches_are_repaired_by_late_sources(
+    monkeypatch: pytest.MonkeyPatch, name: TopicPartition
+) -> None:
+    """A segment that began where the index ends would split a batch of the other replicas."""
+    far = 3_000_000_000
+
+    async def scenario(cluster: Cluster) -> None:
+        now_ms = cluster.clocks[1].wall_ms()
+        records = [Record(place, now_ms, b"%d" % place, b"value") for place in range(100)]
+        for end_offset in (cluster.log(1, name).log_end_offset + 2**31 - 20, far):
+            for node_id in cluster.node_ids:
+                log = cluster.log(node_id, name)
+                log.roll()
+                log.epochs.assign(cluster.state(name).leader_epoch, log.log_end_offset)
+                offsets = range(log.log_end_offset, end_offset)
+                kind = Placeholder.COMPACTED
+                for empty in placeholders(kind, offsets, log.epochs, timestamp_ms=now_ms):
+                    log.append_as_follower(empty)
+                log.roll()
+            await cluster.broker(1).replicas.append_internal(name, encode_batch(records))
+            await until(cluster.is_settled)
+        right = await cluster.view(3, name)
+        paths = [segment.path() for segment, _ in cluster.log(3, name).segments.rolled()]
+        await cluster.stop_all()
+        for path in paths:
+            cluster.disks[3].remove(path)
+        with monkeypatch.context() as patch:
+            patch.setattr(ReplicaReads, "can_ask", lambda *_: False)
+            await cluster.start_all()
+            await asyncio.sleep(10)
+            assert cluster.log(3, name).damage.covers(range(far - 1, far))
+        await asyncio.sleep(120)
+        assert not open_damage(cluster, 3)
+        assert (await cluster.view(3, name)).table == right.table
 
     with_cluster(scenario)
 

@@ -350,7 +350,9 @@ class LogRepair:
                     keeps_original=found.problem is not None,
                 )
                 await self.segments.close_segment(segment)
-                await self.segments.replace(segment, how)
+                rest = await self.segments.replace(segment, how)
+                while rest:  # One segment can't hold all these offsets.
+                    rest = await self.segments.replace(log.segments.holding(rest[0].start), how)
             self._waiting_for_replay.append(offsets)
 
         await self._open_after_replay()

@@ -92,7 +92,7 @@ class Inspection:
     missing: list[range] = field(default_factory=list)
     gaps_crc: int = 0
     has_gaps: bool = False
-    ends_early: bool = False  # There is a gap between the last batch and the next segment.
+    ends_early: bool = False  # The next segment begins later, after a gap or `missing` offsets.
     is_unreadable: bool = False  # The problem is a read error.
     is_old_format: bool = False  # The format is v0 or v1. That is not damage: keep the segment.
     is_layout_wrong: bool = False  # Some batch may have a wrong offset, but it is unknown which.
@@ -261,7 +261,13 @@ class _Walk:
             raise _wrong_epoch(self._unexplained)
         if expected.is_end_known and self.next_offset > expected.end_offset:
             raise CorruptMessage(f"the last batch ends after offset {expected.end_offset - 1}")
-        if expected.is_closed and self.next_offset < expected.end_offset:
+        rest = range(self.next_offset, expected.end_offset)
+        reach = expected.base_offset + RELATIVE_OFFSET_MAX
+        if expected.is_closed and rest and any(each.stop == reach for each in self.result.missing):
+            # The placeholder could reach no further. A new segment here might split a batch.
+            self._note_missing(rest)
+            self.result.ends_early = True
+        elif expected.is_closed and rest:
             self.result.ends_early = True
             if self._is_last_offset_doubtful():
                 self.result.is_layout_wrong = True

@@ -355,7 +355,7 @@ class LogChecks(LogState):
         if found.problem is not None:
             segment.gaps_checked_ms = None
             return
-        has_gaps = found.has_gaps or found.ends_early
+        has_gaps = found.has_gaps or (found.ends_early and not found.missing)
         segment.ends_early = found.ends_early
         segment.gaps_checked_ms = self._clock.monotonic_ms() if has_gaps else None
         if expected.is_closed and (has_gaps or self.config.compacts or segment.layout is not None):

@@ -380,7 +380,7 @@ def test_lost_first_offsets_beyond_the_reach_of_an_index_are_no_valid_gap() -> N
     log = open_log(files)
     assert log.segments.bases[0] == far
     run(SegmentRepairs(log, files, ManualClock()).insert_missing(range(far)))
-    assert run(log.inspect(log.segments.holding(0))).problem is not None
+    assert run(log.inspect(log.segments.holding(0))).missing == [range(far)]
 
 
 def with_a_lost_young_segment(*, has_timestamps: bool = True) -> MemoryFiles:
