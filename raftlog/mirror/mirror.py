@@ -385,6 +385,8 @@ class Mirror:
             # that was just read, which would look like a truncated source.
             with asking("target"):
                 positions = self._target.positions([partition.key for partition in waiting])
+                for partition in waiting:
+                    self._check_rewind(partition, positions[partition.key])
             for partition in waiting:
                 partition.offset = None
             errors = self._observe(waiting)
@@ -401,6 +403,15 @@ class Mirror:
                 partition.fail(errors[partition.key], "source")
             else:
                 self._start(partition, position)
+
+    def _check_rewind(self, partition: MirroredPartition, position: Position | ClientError) -> None:
+        """Forget when the target was complete, if it has lost records. Raises ClientError."""
+        topic = partition.topic
+        is_rewound = isinstance(position, Position) and position.offset < (partition.offset or 0)
+        if is_rewound and topic.source.compacts:
+            self._target.note_caught_up(topic.source.name, LONG_AGO_MS)
+            topic.caught_up_ms = topic.stored_ms = LONG_AGO_MS
+            partition.complete_ms = partition.next_mark = None
 
     def _start(self, partition: MirroredPartition, position: Position) -> None:
         """Give a partition to the copier, unless the source's offsets show a loss."""

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 from mirror_helpers import Pair, Running, create, read, send
+from test_mirroring import COMPACTED, compact_until
 
 from raftlog.mirror import mirror as mirror_module
 from raftlog.mirror import promotion
@@ -222,6 +223,21 @@ def test_a_target_from_an_earlier_copy_continues(pair, topic, node, tmp_path, is
         put_back(node, tmp_path)
         assert "copied 5 records" in pair.copy(topic)
     pair.assert_same(topic)
+
+
+def test_a_target_from_an_earlier_copy_hides_no_tombstone(pair, topic, node, tmp_path) -> None:
+    pair = Pair(pair.source, node.bootstrap_servers)
+    create(pair.source, topic, **COMPACTED, **{"delete.retention.ms": "3000"})
+    send(pair.source, topic, 2)
+    with pair.running(topic) as mirror:
+        pair.wait_for(topic)
+        copy_directory(node, tmp_path)
+        send(pair.source, topic, 1, value=None)
+        compact_until(pair, topic, lambda records: all(key != b"k0" for _, key, *_ in records))
+        pair.wait_for(topic)
+        put_back(node, tmp_path)
+        eventually(lambda: mirror.report.losses or len(read(pair.target, topic)) > 2)
+    assert "delete.retention.ms" in str(mirror.report.losses)
 
 
 def test_a_standby_takes_over_and_gives_back(node: Cluster, monkeypatch) -> None:
