@@ -19,6 +19,7 @@ from raftlog.client.errors import ClientError
 from raftlog.ids import Offset, TopicId, TopicName, TopicPartition
 from raftlog.jobs.work import PossibleLoss
 from raftlog.records.fetching.unpacking import Batches
+from raftlog.records.text.lines import Consumed
 
 from .source import Bounds, bounds_in, name_open_transaction, topic_configs
 from .target import LastRecord, Position
@@ -82,6 +83,7 @@ class StoredPositions:
         self._key = TopicPartition(topic, 0)
         self._topic_id: TopicId | None = None
         self._offset: Offset = 0
+        self._last: Consumed | None = None  # The last record that was read.
 
     def claim(self, copy: str) -> Claim | None:
         """Return the claim of a copy, or None. Raises PossibleLoss if it can't be read."""
@@ -158,11 +160,28 @@ class StoredPositions:
         bounds = bounds_in(brokers, [self._key], retry_s=brokers.retry_s)[self._key]
         if isinstance(bounds, ClientError):
             raise ClientError(f"can't read {self.topic}: {bounds}")
-        if bounds.end < self._offset:
+        if bounds.end < self._offset or not self._has_last(brokers, bounds):
             self._on_truncation()
             self.values = {}
             self._offset = 0
+            self._last = None
         return bounds
+
+    def _has_last(self, brokers: Brokers, bounds: Bounds) -> bool:
+        """False if the topic may be another log: other mirrors make a truncated one grow again."""
+        if (last := self._last) is None:
+            return True
+        if last.offset < bounds.start:
+            return False
+        return next(iter(self._fetch(brokers, last.offset).checked()), None) == last
+
+    def _fetch(self, brokers: Brokers, offset: Offset) -> Batches:
+        fetched = fetch_partitions(
+            brokers, {self._key: offset}, LIMITS, retry_s=brokers.retry_s, is_committed=True
+        )[self._key]
+        if isinstance(fetched, ClientError):
+            raise ClientError(f"can't read {self.topic}: {fetched}")
+        return Batches(self._key, fetched.data, offset, aborted=fetched.aborted)
 
     def _read(self, brokers: Brokers, offsets: range) -> None:
         """Raises ClientError if nothing arrives within the session's timeout."""
@@ -175,13 +194,9 @@ class StoredPositions:
                     f"can't read the positions in {self.topic} until "
                     f"{name_open_transaction(brokers, key)} has ended or timed out"
                 )
-            fetched = fetch_partitions(
-                brokers, {key: self._offset}, LIMITS, retry_s=brokers.retry_s, is_committed=True
-            )[key]
-            if isinstance(fetched, ClientError):
-                raise ClientError(f"can't read {self.topic}: {fetched}")
-            batches = Batches(key, fetched.data, self._offset, aborted=fetched.aborted)
+            batches = self._fetch(brokers, self._offset)
             for record in batches.checked():
+                self._last = record
                 if record.value is None:
                     self.values.pop(record.key or b"", None)
                 else:

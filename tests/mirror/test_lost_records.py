@@ -297,3 +297,41 @@ def test_new_offsets_continue_in_a_target_from_an_earlier_copy(
         wanted = values(pair.source)
         eventually(lambda: wanted[-1] in values(pair.target), "the last record")
     assert values(pair.target) == wanted
+
+
+def test_another_mirror_does_not_hide_lost_positions(pair, topic, node, tmp_path, monkeypatch):
+    pair = Pair(pair.source, node.bootstrap_servers)
+    other = f"{topic}.other"
+    between_surveys = threading.Lock()
+    survey = mirror_module.Mirror._survey
+    surveys = []
+
+    def held_survey(mirror) -> None:
+        with between_surveys if mirror._options.into == topic else ExitStack():
+            survey(mirror)
+            surveys.append(mirror)
+
+    def values(servers: str) -> list[bytes]:
+        return [value for _, _, value, *_ in read(servers, topic)]
+
+    def wait_for_a_survey() -> None:
+        surveys.clear()
+        eventually(lambda: len(surveys) > 1)
+
+    monkeypatch.setattr(mirror_module.Mirror, "_survey", held_survey)
+    send(pair.source, topic, 3)
+    pair.copy(topic, "--into", topic)
+    copy_directory(node, tmp_path)
+    with pair.running(topic, into=topic) as mirror:
+        send(pair.source, topic, 3, value="lost")
+        eventually(lambda: mirror.report.copied_count == 3)
+        wait_for_a_survey()
+        with between_surveys:
+            put_back(node, tmp_path)
+            for _ in range(2):
+                send(pair.source, other, 1)
+                pair.copy(other, "--into", other)
+        wait_for_a_survey()
+        send(pair.source, topic, 1, value="later")
+        eventually(lambda: b"later0" in values(pair.target))
+    assert values(pair.target) == values(pair.source)
