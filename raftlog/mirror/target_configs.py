@@ -34,6 +34,8 @@ class TargetConfigs:
         self._brokers = brokers
         self._overrides = overrides
         self._followed: dict[TopicName, Mapping[str, str]] = {}  # The last `wanted` of each topic.
+        # These stay the target's own choice, even if the source has the same value for a while.
+        self._chosen: set[tuple[TopicName, str]] = set()
 
     def follow(
         self, name: TopicName, *, present: Mapping[str, Config], wanted: Mapping[str, str]
@@ -46,7 +48,10 @@ class TargetConfigs:
         changed = {key: new for key, new in new_values.items() if values.get(key) != new}
         if problem := set_configs(self._brokers, name, changed):
             return f"{name} does not have the configs of its source: {problem}"
-        self._followed[name] = wanted
+        self._chosen |= {(name, key) for key in kept}
+        self._followed[name] = {
+            key: value for key, value in wanted.items() if (name, key) not in self._chosen
+        }
         if not kept:
             return None
         differences = ", ".join(f"{key}={wanted[key]}" for key in kept)

@@ -192,6 +192,18 @@ def test_a_forgotten_topic_config_deletes_no_records(pair: Pair, topic: str) -> 
     eventually(lambda: "7654321" in config(pair.target, topic, "retention.ms"))
 
 
+def test_a_source_that_keeps_all_for_a_while_deletes_no_archive(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"retention.ms": "86400000"})
+    pair.copy(topic, "--topic-config", "retention.ms=-1")
+    with pair.running(topic) as mirror:
+        eventually(lambda: mirror.report.warnings)
+        run_here("configs", "set", "topic", topic, "retention.ms=-1", "-b", pair.source)
+        eventually(lambda: not mirror.report.warnings)
+        run_here("configs", "set", "topic", topic, "retention.ms=86400000", "-b", pair.source)
+        eventually(lambda: mirror.report.warnings)
+    assert "86400000" not in config(pair.target, topic, "retention.ms")
+
+
 def test_a_running_mirror_follows_a_shorter_retention(pair: Pair, topic: str) -> None:
     create(pair.source, topic)
     send(pair.source, topic, 1)
