@@ -191,7 +191,8 @@ class Mirror:
             try:
                 self._start_waiting()
                 is_at_end = self._is_at_end()
-                if time.monotonic() >= due_s or (is_at_end and self._error is None):
+                is_urgent = is_at_end or any(map(_has_unstored_stop, self.topics.values()))
+                if time.monotonic() >= due_s or (is_urgent and self._error is None):
                     due_s = time.monotonic() + self._options.interval_s
                     self._survey()
                     self._error = None
@@ -240,7 +241,7 @@ class Mirror:
             for topic in self.topics.values():
                 if topic.is_active:
                     self._store_progress(topic)
-                elif isinstance(topic.loss, MissedTombstones) and topic.stored_ms != LONG_AGO_MS:
+                elif _has_unstored_stop(topic):
                     # No later `delete.retention.ms` of the source can excuse this time.
                     self._target.note_caught_up(topic.source.name, LONG_AGO_MS)
                     topic.stored_ms = LONG_AGO_MS
@@ -459,6 +460,10 @@ class Mirror:
             partition.fail(ClientError(f"it {problem}"), "source")
         else:
             partition.topic.loss = other_log(partition, problem)
+
+
+def _has_unstored_stop(topic: MirroredTopic) -> bool:
+    return isinstance(topic.loss, MissedTombstones) and topic.stored_ms != LONG_AGO_MS
 
 
 def _came_from(topic: SourceTopic, cluster_id: str) -> bool:

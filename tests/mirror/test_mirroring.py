@@ -327,6 +327,17 @@ def test_a_clock_that_was_ahead_hides_no_tombstone(pair: Pair, topic: str, monke
     assert "4000000000000" not in config(pair.target, topic, "mirror.caught.up.ms")
 
 
+def test_a_missed_tombstone_is_stored_at_once(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **COMPACTED, **{"delete.retention.ms": "200"})
+    create(pair.source, f"{topic}.other")
+    send(pair.source, topic, 2)
+    pair.copy(f"{topic}*")
+    send(pair.source, topic, 1, value=None)
+    compact_until(pair, topic, lambda records: all(key != b"k0" for _, key, *_ in records))
+    with pair.running(f"{topic}*", interval_s=3600):
+        eventually(lambda: "1" in config(pair.target, topic, "mirror.caught.up.ms").split())
+
+
 def test_a_missed_tombstone_stops(pair: Pair, topic: str) -> None:
     create(pair.source, topic, **COMPACTED, **{"delete.retention.ms": "200"})
     send(pair.source, topic, 2)
