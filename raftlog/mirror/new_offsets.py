@@ -69,13 +69,20 @@ class NewOffsets:
         for writer in self._writers.values():
             writer.close()
 
+    def _read_stable(self) -> None:
+        """Read the new positions, and notice if some that this mirror has committed are missing."""
+        committed = {writer: writer.committed() for writer in self._writers.values()}
+        is_whole = self._stored.read_stable(self._brokers)
+        if is_whole and not all(writer.is_stored(own) for writer, own in committed.items()):
+            self._start_again()
+
     # --- topics ---
 
     def prepare(
         self, topics: Sequence[SourceTopic]
     ) -> Mapping[TopicName, TargetTopic | ClientError]:
         self._stored.find_topic(self._brokers)
-        self._stored.read_stable(self._brokers)
+        self._read_stable()
         errors: dict[TopicName, ClientError] = {}
         existing = self._create_missing(topics, errors)
         names = (MIRROR_SOURCE_CONFIG, *self._options.topic_configs)
@@ -226,7 +233,7 @@ class NewOffsets:
     ) -> Mapping[TopicPartition, Position | ClientError]:
         names = {key.topic for key in partitions}
         # Check the claims before fencing, so that a replaced mirror does not fence its successor.
-        self._stored.read_stable(self._brokers)
+        self._read_stable()
         for name in names:
             self._writers[name].check_claim()
 

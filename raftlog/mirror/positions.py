@@ -146,10 +146,11 @@ class StoredPositions:
                 f"{self.topic} needs cleanup.policy=compact, or it loses the mirror's positions"
             )
 
-    def read_stable(self, brokers: Brokers) -> None:
-        """Read up to the first open transaction, which may hide newer values."""
+    def read_stable(self, brokers: Brokers) -> bool:
+        """Read up to the first open transaction. Return False if one may hide newer values."""
         bounds = self._bounds(brokers)
         self._read(brokers, range(bounds.start, bounds.stable_end))
+        return bounds.stable_end == bounds.end
 
     def read_all(self, brokers: Brokers) -> None:
         """Read to the high watermark. This waits for the open transactions of other mirrors."""

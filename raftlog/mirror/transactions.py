@@ -131,6 +131,17 @@ class TopicWriter:
             self._positions[partition] = self._stored.position(self.copy, partition, ids)
         return self._positions[partition]
 
+    def committed(self) -> dict[int, Position]:
+        """Return the positions as of the last commit. This does not wait for a write."""
+        return dict(self._positions)
+
+    def is_stored(self, positions: dict[int, Position]) -> bool:
+        """True if the stored positions, as far as they are read, have reached these."""
+        return self.claim is None or all(
+            self._stored.position(self.copy, number, self.claim.ids).offset >= position.offset
+            for number, position in positions.items()
+        )
+
     def note_caught_up(self, time_ms: int) -> None:
         with self._lock:
             self._writable()
