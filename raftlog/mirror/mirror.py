@@ -191,7 +191,7 @@ class Mirror:
             try:
                 self._start_waiting()
                 is_at_end = self._is_at_end()
-                is_urgent = is_at_end or any(map(_has_unstored_stop, self.topics.values()))
+                is_urgent = is_at_end or any(map(_has_unstored_time, self.topics.values()))
                 if time.monotonic() >= due_s or (is_urgent and self._error is None):
                     due_s = time.monotonic() + self._options.interval_s
                     self._survey()
@@ -347,7 +347,7 @@ class Mirror:
         """Advance the target's log start, and store `caught_up_ms`. Raises ClientError."""
         partitions = topic.partitions
         is_new = topic.stored_ms is None
-        if is_new and not all(each.has_reached(each.skip_offset) for each in partitions):
+        if is_new and not _has_begun(topic):
             return
         starts = {each: self._wanted_start(each) for each in partitions}
         if starts := {each: start for each, start in starts.items() if start > each.deleted_offset}:
@@ -460,6 +460,15 @@ class Mirror:
             partition.fail(ClientError(f"it {problem}"), "source")
         else:
             partition.topic.loss = other_log(partition, problem)
+
+
+def _has_begun(topic: MirroredTopic) -> bool:
+    return all(each.has_reached(each.skip_offset) for each in topic.partitions)
+
+
+def _has_unstored_time(topic: MirroredTopic) -> bool:
+    is_new = topic.is_active and topic.stored_ms is None
+    return (is_new and _has_begun(topic)) or _has_unstored_stop(topic)
 
 
 def _has_unstored_stop(topic: MirroredTopic) -> bool:
