@@ -111,11 +111,13 @@ def forget_deleted(source: Brokers, target: Brokers, ends: Ends) -> None:
     """
     origins = {target_key: key for key, (target_key, _) in ends.items()}
     with asking("target"):
-        names = groups_of(target, origins).keys() - groups_with_members(target)
-    for name in sorted(names):
-        with asking(f"target: group {name}"):
+        listed = [each for each in list_groups(target) if each.type != SHARE]
+    for name in (each.name for each in listed if each.state in WITHOUT_MEMBERS):
+        copied = {}
+        # Describe on the cluster also lists the groups that this user can't have copied.
+        with asking(f"target: group {name}"), suppress(NotAuthorized):
             copied = {key: each for key, each in commits_of(target, name).items() if key in origins}
-        if any(commit.metadata != MARK for commit in copied.values()):
+        if not copied or any(commit.metadata != MARK for commit in copied.values()):
             continue
         with asking(f"source: group {name}"):
             kept = commits_of(source, name)

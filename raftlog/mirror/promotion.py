@@ -29,7 +29,7 @@ from raftlog.admin.queries.configs import (
     Resource,
     alter_configs,
 )
-from raftlog.admin.queries.groups import SHARE, describe_groups, list_groups
+from raftlog.admin.queries.groups import SHARE, committed_by_name, describe_groups, list_groups
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.session import RETRY_PAUSE_S
@@ -285,7 +285,7 @@ def _require_same_ends(
 def _groups_ahead(target: Brokers, activity: _Activity, ends: Ends) -> Iterator[str]:
     """Yield the groups that will skip records, because they have committed on the target."""
     with asking("target"):
-        present = groups_of(target, dict(ends.values()))
+        present = committed_by_name(target, list(activity.groups))
     for name, offsets in activity.groups.items():
         for key, offset in offsets.items():
             target_key, _ = ends[key]

@@ -218,3 +218,17 @@ def test_the_rights_that_the_check_asks_for_are_enough(source: Side, target: Sid
         assert promotion.ends == {key: 2}
         assert commits_of(second, "billing")[key].offset == 1
         assert second.leaders(["_schemas"])
+
+
+def test_a_promotion_needs_no_right_for_other_groups(source: Side, target: Side) -> None:
+    source.admin.create_topic("orders", partitions=1)
+    target.admin.create_topic("local", partitions=1)
+    target.allow("mirror", "all", topics=["orders"])
+    target.allow("mirror", "describe", cluster=True)
+    with Brokers(target.root) as brokers:
+        commit_offsets(brokers, "stranger", {TopicPartition("local", 0): 0})
+    options = MirrorOptions(patterns=("orders",), until_end=True)
+    session = target.session("mirror")
+    Mirror(source.root, session, options, say=print).run(lambda: False, lambda _report: None)
+    with Brokers(source.root) as first, Brokers(session) as second:
+        assert promote(first, second, options, say=print, report=print).topics == ["orders"]
