@@ -104,11 +104,13 @@ def copy_for_good(source: Brokers, target: Brokers, name: GroupId, ends: Ends) -
         _commit(target, name, _on_target(commits, ends))
 
 
-def forget_deleted(source: Brokers, target: Brokers, ends: Ends) -> None:
+def forget_deleted(source: Brokers, target: Brokers, ends: Ends) -> list[str]:
     """Remove the copied offsets that the source no longer has. Raises ClientError.
 
-    A group that a consumer has used on the target keeps its offsets.
+    A group that has committed in these partitions on the target keeps its offsets. One that has
+    moved there may not have committed yet, so the returned notes say what was removed.
     """
+    notes = []
     origins = {target_key: key for key, (target_key, _) in ends.items()}
     with asking("target"):
         listed = [each for each in list_groups(target) if each.type != SHARE]
@@ -125,6 +127,12 @@ def forget_deleted(source: Brokers, target: Brokers, ends: Ends) -> None:
         if deleted := {key: NO_COMMIT for key in copied if origins[key] not in kept}:
             with asking(f"target: group {name}"):
                 _commit(target, name, deleted)
+            places = ", ".join(f"{key} at {copied[key].offset}" for key in sorted(deleted))
+            notes.append(
+                f"the group {name} has lost offsets that the source no longer has: {places}. "
+                "Set them again if it has moved to the target"
+            )
+    return notes
 
 
 def _on_target(

@@ -125,7 +125,7 @@ def promote(
     time.sleep(max(seen_s + QUIET_S - time.monotonic(), 0))
     ends = _require_same_ends(source, target, before, names)
 
-    forget_deleted(source, target, ends)
+    removed = forget_deleted(source, target, ends)
     for group in before.groups:
         copy_for_good(source, target, group, ends)
     ahead = list(_groups_ahead(target, before, ends))
@@ -143,7 +143,7 @@ def promote(
         ends=dict(ends.values()),
         groups=tuple(sorted(before.groups)),
         missing=missing,
-        notes=(*warnings, *ahead, *notes),
+        notes=(*warnings, *removed, *ahead, *notes),
     )
 
 

@@ -125,6 +125,18 @@ def test_a_promotion_forgets_a_group_that_the_source_has_deleted(pair: Pair, mir
     assert committed(pair.target, mirrored).offset < 0
 
 
+def test_a_promotion_names_the_offsets_that_it_removes(pair: Pair, mirrored: str) -> None:
+    commit(pair.source, mirrored, 10)
+    pair.copy(mirrored, "--groups")
+    with consumer_of(pair.target, mirrored) as moved:
+        moved.subscribe([mirrored])
+        eventually(lambda: moved.poll(0.1) or moved.assignment())
+    run_here("groups", "delete", mirrored, "-y", "-b", pair.source)
+    printed = pair.command("promote", mirrored)
+    assert committed(pair.target, mirrored).offset < 0
+    assert f"the group {mirrored} has lost offsets" in printed
+
+
 def test_a_mirror_does_not_advise_to_delete_a_promoted_topic(pair: Pair, mirrored: str) -> None:
     pair.command("promote", mirrored)
     assert "delete" not in pair.copy(mirrored, status=1)
