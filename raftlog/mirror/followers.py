@@ -49,14 +49,21 @@ class Followers:
     def before_records(self, topics: Collection[TopicName]) -> None:
         """Copy the schemas. Raises ClientError, and PossibleLoss for conflicting ids."""
         self._topics = topics
-        self.before_write()
+        self._copy_schemas()
 
     def before_write(self) -> None:
-        """Copy the schemas that records fetched so far may name. Any thread may call this.
+        """Copy the schemas that records fetched so far may name. Only the copier calls this.
 
         A record that is earlier than its schema would be read with another site's schema of that
         id, or not at all. Raises like `before_records`.
         """
+        # Records without a new schema must not wait for the surveyor, which may compare all
+        # subjects for minutes.
+        if self._schemas is not None and self._schemas.has_news():
+            self._copy_schemas()
+            self._schemas.clear_news()
+
+    def _copy_schemas(self) -> None:
         if self._schemas is not None:
             with self._schemas_lock:
                 self._warnings["schemas"] = self._schemas.copy(self._topics)

@@ -61,15 +61,28 @@ class SchemaCopier:
         self._options = options
         with asking("source"):
             self._source = registry_of(source, options.source_registry)
+            self._watched = registry_of(source, options.source_registry)
         with asking("target"):
             self._target = registry_of(target, options.target_registry)
         self._copied_for: set[TopicName] | None = None
         self._refreshed_s = time.monotonic()
         self._warnings: list[str] = []
+        self._has_news = False
 
     def close(self) -> None:
-        with closing(self._source):
+        with closing(self._source), closing(self._watched):
             self._target.close()
+
+    def has_news(self) -> bool:
+        """True if the source has changed since `clear_news`. Another thread may be in `copy`."""
+        had_news = self._has_news
+        self._has_news = True  # A refresh that fails may have consumed a change.
+        with asking("source"):
+            self._has_news = self._watched.refresh() or had_news
+        return self._has_news
+
+    def clear_news(self) -> None:
+        self._has_news = False
 
     @property
     def writes_to_topic(self) -> bool:

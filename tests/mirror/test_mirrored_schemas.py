@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -263,3 +264,30 @@ def test_no_record_arrives_whose_new_id_is_taken(source: Side, target: Side) -> 
         eventually(lambda: running.outcome is not None or running.report.copied_count == 2)
     assert target.values("all") == [{"a": "1"}]
     assert isinstance(running.outcome, PossibleLoss)
+
+
+def test_records_do_not_wait_for_the_regular_comparison(
+    source: Side, target: Side, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create(source.servers, "orders")
+    source.produce("orders", avro("Order", "a"), {"a": "1"})
+    is_comparing = threading.Event()
+    may_answer = threading.Event()
+
+    def slow_settings(_registry: ServerRegistry, _subject: str) -> dict:
+        is_comparing.set()
+        may_answer.wait()
+        return {}
+
+    pair = Pair(source.servers, target.servers)
+    url = source.cluster.schema_registry_url
+    with pair.running("orders", copies_schemas=True, source_registry=url) as running:
+        eventually(lambda: running.report.copied_count == 1)
+        monkeypatch.setattr(ServerRegistry, "settings", slow_settings)
+        monkeypatch.setattr("raftlog.mirror.schemas.REFRESH_S", 0)
+        try:
+            assert is_comparing.wait(WAIT_S)
+            source.produce("orders", avro("Order", "a"), {"a": "2"})
+            eventually(lambda: running.report.copied_count == 2)
+        finally:
+            may_answer.set()
