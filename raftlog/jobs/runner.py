@@ -145,8 +145,8 @@ class _Reporter:
     def tick(self, worker: _Worker) -> None:
         now_s = time.monotonic()
         # A process that was frozen may have a successor, whose status it must not replace. The
-        # group soon tells it.
-        if now_s - self._ticked_s > SESSION_S:
+        # group soon tells it. Each poll may be as slow in an outage, so a report comes in between.
+        if now_s - self._ticked_s > SESSION_S and self._written_s >= self._quiet_until_s:
             self._quiet_until_s = now_s + SESSION_S
         if now_s >= self._quiet_until_s:
             self._write_if_due(worker)

@@ -1,0 +1,28 @@
+"""A job reports even while each look at its cluster is slow."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from raftlog.jobs import runner
+from raftlog.jobs.job_file import Job
+from raftlog.jobs.standby import LOOK_INTERVAL_S, SESSION_S
+
+
+def test_slow_polls_do_not_silence_a_job(monkeypatch: pytest.MonkeyPatch) -> None:
+    now_s = 0.0
+    monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: now_s, time=lambda: 0))
+    monkeypatch.setattr(runner, "StatusWriter", Mock())
+    logged: list[str] = []
+    worker = runner._Worker(Mock(open=Mock(side_effect=OSError("down"))), print, "down")
+    worker.stop()
+    reporter = runner._Reporter(Job("a", "sink", {}), Mock(), Mock(refusal=None), logged.append)
+    for _ in range(10):
+        now_s += SESSION_S + 1  # `Election.poll` waits for the cluster.
+        for _ in range(int(LOOK_INTERVAL_S / runner.POLL_S)):
+            reporter.tick(worker)
+            now_s += runner.POLL_S
+    assert logged
