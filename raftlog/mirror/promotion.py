@@ -58,7 +58,9 @@ from .source import (
     cluster_id_of,
     describe_topics,
     name_open_transaction,
+    topic_configs,
 )
+from .target_configs import POLICY
 from .topics import wall_ms
 
 # The source must not change for this long before a promotion, and it is watched as long after it.
@@ -135,7 +137,7 @@ def promote(
     time.sleep(QUIET_S)
     try:
         missing = tuple(_changes(before, _activity(source, names)))
-        notes = tuple(_not_copied(source, names, options))
+        notes = (*_other_policies(source, target, names), *_not_copied(source, names, options))
     except ClientError as error:
         missing = (f"the source could not be checked again: {error}",)
         notes = ()
@@ -334,6 +336,25 @@ def _is_still_mirror(target: Brokers, topics: Collection[TopicName]) -> bool:
         return True
     results = (result for answer in answers for result in answer.results)
     return any(config.value for result in results for config in result.configs)
+
+
+def _other_policies(
+    source: Brokers, target: Brokers, names: Mapping[TopicName, TopicName]
+) -> Iterator[str]:
+    """Yield the topics that are cleaned in another way than their sources. Raises ClientError."""
+    wanted = _policies(source, names)
+    present = _policies(target, names.values())
+    for name, policy in wanted.items():
+        if present.get(names[name], policy) != policy:
+            yield f"{names[name]} does not have {POLICY}={policy}, unlike its source"
+
+
+def _policies(brokers: Brokers, topics: Collection[TopicName]) -> dict[TopicName, str]:
+    return {
+        name: configs[POLICY].value
+        for name, configs in topic_configs(brokers, topics, [POLICY]).items()
+        if not isinstance(configs, ClientError) and POLICY in configs
+    }
 
 
 def _not_copied(

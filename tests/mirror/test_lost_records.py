@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
-from mirror_helpers import Pair, Running, create, read, send
+from mirror_helpers import Pair, Running, create, offsets, read, send
 from test_mirroring import COMPACTED, compact_until
 
 from raftlog.mirror import mirror as mirror_module
@@ -229,12 +229,17 @@ def test_a_target_from_an_earlier_copy_hides_no_tombstone(pair, topic, node, tmp
     pair = Pair(pair.source, node.bootstrap_servers)
     create(pair.source, topic, **COMPACTED, **{"delete.retention.ms": "3000"})
     send(pair.source, topic, 2)
+
+    def has_same_end() -> bool:
+        return offsets(pair.source, topic).stop == offsets(pair.target, topic).stop
+
     with pair.running(topic) as mirror:
         pair.wait_for(topic)
         copy_directory(node, tmp_path)
         send(pair.source, topic, 1, value=None)
         compact_until(pair, topic, lambda records: all(key != b"k0" for _, key, *_ in records))
-        pair.wait_for(topic)
+        # On a slow machine, the mirror may have missed the tombstone already.
+        eventually(lambda: mirror.report.losses or has_same_end())
         put_back(node, tmp_path)
         eventually(lambda: mirror.report.losses or len(read(pair.target, topic)) > 2)
     assert "delete.retention.ms" in str(mirror.report.losses)
@@ -297,6 +302,33 @@ def test_new_offsets_continue_in_a_target_from_an_earlier_copy(
         wanted = values(pair.source)
         eventually(lambda: wanted[-1] in values(pair.target), "the last record")
     assert values(pair.target) == wanted
+
+
+def test_positions_that_were_lost_before_the_mirror_read_them(
+    pair, topic, node, tmp_path, monkeypatch
+) -> None:
+    pair = Pair(pair.source, node.bootstrap_servers)
+    between_surveys = threading.Lock()
+    survey = mirror_module.Mirror._survey
+    surveys = []
+
+    def held_survey(mirror) -> None:
+        with between_surveys:
+            survey(mirror)
+            surveys.append(mirror)
+
+    monkeypatch.setattr(mirror_module.Mirror, "_survey", held_survey)
+    send(pair.source, topic, 3)
+    with pair.running(topic, into=topic) as mirror:
+        eventually(lambda: mirror.report.copied_count == 3)
+        copy_directory(node, tmp_path)
+        surveys.clear()
+        eventually(lambda: len(surveys) > 1)
+        with between_surveys:
+            send(pair.source, topic, 3, value="lost")
+            eventually(lambda: mirror.report.copied_count == 6)
+            put_back(node, tmp_path)
+        eventually(lambda: len(read(pair.target, topic)) == 6)
 
 
 def test_another_mirror_does_not_hide_lost_positions(pair, topic, node, tmp_path, monkeypatch):

@@ -137,6 +137,12 @@ def test_a_promotion_names_the_offsets_that_it_removes(pair: Pair, mirrored: str
     assert f"the group {mirrored} has lost offsets" in printed
 
 
+def test_a_promotion_names_a_policy_that_differs(pair: Pair, topic: str) -> None:
+    create(pair.source, topic, **{"cleanup.policy": "compact"})
+    pair.copy(topic, "--topic-config", "cleanup.policy=delete")
+    assert "does not have cleanup.policy=compact" in pair.command("promote", topic)
+
+
 def test_a_mirror_does_not_advise_to_delete_a_promoted_topic(pair: Pair, mirrored: str) -> None:
     pair.command("promote", mirrored)
     assert "delete" not in pair.copy(mirrored, status=1)

@@ -910,25 +910,23 @@ def test_a_gap_that_all_replicas_have_is_no_loss(
     with_cluster(scenario)
 
 
-def test_a_lost_first_segment_is_repaired_with_the_gaps_that_all_replicas_have() -> None:
-    """A new replica of a formerly compacted topic has no checkpoint of the cleaner."""
-
+def test_a_gap_of_all_other_replicas_in_a_removed_first_segment_is_reported() -> None:
     async def scenario(cluster: Cluster) -> None:
-        config = {"name": "cleanup.policy", "value": "delete", "config_operation": 0}
-        resources = [{"resource_type": 2, "resource_name": COMPACTED.topic, "configs": [config]}]
-        await cluster.broker(1).channel.request(
-            ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": resources}, timeout_ms=5000
-        )
-        await until(lambda: not cluster.log(3, COMPACTED).config.compacts)
-        path = cluster.log(3, COMPACTED).segments.holding(0).path()
-        await cluster.stop(3)
-        cluster.disks[3].remove("/node-3/cleaner-offset-checkpoint")
-        cluster.disks[3].remove(path)
-        cluster.start(3)
-        await cluster.wait_until_ready()
-        await asyncio.sleep(120)
-        assert not open_damage(cluster, 3)
-        await require_whole(cluster, COMPACTED)
+        paths = {
+            node_id: cluster.log(node_id, PLAIN).segments.holding(0).path()
+            for node_id in cluster.node_ids
+        }
+        content = cluster.disks[2].read(paths[2])
+        inner = list(iterate_headers(content))[8:-1]
+        position, header = next(each for each in inner if each[1].producer_id < 0)
+        with_gap = content[:position] + content[position + header.size_bytes :]
+        await cluster.stop_all()
+        for node_id in (2, 3):
+            cluster.disks[node_id].replace(paths[node_id], with_gap)
+        cluster.disks[1].remove(paths[1])
+        await cluster.start_all()
+        await asyncio.sleep(100)
+        assert (await cluster.view(1, PLAIN)).closed
 
     with_cluster(scenario)
 
