@@ -931,6 +931,24 @@ def test_a_gap_of_all_other_replicas_in_a_removed_first_segment_is_reported() ->
     with_cluster(scenario)
 
 
+async def grow_to(cluster: Cluster, name: TopicPartition, far: int) -> None:
+    """Write one batch across the end of an index, and one at offset `far`."""
+    now_ms = cluster.clocks[1].wall_ms()
+    records = [Record(place, now_ms, b"%d" % place, b"value") for place in range(100)]
+    for end_offset in (cluster.log(1, name).log_end_offset + 2**31 - 20, far):
+        for node_id in cluster.node_ids:
+            log = cluster.log(node_id, name)
+            log.roll()
+            log.epochs.assign(cluster.state(name).leader_epoch, log.log_end_offset)
+            offsets = range(log.log_end_offset, end_offset)
+            kind = Placeholder.COMPACTED
+            for empty in placeholders(kind, offsets, log.epochs, timestamp_ms=now_ms):
+                log.append_as_follower(empty)
+            log.roll()
+        await cluster.broker(1).replicas.append_internal(name, encode_batch(records))
+        await until(cluster.is_settled)
+
+
 @pytest.mark.parametrize("name", [PLAIN, COMPACTED], ids=str)
 def test_more_lost_offsets_than_an_index_reaches_are_repaired_by_late_sources(
     monkeypatch: pytest.MonkeyPatch, name: TopicPartition
@@ -939,20 +957,7 @@ def test_more_lost_offsets_than_an_index_reaches_are_repaired_by_late_sources(
     far = 3_000_000_000
 
     async def scenario(cluster: Cluster) -> None:
-        now_ms = cluster.clocks[1].wall_ms()
-        records = [Record(place, now_ms, b"%d" % place, b"value") for place in range(100)]
-        for end_offset in (cluster.log(1, name).log_end_offset + 2**31 - 20, far):
-            for node_id in cluster.node_ids:
-                log = cluster.log(node_id, name)
-                log.roll()
-                log.epochs.assign(cluster.state(name).leader_epoch, log.log_end_offset)
-                offsets = range(log.log_end_offset, end_offset)
-                kind = Placeholder.COMPACTED
-                for empty in placeholders(kind, offsets, log.epochs, timestamp_ms=now_ms):
-                    log.append_as_follower(empty)
-                log.roll()
-            await cluster.broker(1).replicas.append_internal(name, encode_batch(records))
-            await until(cluster.is_settled)
+        await grow_to(cluster, name, far)
         right = await cluster.view(3, name)
         paths = [segment.path() for segment, _ in cluster.log(3, name).segments.rolled()]
         await cluster.stop_all()
@@ -966,6 +971,32 @@ def test_more_lost_offsets_than_an_index_reaches_are_repaired_by_late_sources(
         await asyncio.sleep(120)
         assert not open_damage(cluster, 3)
         assert (await cluster.view(3, name)).table == right.table
+
+    with_cluster(scenario)
+
+
+def test_a_crash_after_a_repair_has_filled_one_segment_does_not_open_the_rest(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The offsets after the new segment have no placeholder yet, and look like a gap of Kafka."""
+
+    async def scenario(cluster: Cluster) -> None:
+        await grow_to(cluster, PLAIN, 3_000_000_000)
+        right = await cluster.view(3, PLAIN)
+        paths = [segment.path() for segment, _ in cluster.log(3, PLAIN).segments.rolled()]
+        await cluster.stop(3)
+        for path in paths:
+            cluster.disks[3].remove(path)
+        with monkeypatch.context() as patch:
+            patch.setattr(SegmentRepairs, "_retire", lambda *_, **__: asyncio.Event().wait())
+            cluster.start(3)
+            await asyncio.sleep(30)
+            cluster.disks[3].sync_directory(f"/node-3/{PLAIN}")
+            await cluster.kill(3)
+        cluster.start(3)
+        await asyncio.sleep(120)
+        assert not open_damage(cluster, 3)
+        assert (await cluster.view(3, PLAIN)).records == right.records
 
     with_cluster(scenario)
 

@@ -60,6 +60,7 @@ class ExpectedSegment:
     may_be_compacted: bool = False  # Apache Kafka's cleaner leaves gaps between segments.
     # A mirror leaves no gaps, and one lost batch of it can have more offsets than an index reaches.
     is_mirrored: bool = False
+    is_end_damaged: bool = False  # The last offset is closed, and the damage is confirmed.
 
     @property
     def is_dense(self) -> bool:
@@ -313,6 +314,8 @@ class _Walk:
             return False  # A repair ends a segment early only if its index reaches no further.
         if layout is not None:
             return layout.size_bytes == self.position and layout.end_offset == expected.end_offset
+        if expected.is_end_damaged:
+            return False  # A repair may have stopped between two of its new segments.
         if self._indexes is not None and self._indexes.has_entries_left:
             return False  # The indexes name batches that the file no longer has.
         # Without a layout, nothing proves the end. Accept the gap if Kafka can have left it: by

@@ -334,15 +334,17 @@ class LogChecks(LogState):
     def expected(self, segment: Segment) -> ExpectedSegment:
         """Return what this log knows about a segment now."""
         is_closed = segment is not self.segments.active
+        offsets = self.offsets_of(segment)
         return ExpectedSegment(
             base_offset=segment.base_offset,
-            end_offset=self.offsets_of(segment).stop,
+            end_offset=offsets.stop,
             size_bytes=segment.size_bytes,
             epochs=self.epochs,
             is_closed=is_closed,
             layout=segment.layout if is_closed else None,
             may_be_compacted=self.config.compacts or segment.base_offset < self.compacted_offset,
             is_mirrored=self.config.has_mirrored_records,
+            is_end_damaged=self.damage.confirmed_reason(offsets[-1:]) is not None,
         )
 
     def _note_valid_gaps(
