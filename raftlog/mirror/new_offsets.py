@@ -53,7 +53,6 @@ class NewOffsets:
         self._writing_brokers = Brokers(session)  # For the thread that calls `write`.
         self._size = RequestSize(bytes_per_s_max=options.bytes_per_s_max)
         self._stored = StoredPositions(positions_topic(source_id), on_truncation=self._start_again)
-        self._truncation_count = 0
         self._writers: dict[TopicName, TopicWriter] = {}
         self._destinations: dict[TopicName, Destination] = {}
 
@@ -64,17 +63,17 @@ class NewOffsets:
         self._brokers.close()
 
     def _start_again(self) -> None:
-        """Forget all positions, because the target has lost records."""
-        self._truncation_count += 1
+        """Make all writers resume, which shows each whether the target has lost its records."""
         for writer in self._writers.values():
             writer.close()
 
     def _read_stable(self) -> None:
         """Read the new positions, and notice if some that this mirror has committed are missing."""
         committed = {writer: writer.committed() for writer in self._writers.values()}
-        is_whole = self._stored.read_stable(self._brokers)
-        if is_whole and not all(writer.is_stored(own) for writer, own in committed.items()):
-            self._start_again()
+        if self._stored.read_stable(self._brokers):
+            for writer, own in committed.items():
+                if not writer.is_stored(own):
+                    writer.close()
 
     # --- topics ---
 
@@ -104,7 +103,7 @@ class NewOffsets:
         for name in warnings.keys() - errors.keys():
             claim = self._writers[name].claim
             assert claim is not None
-            identity = claim.ids, self._truncation_count
+            identity = claim.ids, self._writers[name].rewind_count
             found[name] = TargetTopic(identity, claim.caught_up_ms, warnings[name])
         return found
 

@@ -76,7 +76,7 @@ class StoredPositions:
     def __init__(
         self, topic: TopicName, *, on_truncation: Callable[[], None] = lambda: None
     ) -> None:
-        """`on_truncation` is called if the topic has lost records, before it is read again."""
+        """`on_truncation` is called before all is read again, as records may be lost."""
         self.topic = topic
         self._on_truncation = on_truncation
         self.values: dict[bytes, bytes] = {}
@@ -169,7 +169,10 @@ class StoredPositions:
         return bounds
 
     def _has_last(self, brokers: Brokers, bounds: Bounds) -> bool:
-        """False if the topic may be another log: other mirrors make a truncated one grow again."""
+        """False if the topic may be another log: other mirrors make a truncated one grow again.
+
+        Compaction has the same effect, so this proves no loss.
+        """
         if (last := self._last) is None:
             return True
         if last.offset < bounds.start:

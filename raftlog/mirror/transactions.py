@@ -63,6 +63,7 @@ class TopicWriter:
         self.copy = f"{source}/{target}"
         self.claim: Claim | None = None  # The last one that this mirror has committed.
         self.destination: Destination | None = None  # None while it can't write.
+        self.rewind_count = 0  # How often `resume` has found that the target has lost positions.
         self._session = session
         self._stored = stored
         self._source = source
@@ -117,8 +118,12 @@ class TopicWriter:
         generation = self.claim.generation if self.claim else next_generation
         caught_up_ms = stored.caught_up_ms if stored and stored.ids == ids else None
         with self._lock:
+            if not self.is_stored(self._positions):
+                self.rewind_count += 1
             self._store_claim(Claim(ids, generation, caught_up_ms))
-            self._positions = {}
+            self._positions = {
+                number: self._stored.position(self.copy, number, ids) for number in self._positions
+            }
             self.destination = destination
 
     def position(self, partition: int) -> Position:

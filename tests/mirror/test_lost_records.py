@@ -14,8 +14,9 @@ from mirror_helpers import Pair, Running, create, offsets, read, send
 from test_mirroring import COMPACTED, compact_until
 
 from raftlog.mirror import mirror as mirror_module
-from raftlog.mirror import promotion
+from raftlog.mirror import positions, promotion
 from raftlog.mirror.same_offsets import SameOffsets
+from raftlog.mirror.transactions import TopicWriter
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.waiting import PATIENT, WAIT_S, eventually
@@ -367,3 +368,81 @@ def test_another_mirror_does_not_hide_lost_positions(pair, topic, node, tmp_path
         send(pair.source, topic, 1, value="later")
         eventually(lambda: b"later0" in values(pair.target))
     assert values(pair.target) == values(pair.source)
+
+
+class Surveys:
+    """Counts the surveys of all mirrors, and holds them back while `pause` is locked."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.pause = threading.Lock()
+        self._count = 0
+        survey = mirror_module.Mirror._survey
+
+        def held_survey(mirror) -> None:
+            with self.pause:
+                survey(mirror)
+                self._count += 1
+
+        monkeypatch.setattr(mirror_module.Mirror, "_survey", held_survey)
+
+    def wait_for(self, count: int) -> None:
+        goal = self._count + count
+        eventually(lambda: self._count >= goal, "surveys")
+
+
+def test_a_compaction_of_the_positions_ends_no_stop(topic, tmp_path, monkeypatch) -> None:
+    surveys = Surveys(monkeypatch)
+    monkeypatch.setattr(positions, "CONFIGS", positions.CONFIGS | COMPACTED)
+    other = f"{topic}.other"
+    cleaning = PATIENT | {"log.cleaner.backoff.ms": 100}
+    with Cluster(1, cleaning) as source, Cluster(1, cleaning) as target:
+        pair = Pair(source.bootstrap_servers, target.bootstrap_servers)
+        create(pair.source, topic, **COMPACTED)
+        send(pair.source, other, 1)
+        copy_directory(source, tmp_path)
+        send(pair.source, topic, 2, value="lost")
+        with pair.running(f"{topic}*", into="all") as mirror:
+            eventually(lambda: mirror.report.copied_count == 3)
+            put_back(source, tmp_path)
+            losses_of(mirror, 1)
+            send(pair.source, topic, 2, value="skipped")
+            send(pair.source, topic, 2, value="later")
+            compact_until(pair, topic, lambda records: records[0][0] >= 2)
+            send(pair.source, other, 1)
+            eventually(lambda: mirror.report.copied_count == 4)
+            surveys.wait_for(2)
+            stored = positions.positions_topic(source.cluster_id)
+            with surveys.pause:
+                last_offset, *_ = read(pair.target, stored)[-1]
+
+                def is_compacted() -> bool:
+                    send(pair.source, other, 1)
+                    return all(offset != last_offset for offset, *_ in read(pair.target, stored))
+
+                eventually(is_compacted)
+            surveys.wait_for(5)
+            assert mirror.report.losses
+
+
+def test_lost_positions_of_a_deleted_topic_disturb_no_other(
+    pair, topic, node, tmp_path, monkeypatch
+) -> None:
+    surveys = Surveys(monkeypatch)
+    pair = Pair(pair.source, node.bootstrap_servers)
+    deleted = f"{topic}.deleted"
+    send(pair.source, topic, 1)
+    send(pair.source, deleted, 1)
+    with pair.running(f"{topic}*", into="all") as mirror:
+        eventually(lambda: mirror.report.copied_count == 2)
+        copy_directory(node, tmp_path)
+        send(pair.source, deleted, 1)
+        eventually(lambda: mirror.report.copied_count == 3)
+        run_here("topics", "delete", deleted, "-y", "-b", pair.source)
+        surveys.wait_for(2)
+        put_back(node, tmp_path)
+        surveys.wait_for(3)
+        fences = []
+        fence = TopicWriter.fence
+        monkeypatch.setattr(TopicWriter, "fence", lambda *given: fences.append(fence(*given)))
+        surveys.wait_for(5)
+    assert not fences
