@@ -305,27 +305,37 @@ def test_new_offsets_continue_in_a_target_from_an_earlier_copy(
     assert values(pair.target) == wanted
 
 
+class Surveys:
+    """Counts the surveys of all mirrors, and holds them back while `pause` is locked."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.pause = threading.Lock()
+        self._count = 0
+        survey = mirror_module.Mirror._survey
+
+        def held_survey(mirror) -> None:
+            with self.pause:
+                survey(mirror)
+                self._count += 1
+
+        monkeypatch.setattr(mirror_module.Mirror, "_survey", held_survey)
+
+    def wait_for(self, count: int) -> None:
+        goal = self._count + count
+        eventually(lambda: self._count >= goal, "surveys")
+
+
 def test_positions_that_were_lost_before_the_mirror_read_them(
     pair, topic, node, tmp_path, monkeypatch
 ) -> None:
     pair = Pair(pair.source, node.bootstrap_servers)
-    between_surveys = threading.Lock()
-    survey = mirror_module.Mirror._survey
-    surveys = []
-
-    def held_survey(mirror) -> None:
-        with between_surveys:
-            survey(mirror)
-            surveys.append(mirror)
-
-    monkeypatch.setattr(mirror_module.Mirror, "_survey", held_survey)
+    surveys = Surveys(monkeypatch)
     send(pair.source, topic, 3)
     with pair.running(topic, into=topic) as mirror:
         eventually(lambda: mirror.report.copied_count == 3)
         copy_directory(node, tmp_path)
-        surveys.clear()
-        eventually(lambda: len(surveys) > 1)
-        with between_surveys:
+        surveys.wait_for(2)
+        with surveys.pause:
             send(pair.source, topic, 3, value="lost")
             eventually(lambda: mirror.report.copied_count == 6)
             put_back(node, tmp_path)
@@ -368,26 +378,6 @@ def test_another_mirror_does_not_hide_lost_positions(pair, topic, node, tmp_path
         send(pair.source, topic, 1, value="later")
         eventually(lambda: b"later0" in values(pair.target))
     assert values(pair.target) == values(pair.source)
-
-
-class Surveys:
-    """Counts the surveys of all mirrors, and holds them back while `pause` is locked."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.pause = threading.Lock()
-        self._count = 0
-        survey = mirror_module.Mirror._survey
-
-        def held_survey(mirror) -> None:
-            with self.pause:
-                survey(mirror)
-                self._count += 1
-
-        monkeypatch.setattr(mirror_module.Mirror, "_survey", held_survey)
-
-    def wait_for(self, count: int) -> None:
-        goal = self._count + count
-        eventually(lambda: self._count >= goal, "surveys")
 
 
 def test_a_compaction_of_the_positions_ends_no_stop(topic, tmp_path, monkeypatch) -> None:
