@@ -120,6 +120,8 @@ class TopicWriter:
         with self._lock:
             if not self.is_stored(self._positions):
                 self.rewind_count += 1
+            elif self.claim and self.claim.ids == ids:
+                caught_up_ms = self.claim.caught_up_ms  # The target may have lost only the claim.
             self._store_claim(Claim(ids, generation, caught_up_ms))
             self._positions = {
                 number: self._stored.position(self.copy, number, ids) for number in self._positions

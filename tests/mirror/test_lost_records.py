@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
-from mirror_helpers import Pair, Running, create, offsets, read, send
+from mirror_helpers import Pair, Running, create, delete_records, offsets, read, send
 from test_mirroring import COMPACTED, compact_until
 
 from raftlog.mirror import mirror as mirror_module
@@ -436,3 +436,23 @@ def test_lost_positions_of_a_deleted_topic_disturb_no_other(
         monkeypatch.setattr(TopicWriter, "fence", lambda *given: fences.append(fence(*given)))
         surveys.wait_for(5)
     assert not fences
+
+
+def test_a_target_that_has_lost_only_a_claim_hides_no_deleted_records(
+    pair, topic, node, tmp_path, monkeypatch
+) -> None:
+    surveys = Surveys(monkeypatch)
+    pair = Pair(pair.source, node.bootstrap_servers)
+    empty = f"{topic}.empty"
+    send(pair.source, topic, 1)
+    with pair.running(f"{topic}*", into="all") as mirror:
+        eventually(lambda: mirror.report.copied_count == 1)
+        copy_directory(node, tmp_path)
+        create(pair.source, empty)
+        surveys.wait_for(5)
+        with surveys.pause:
+            put_back(node, tmp_path)
+        surveys.wait_for(5)
+    send(pair.source, empty, 3)
+    delete_records(pair.source, empty, 2)
+    assert "--accept-loss" in pair.copy(empty, "--into", "all", status=1)
