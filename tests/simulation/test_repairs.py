@@ -14,6 +14,7 @@ import pytest
 from raftlog.broker.repair import scrubber
 from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.repair.scrubber import Selection
+from raftlog.broker.replication.disks.lost_segments import forget_layouts
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.core.log.placeholders import Placeholder, placeholders
 from raftlog.core.log.producers import EndMarker
@@ -24,6 +25,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
 from raftlog.storage.damage.ranges import DAMAGE_FILE
 from raftlog.storage.log.repairs import RepairPostponed, SegmentRepairs
+from raftlog.storage.segments.segment_files import CHECKSUMS_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX
 from raftlog.storage.side_files.checkpoints import HIGH_WATERMARKS, SEGMENT_COUNTS
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
@@ -1015,5 +1017,34 @@ def test_a_start_removes_the_stale_snapshots_of_a_topic_that_its_own_config_comp
         cluster.start(1)
         await cluster.wait_until_ready()
         assert not disk.exists(stale)
+
+    with_cluster(scenario, nodes=1)
+
+
+def test_a_passing_read_error_does_not_turn_a_gap_of_kafkas_cleaner_into_damage() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        disk = cluster.disks[1]
+        cluster.log(1, COMPACTED).roll()
+        await cluster.write(COMPACTED, 4)
+        segment = cluster.log(1, COMPACTED).segments.active
+        cluster.log(1, COMPACTED).roll()
+        await cluster.write(COMPACTED, 2)
+        path = segment.path()
+        await cluster.stop_all()
+        content = disk.read(path)
+        *_, (last_position, _) = iterate_headers(content)
+        disk.replace(path, content[:last_position])
+        for suffix in (INDEX_SUFFIX, TIME_INDEX_SUFFIX, CHECKSUMS_SUFFIX):
+            if disk.exists(segment.path(suffix)):
+                disk.remove(segment.path(suffix))
+        await cluster.start_all()  # This rebuilds the indexes, as Kafka would have left them.
+        assert not (await cluster.scrub(1)).damage
+        forget_layouts(cluster.log(1, COMPACTED))
+
+        disk._inode_of(path).unreadable = range(100, 101)
+        assert (await cluster.scrub(1)).damage
+        disk._inode_of(path).unreadable = range(0)
+        await asyncio.sleep(600)
+        assert not (await cluster.scrub(1)).damage
 
     with_cluster(scenario, nodes=1)
