@@ -262,6 +262,8 @@ class Mirror:
             if isinstance(target, Promoted) and name in self.topics:
                 self._promoted.add(name)
                 self._say(f"{self.topics[name].target_name} is promoted")
+            elif isinstance(target, ClientError) and self._stays_stopped(name, target):
+                topics[name] = self.topics[name]
             elif isinstance(target, ClientError):
                 refusals[name] = target
             else:
@@ -275,6 +277,11 @@ class Mirror:
         self._unseen = self._unseen_among({*found, *self._promoted})
         self._refusals = refusals
         self.topics = topics
+
+    def _stays_stopped(self, name: TopicName, error: ClientError) -> bool:
+        """True if a stopped topic has a passing error. A new start might not see its loss."""
+        is_stopped = name in self.topics and self.topics[name].loss is not None
+        return is_stopped and not isinstance(error, PossibleLoss)
 
     def _unseen_among(self, names: set[TopicName]) -> list[str]:
         expected = {*self._options.patterns, *self.topics, *self._unseen}

@@ -13,6 +13,7 @@ from confluent_kafka import Consumer, TopicPartition
 from mirror_helpers import Pair, Running, create, delete_records, offsets, read, send
 from test_mirroring import COMPACTED, compact_until
 
+from raftlog.client.errors import ClientError
 from raftlog.mirror import mirror as mirror_module
 from raftlog.mirror import positions, promotion
 from raftlog.mirror.same_offsets import SameOffsets
@@ -456,3 +457,22 @@ def test_a_target_that_has_lost_only_a_claim_hides_no_deleted_records(
     send(pair.source, empty, 3)
     delete_records(pair.source, empty, 2)
     assert "--accept-loss" in pair.copy(empty, "--into", "all", status=1)
+
+
+def test_a_passing_error_ends_no_stop(pair, topic, monkeypatch) -> None:
+    surveys = Surveys(monkeypatch)
+    send(pair.source, topic, 1)
+    send(pair.source, f"{topic}.other", 1)
+    pair.copy(f"{topic}*")
+    send(pair.source, topic, 3)
+    delete_records(pair.source, topic, 3)
+    prepare = SameOffsets.prepare
+
+    def failing(target, topics) -> dict:
+        return {**prepare(target, topics), topic: ClientError("not now")}
+
+    with pair.running(f"{topic}*") as mirror:
+        losses_of(mirror, 1)
+        monkeypatch.setattr(SameOffsets, "prepare", failing)
+        surveys.wait_for(10)
+        assert mirror.report.losses
