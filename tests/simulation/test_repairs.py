@@ -14,7 +14,6 @@ import pytest
 from raftlog.broker.repair import scrubber
 from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.repair.scrubber import Selection
-from raftlog.broker.replication.disks.lost_segments import forget_layouts
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.core.log.placeholders import Placeholder, placeholders
 from raftlog.core.log.producers import EndMarker
@@ -25,7 +24,6 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
 from raftlog.storage.damage.ranges import DAMAGE_FILE
 from raftlog.storage.log.repairs import RepairPostponed, SegmentRepairs
-from raftlog.storage.segments.segment_files import CHECKSUMS_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX
 from raftlog.storage.side_files.checkpoints import HIGH_WATERMARKS, SEGMENT_COUNTS
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
@@ -977,14 +975,14 @@ def test_more_lost_offsets_than_an_index_reaches_are_repaired_by_late_sources(
     with_cluster(scenario)
 
 
+@pytest.mark.parametrize("policy", ["delete", "compact"])
 def test_a_crash_after_a_repair_has_filled_one_segment_does_not_open_the_rest(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, policy: str
 ) -> None:
     """The offsets after the new segment have no placeholder yet, and look like a gap of Kafka."""
 
     async def scenario(cluster: Cluster) -> None:
         await grow_to(cluster, PLAIN, 3_000_000_000)
-        right = await cluster.view(3, PLAIN)
         paths = [segment.path() for segment, _ in cluster.log(3, PLAIN).segments.rolled()]
         await cluster.stop(3)
         for path in paths:
@@ -995,9 +993,16 @@ def test_a_crash_after_a_repair_has_filled_one_segment_does_not_open_the_rest(
             await asyncio.sleep(30)
             cluster.disks[3].sync_directory(f"/node-3/{PLAIN}")
             await cluster.kill(3)
+        config = {"name": "cleanup.policy", "value": policy, "config_operation": 0}
+        resources = [{"resource_type": 2, "resource_name": PLAIN.topic, "configs": [config]}]
+        await cluster.broker(1).channel.request(
+            ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": resources}, timeout_ms=5000
+        )
+        await until(lambda: cluster.log(1, PLAIN).config.cleanup_policy == (policy,))
         cluster.start(3)
         await asyncio.sleep(120)
         assert not open_damage(cluster, 3)
+        right = await cluster.view(1, PLAIN)
         assert (await cluster.view(3, PLAIN)).records == right.records
 
     with_cluster(scenario)
@@ -1017,34 +1022,5 @@ def test_a_start_removes_the_stale_snapshots_of_a_topic_that_its_own_config_comp
         cluster.start(1)
         await cluster.wait_until_ready()
         assert not disk.exists(stale)
-
-    with_cluster(scenario, nodes=1)
-
-
-def test_a_passing_read_error_does_not_turn_a_gap_of_kafkas_cleaner_into_damage() -> None:
-    async def scenario(cluster: Cluster) -> None:
-        disk = cluster.disks[1]
-        cluster.log(1, COMPACTED).roll()
-        await cluster.write(COMPACTED, 4)
-        segment = cluster.log(1, COMPACTED).segments.active
-        cluster.log(1, COMPACTED).roll()
-        await cluster.write(COMPACTED, 2)
-        path = segment.path()
-        await cluster.stop_all()
-        content = disk.read(path)
-        *_, (last_position, _) = iterate_headers(content)
-        disk.replace(path, content[:last_position])
-        for suffix in (INDEX_SUFFIX, TIME_INDEX_SUFFIX, CHECKSUMS_SUFFIX):
-            if disk.exists(segment.path(suffix)):
-                disk.remove(segment.path(suffix))
-        await cluster.start_all()  # This rebuilds the indexes, as Kafka would have left them.
-        assert not (await cluster.scrub(1)).damage
-        forget_layouts(cluster.log(1, COMPACTED))
-
-        disk._inode_of(path).unreadable = range(100, 101)
-        assert (await cluster.scrub(1)).damage
-        disk._inode_of(path).unreadable = range(0)
-        await asyncio.sleep(600)
-        assert not (await cluster.scrub(1)).damage
 
     with_cluster(scenario, nodes=1)

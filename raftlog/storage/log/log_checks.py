@@ -335,7 +335,6 @@ class LogChecks(LogState):
         """Return what this log knows about a segment now."""
         is_closed = segment is not self.segments.active
         offsets = self.offsets_of(segment)
-        is_end_damaged = self.damage.confirmed_reason(offsets[-1:]) is not None
         return ExpectedSegment(
             base_offset=segment.base_offset,
             end_offset=offsets.stop,
@@ -345,8 +344,7 @@ class LogChecks(LogState):
             layout=segment.layout if is_closed else None,
             may_be_compacted=self.config.compacts or segment.base_offset < self.compacted_offset,
             is_mirrored=self.config.has_mirrored_records,
-            # In a compacted log, each segment that a repair has written has a layout.
-            is_end_damaged=is_end_damaged and not self.config.compacts,
+            is_end_damaged=self.damage.confirmed_reason(offsets[-1:]) is not None,
         )
 
     def _note_valid_gaps(
