@@ -241,11 +241,13 @@ class Mirror:
             for topic in self.topics.values():
                 if topic.is_active:
                     self._store_progress(topic)
-                elif _has_unstored_stop(topic):
-                    # No later `delete.retention.ms` of the source can excuse this time.
-                    self._target.note_caught_up(topic.source.name, LONG_AGO_MS)
-                    topic.stored_ms = LONG_AGO_MS
         self._followers.after_records([each for each in self.topics.values() if each.is_active])
+        # This comes last, so that an error of a stopped topic does not hold up the others.
+        with asking("target"):
+            for topic in filter(_has_unstored_stop, self.topics.values()):
+                # No later `delete.retention.ms` of the source can excuse this time.
+                self._target.note_caught_up(topic.source.name, LONG_AGO_MS)
+                topic.stored_ms = LONG_AGO_MS
 
     def _is_wanted(self, name: TopicName) -> bool:
         return self._options.matches(name) and name not in self._promoted
