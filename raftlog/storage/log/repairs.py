@@ -141,7 +141,7 @@ class SegmentRepairs:
             self._require_unchanged(changes)
             raise
         finally:
-            _remove_unless_used(writer.segment)
+            await _remove_unless_used(writer.segment)
 
         await self._retire(segment, is_kept=how.keeps_original)
         # If the new segment has become full, the next attempt puts the rest into another one.
@@ -158,10 +158,11 @@ class SegmentRepairs:
             writer.append_placeholder(Placeholder.MISSING, offsets)
             # With a layout, the repair accepts the gaps of another replica.
             await writer.finish(AbortedIndex(), keeps_layout=had_gaps or self._log.config.compacts)
+            await writer.segment.wait_until_free()
             self._require_unchanged(changes)
             self._log.segments.insert(writer.segment)
         finally:
-            _remove_unless_used(writer.segment)
+            await _remove_unless_used(writer.segment)
         await self._files.sync_directory_later(self._log.directory)
 
     def _begin(self, offsets: range, *, timestamp_ms: int) -> SegmentWriter:
@@ -280,14 +281,24 @@ class SegmentRepairs:
         await segment.remove_later()
 
 
-def _remove_unless_used(segment: Segment) -> None:
+async def _remove_unless_used(segment: Segment) -> None:
     """Remove a new segment that has not become part of the log.
 
     If that fails, the next start does.
     """
-    if segment.stage == CLEANED:
-        with suppress(StorageError):
+    if segment.stage != CLEANED:
+        return
+    with suppress(StorageError):
+        try:
+            if not segment.is_free() and not _is_cancelled():
+                await segment.wait_until_free()
+        finally:
             segment.remove()
+
+
+def _is_cancelled() -> bool:
+    task = asyncio.current_task()
+    return task is None or task.cancelling() > 0
 
 
 async def _all_missing(offsets: range) -> AsyncIterator[Piece]:
