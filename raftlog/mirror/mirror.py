@@ -72,10 +72,10 @@ class Mirror:
         self._held_back = HeldBack(self._source)
         # The surveyor replaces these two, and never changes them in place.
         self.topics: Mapping[TopicName, MirroredTopic] = {}
-        self._refusals: Mapping[TopicName, ClientError] = {}  # Of topics that are not in `topics`.
+        self._refusals: Mapping[TopicName, ClientError] = {}  # Why a topic is not in `topics`.
         self._promoted: set[TopicName] = set()
         self._unseen: list[str] = []  # Patterns and earlier topics that the source does not show.
-        self._error: ClientError | None = None  # Of the last survey.
+        self._error: ClientError | None = None  # Why the last survey failed.
         self._ended = threading.Event()
         self._is_done = False
         self._observed_s = 0.0

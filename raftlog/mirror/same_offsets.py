@@ -83,7 +83,7 @@ class SameOffsets:
         # On a slow link, a batch takes as long to read as it took to write.
         self._readers = Brokers(replace(session, timeout_s=self._answer_s_max))
         self._size = RequestSize(bytes_per_s_max=options.bytes_per_s_max)
-        self._topic_ids: dict[TopicName, TopicId] = {}  # Of the targets that `prepare` accepted.
+        self._topic_ids: dict[TopicName, TopicId] = {}  # `prepare` has accepted these targets.
         self._routes: dict[TopicPartition, _Route] = {}
 
     def close(self) -> None:

@@ -82,7 +82,7 @@ class MirroredPartition:
     # `complete_ms` when the position reaches that offset.
     next_mark: tuple[Offset, int] | None = None
     complete_ms: int | None = None  # The target has all that was committed at this time.
-    last_timestamp_ms: int = -1  # Of the last record that was copied.
+    last_timestamp_ms: int = -1  # The time of the last copied record.
 
     error: str | None = None
     short_s: float | None = None  # Since when the source has ended before the target.

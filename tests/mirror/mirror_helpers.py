@@ -91,7 +91,7 @@ class Pair:
 
     source: str
     target: str
-    timeout_s: float = WAIT_S  # Of a mirror that is `running`.
+    timeout_s: float = WAIT_S  # The timeout that `running` uses.
 
     def command(self, *arguments: str, status: int = 0) -> str:
         clusters = ("--from", self.source, "--to", self.target, "--timeout", "60")
