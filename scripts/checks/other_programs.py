@@ -1,4 +1,4 @@
-"""Download the programs that some tests need: kcat, Prometheus, Apache Kafka and SeaweedFS.
+"""Download the programs that some tests need: kcat, Prometheus, Kafka, SeaweedFS and PostgreSQL.
 
 Usage: python -m checks.other_programs DIRECTORY. It prints shell commands that make them available
 to the tests, and it says on standard error which it could not get. It needs no root, and it
@@ -11,13 +11,14 @@ import shlex
 import shutil
 import sys
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT / "tests" / "conformance"), str(ROOT)]
 
-from clusters import seaweed  # noqa: E402
+from clusters import postgres_server, seaweed  # noqa: E402
 from matrix import kcat, programs  # noqa: E402
 from matrix.outcome import Skipped  # noqa: E402
 
@@ -33,24 +34,25 @@ def kafka(place: Path) -> str:
     )
 
 
-def seaweedfs(place: Path) -> str:
+def from_conda_forge(place: Path, package: str) -> Path:
+    """Install a package into `place`, and return the directory of its programs. Raises Skipped."""
     if shutil.which("micromamba") is None:
         raise Skipped("micromamba is not installed")
     place.parent.mkdir(parents=True, exist_ok=True)
-    programs.run(
-        [
-            "micromamba",
-            "create",
-            "--yes",
-            "-p",
-            str(place),
-            "-c",
-            "conda-forge",
-            f"seaweedfs={seaweed.VERSION}",
-        ],
-        place.parent,
-    )
-    return on_the_path(place / "bin" / "weed")
+    command = ["micromamba", "create", "--yes", "-p", str(place), "-c", "conda-forge", package]
+    programs.run(command, place.parent)
+    return place / "bin"
+
+
+def seaweedfs(place: Path) -> str:
+    return on_the_path(from_conda_forge(place, f"seaweedfs={seaweed.VERSION}") / "weed")
+
+
+def postgresql(version: int, place: Path) -> str:
+    if version in postgres_server.installations():
+        return ""
+    directory = shlex.quote(str(from_conda_forge(place, f"postgresql={version}")))
+    return f'export POSTGRES_PATH="${{POSTGRES_PATH:-}}":{directory}'
 
 
 def kafka_plugin(place: Path) -> str:
@@ -63,6 +65,7 @@ PROGRAMS: Final[Mapping[str, Callable[[Path], str]]] = {
     "kafka": kafka,
     "seaweedfs": seaweedfs,
     "kafka-plugin": kafka_plugin,
+    **{f"postgresql-{each}": partial(postgresql, each) for each in postgres_server.VERSIONS},
 }
 
 

@@ -1,0 +1,1 @@
+"""Captures the changes of PostgreSQL tables into topics."""

@@ -1,0 +1,113 @@
+"""Opens connections to PostgreSQL, and turns psycopg's errors into ours."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final, TypeAlias
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
+
+Connection: TypeAlias = psycopg.Connection[Any]
+
+# A URL may override these. Without keepalives, a vanished server is noticed only after hours.
+DEFAULTS: Final = {
+    "connect_timeout": "10",
+    "keepalives_idle": "20",
+    "keepalives_interval": "5",
+    "keepalives_count": "4",
+    "tcp_user_timeout": "60000",
+}
+# The defaults of a role or a database must not change the text of values, or how it is read.
+SETTINGS: Final = {
+    "DateStyle": "ISO, YMD",
+    "TimeZone": "UTC",
+    "IntervalStyle": "iso_8601",
+    "extra_float_digits": "3",
+    "bytea_output": "hex",
+    "lc_monetary": "C",
+    "standard_conforming_strings": "on",
+    "row_security": "off",  # A policy then raises an error, and does not hide rows.
+    "statement_timeout": "0",
+    "idle_in_transaction_session_timeout": "0",
+    "idle_session_timeout": "0",
+}
+ADDRESS_PARTS: Final = ("service", "host", "hostaddr", "port", "dbname", "user")
+# The classes of SQLSTATE for errors that go away by themselves: connections, conflicts between
+# transactions, exhausted resources, objects in use, and shutdowns.
+TEMPORARY_STATES: Final = ("08", "40", "53", "55006", "55P03", "57")
+# libpq gives a failed login no SQLSTATE, so only its text tells a refusal from an outage.
+REFUSALS: Final = (
+    "authentication failed",
+    "no password supplied",
+    "pg_hba.conf",
+    "does not exist",
+    "permission denied",
+    "not permitted to log in",
+    "must be superuser",
+)
+
+
+def parse_url(url: str) -> dict[str, str]:
+    """Return the parameters of a URL, or of libpq's `host=… dbname=…`. Raises InvalidArgument."""
+    try:
+        return {name: str(value) for name, value in conninfo_to_dict(url).items()}
+    except (psycopg.Error, UnicodeError):
+        # The reason that libpq gives can quote the password.
+        raise InvalidArgument(
+            "the database must be given as postgresql://USER@HOST:PORT/DATABASE, "
+            "with special characters percent-encoded"
+        ) from None
+
+
+def address_of(url: str) -> str:
+    """Return where a URL points, without secrets, in a form that `connect` accepts."""
+    parameters = parse_url(url)
+    return make_conninfo(**{name: parameters[name] for name in ADDRESS_PARTS if name in parameters})
+
+
+def connect(url: str, *, application: str, **parameters: str) -> Connection:
+    """Return a connection that commits each statement. Raises Unreachable, ClientError.
+
+    `application` is its name in `pg_stat_activity`.
+    """
+    fixed = {"application_name": application, "client_encoding": "UTF8"}
+    conninfo = make_conninfo(**(DEFAULTS | parse_url(url) | fixed | parameters))
+    try:
+        connection = psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
+    except psycopg.Error as error:
+        reason = reason_of(error)
+        kind = ClientError if any(text in reason for text in REFUSALS) else Unreachable
+        raise kind(f"can't connect to PostgreSQL: {reason}") from None
+    try:
+        with database_errors():
+            connection.execute("; ".join(f"SET {k} = '{v}'" for k, v in SETTINGS.items()))
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+@contextmanager
+def database_errors() -> Iterator[None]:
+    """Raise an error of psycopg as Unreachable if a retry may help, and else as ClientError."""
+    try:
+        yield
+    except psycopg.Error as error:
+        kind = Unreachable if is_temporary(error) else ClientError
+        raise kind(f"PostgreSQL: {reason_of(error)}") from None
+
+
+def is_temporary(error: psycopg.Error) -> bool:
+    if error.sqlstate is None:
+        return isinstance(error, psycopg.OperationalError)
+    return error.sqlstate.startswith(TEMPORARY_STATES)
+
+
+def reason_of(error: psycopg.Error) -> str:
+    """Return the first line of an error. The others can quote the values of a row."""
+    text = error.diag.message_primary or str(error).strip().partition("\n")[0]
+    return " ".join(text.removeprefix("connection failed: ").split())

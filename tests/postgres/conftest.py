@@ -1,0 +1,56 @@
+"""A PostgreSQL server and a cluster for each file, and a new database for each test."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+
+import pytest
+from clusters.postgres_server import VERSIONS, PostgresServer, installations
+
+from raftlog.testing import Cluster
+from tests.waiting import PATIENT
+
+from .databases import Database
+
+NUMBERS = itertools.count()
+
+
+def installed(version: int) -> int:
+    if version not in installations():
+        pytest.skip(f"PostgreSQL {version} is not installed; POSTGRES_PATH can name its programs")
+    return version
+
+
+@pytest.fixture(scope="module")
+def version() -> int:
+    """The newest version. A file that depends on the version overrides this with `each_version`."""
+    return installed(max(installations(), default=VERSIONS[-1]))
+
+
+@pytest.fixture(
+    scope="module", params=[VERSIONS[0], pytest.param(VERSIONS[-1], marks=pytest.mark.long)]
+)
+def each_version(request: pytest.FixtureRequest) -> int:
+    return installed(request.param)
+
+
+@pytest.fixture(scope="module")
+def server(version: int) -> Iterator[PostgresServer]:
+    with PostgresServer(version) as running:
+        yield running
+
+
+@pytest.fixture
+def database(server: PostgresServer) -> Iterator[Database]:
+    """An empty database, with a name that no other test has."""
+    name = f"shop{next(NUMBERS)}"
+    server.create_database(name)
+    yield (created := Database(server, name))
+    created.drop()
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1, PATIENT) as running:
+        yield running
