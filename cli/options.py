@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -62,3 +62,8 @@ GroupArgument = Annotated[str, typer.Argument(metavar="GROUP", autocompletion=co
 GroupArguments = Annotated[
     list[str], typer.Argument(metavar="GROUP...", autocompletion=complete_group)
 ]
+
+
+def option(name: str, metavar: str | None, text: str) -> Any:
+    """Return an option with its help, in a form that is short enough for one line."""
+    return typer.Option(name, metavar=metavar, help=text)

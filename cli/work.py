@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import functools
+import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from typing import Any, Final, TypeAlias
 
-from raftlog.jobs.work import Task, WorkReport
+from raftlog.jobs.work import OnReport, Task, WorkReport
 from raftlog.text.display import counted
 
 from .command import CommandSession
-from .terminal.output import progress_bar
+from .terminal.output import print_text, print_warning, progress_bar
 from .terminal.signals import noting_signals
 
 BAR_AFTER_S: Final = 1.0
@@ -22,7 +23,7 @@ Action: TypeAlias = Callable[[], int]
 
 
 def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int]:
-    """Return a command with the same options, which does the work once, and is not a job.
+    """Return a command with the same options, which does the work once, without a standby.
 
     If the work returns a number, that is the exit status.
     """
@@ -32,8 +33,17 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
         task = prepare(session, **options)
         if not isinstance(task, Task):
             return task()
-        with task.open() as work, noting_signals() as is_stopped, closing(CatchUpBar()) as bar:
-            result = work(is_stopped, bar.show)
+        with task.open() as work, noting_signals() as is_stopped, ExitStack() as stack:
+            report: OnReport
+            if task.name is None:
+                report = stack.enter_context(closing(CatchUpBar())).show
+            else:
+                from raftlog.jobs.job_file import Job
+                from raftlog.jobs.runner import reporting
+
+                job = Job(task.name, prepare.__name__, {})
+                report = stack.enter_context(reporting(job, task.session, warn=print_warning))
+            result = work(is_stopped, report)
         return result if type(result) is int else 0
 
     return run
@@ -65,3 +75,28 @@ class CatchUpBar:
     def close(self) -> None:
         self._has_caught_up = True
         self._shown.close()
+
+
+class ReportPrinter:
+    """Prints each new error and warning of a mirror or a capture, and passes its reports on."""
+
+    def __init__(self, kind: str, on_report: OnReport) -> None:
+        self.copied_count = 0
+        self._kind = kind
+        self._on_report = on_report
+        self._last = WorkReport()
+
+    def say(self, text: str) -> None:
+        print_text(text, file=sys.stderr)
+
+    def show(self, report: WorkReport) -> None:
+        if report.error is not None and self._last.error is None:
+            print_warning(f"{report.error}; trying again")
+        elif report.error is None and self._last.error is not None:
+            self.say(f"the {self._kind} works again")
+        for text in report.warnings:
+            if text not in self._last.warnings:
+                print_warning(text)
+        self._last = report
+        self.copied_count = report.copied_count
+        self._on_report(report)

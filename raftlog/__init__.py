@@ -18,7 +18,8 @@ The tools. Each can be used from Python. The commands that call them are in cli/
     doctor/       finds what is wrong with a cluster or a data directory
     tables/       topics as Arrow tables: `read`, `write`, SQL, files, Delta Lake and Iceberg
     mirror/       copies topics from another cluster, at the same offsets
-    jobs/         keeps mirrors and sinks running, and reports their state into the cluster
+    postgres/     captures the rows and changes of PostgreSQL tables into topics
+    jobs/         keeps captures, mirrors and sinks running, and reports their state
     restore/      builds a new cluster from an archive
     local/        prepares and runs nodes on this machine; up/ is `raftlog up`
     datadir/      reads and repairs a node's files: dump, migration, quorum recovery

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Mapping
 from contextlib import closing, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -19,26 +18,22 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.client.pairs import parse_pairs
 from raftlog.client.profiles import read_profiles
 from raftlog.client.session import Session
-from raftlog.jobs.work import OnReport, Task, WorkReport
+from raftlog.jobs.work import OnReport, Task
 from raftlog.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
 from raftlog.text.display import counted
 from raftlog.text.numbers import parse_size
 
 from ..command import CommandSession, command
 from ..exits import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK
-from ..options import YesOption
+from ..options import YesOption, option
 from ..terminal.output import confirm, print_json, print_text, print_warning
-from ..work import Action, CatchUpBar, as_plain_command
+from ..work import Action, CatchUpBar, ReportPrinter, as_plain_command
 
 if TYPE_CHECKING:
     from raftlog.mirror.promotion import Promotion
 
 PROMOTE: Final = "promote"
 INTERVAL_S_MAX: Final = 3600
-
-
-def _option(name: str, metavar: str | None, text: str) -> Any:
-    return typer.Option(name, metavar=metavar, help=text)
 
 
 def register(app: typer.Typer) -> None:
@@ -62,63 +57,63 @@ def mirror(
             help="Topics of the source, or patterns such as 'orders.*'.",
         ),
     ],
-    target: Annotated[str, _option("--to", "CLUSTER", "The target: a profile, or HOST:PORT.")],
+    target: Annotated[str, option("--to", "CLUSTER", "The target: a profile, or HOST:PORT.")],
     source: Annotated[
-        str | None, _option("--from", "CLUSTER", "The source: a profile, or HOST:PORT.")
+        str | None, option("--from", "CLUSTER", "The source: a profile, or HOST:PORT.")
     ] = None,
     source_config: Annotated[
-        Path | None, _option("--from-config", "FILE", "The client properties of the source.")
+        Path | None, option("--from-config", "FILE", "The client properties of the source.")
     ] = None,
     target_config: Annotated[
-        Path | None, _option("--to-config", "FILE", "The client properties of the target.")
+        Path | None, option("--to-config", "FILE", "The client properties of the target.")
     ] = None,
-    groups: Annotated[bool, _option("--groups", None, "Also copy the offsets of groups.")] = False,
-    acls: Annotated[bool, _option("--acls", None, "Also copy the ACLs of the topics.")] = False,
+    groups: Annotated[bool, option("--groups", None, "Also copy the offsets of groups.")] = False,
+    acls: Annotated[bool, option("--acls", None, "Also copy the ACLs of the topics.")] = False,
     schemas: Annotated[
-        bool, _option("--schemas", None, "Also copy all schemas, with their ids.")
+        bool, option("--schemas", None, "Also copy all schemas, with their ids.")
     ] = False,
     source_registry: Annotated[
-        str | None, _option("--from-registry", "URL", "The source's schema registry.")
+        str | None, option("--from-registry", "URL", "The source's schema registry.")
     ] = None,
     target_registry: Annotated[
-        str | None, _option("--to-registry", "URL", "The target's schema registry.")
+        str | None, option("--to-registry", "URL", "The target's schema registry.")
     ] = None,
     deletions: Annotated[
-        bool, _option("--deletions", None, "Delete records on the target when the source does.")
+        bool, option("--deletions", None, "Delete records on the target when the source does.")
     ] = False,
     prefix: Annotated[
-        str | None, _option("--prefix", "TEXT", "Put this before the names on the target.")
+        str | None, option("--prefix", "TEXT", "Put this before the names on the target.")
     ] = None,
     new_name: Annotated[
-        str | None, _option("--as", "TOPIC", "The name of a single topic on the target.")
+        str | None, option("--as", "TOPIC", "The name of a single topic on the target.")
     ] = None,
     into: Annotated[
         str | None,
-        _option("--into", "TOPIC", "Add the records to this topic, with new offsets."),
+        option("--into", "TOPIC", "Add the records to this topic, with new offsets."),
     ] = None,
     topic_config: Annotated[
         list[str] | None,
-        _option(
+        option(
             "--topic-config",
             "NAME=VALUE",
             "A config of the target's topics that overrides the source's. Can be repeated.",
         ),
     ] = None,
     rate: Annotated[
-        str | None, _option("--rate", "SIZE", "Copy at most this much per second, such as 1MiB.")
+        str | None, option("--rate", "SIZE", "Copy at most this much per second, such as 1MiB.")
     ] = None,
     interval: Annotated[
         float,
-        _option("--interval", "SECONDS", "How often to look for topics, configs and groups."),
+        option("--interval", "SECONDS", "How often to look for topics, configs and groups."),
     ] = INTERVAL_S_DEFAULT,
     until_end: Annotated[
-        bool, _option("--until-end", None, "End when the records that exist now are copied.")
+        bool, option("--until-end", None, "End when the records that exist now are copied.")
     ] = False,
     accept_loss: Annotated[
-        bool, _option("--accept-loss", None, "Continue topics that have stopped at a loss.")
+        bool, option("--accept-loss", None, "Continue topics that have stopped at a loss.")
     ] = False,
     force: Annotated[
-        bool, _option("--force", None, "With promote: the source is gone, so do not ask it.")
+        bool, option("--force", None, "With promote: the source is gone, so do not ask it.")
     ] = False,
     yes: YesOption = False,
 ) -> Task | Action:
@@ -199,7 +194,7 @@ def _parse_rate(text: str) -> int:
     return size_bytes
 
 
-def _session_of(cluster: str, config: Path | None, option: str, common: Session) -> Session:
+def _session_of(cluster: str, config: Path | None, flag: str, common: Session) -> Session:
     """Return the session of a profile or an address.
 
     The default login of other commands is not used: it belongs to at most one of the two clusters.
@@ -210,9 +205,9 @@ def _session_of(cluster: str, config: Path | None, option: str, common: Session)
         try:
             servers, config, _ = choose_cluster(None, config, cluster)
         except InvalidArgument as error:
-            raise InvalidArgument(f"{option} needs HOST:PORT or a profile: {error}") from None
+            raise InvalidArgument(f"{flag} needs HOST:PORT or a profile: {error}") from None
     return Session(
-        servers, timeout_s=common.timeout_s, config=config, config_argument=f"{option}-config"
+        servers, timeout_s=common.timeout_s, config=config, config_argument=f"{flag}-config"
     )
 
 
@@ -235,7 +230,7 @@ def _copy(
 
     # Each broker has a thread. Between clusters of three nodes, this saves 40 of 120 MiB.
     share_heap()
-    view = _View(report)
+    view = ReportPrinter("mirror", report)
     is_done = Mirror(source, target, options, say=view.say).run(is_stopped, view.show)
     if session.as_json:
         print_json({"records": view.copied_count, "complete": is_done})
@@ -250,7 +245,7 @@ def _promote(
     from raftlog.mirror.promotion import promote
 
     with Brokers(source) as old, Brokers(target) as new, closing(CatchUpBar()) as bar:
-        view = _View(bar.show)
+        view = ReportPrinter("mirror", bar.show)
         result = promote(old, new, options, say=view.say, report=view.show)
     _print_promotion(session, target, result)
     return EXIT_FAILED if result.missing else EXIT_OK
@@ -290,27 +285,3 @@ def _print_promotion(session: CommandSession, target: Session, result: Promotion
         f"next: start the clients with bootstrap.servers={target.bootstrap_servers}, "
         "and remove these topics from their mirror or job"
     )
-
-
-class _View:
-    """Prints the events of a mirror, and passes its reports on."""
-
-    def __init__(self, on_report: OnReport) -> None:
-        self.copied_count = 0
-        self._on_report = on_report
-        self._last = WorkReport()
-
-    def say(self, text: str) -> None:
-        print_text(text, file=sys.stderr)
-
-    def show(self, report: WorkReport) -> None:
-        if report.error is not None and self._last.error is None:
-            print_warning(f"{report.error}; trying again")
-        elif report.error is None and self._last.error is not None:
-            self.say("the mirror works again")
-        for text in report.warnings:
-            if text not in self._last.warnings:
-                print_warning(text)
-        self._last = report
-        self.copied_count = report.copied_count
-        self._on_report(report)

@@ -23,6 +23,8 @@ class Health:
     """What is known about the work since this instance became the active one."""
 
     def __init__(self, *, now_s: float) -> None:
+        # The last known figure. It stays after the work has ended, because the slot does.
+        self.retained_wal_bytes: int | None = None
         self._report = WorkReport()
         self._reported_s = now_s
         self._progress_s = now_s
@@ -38,6 +40,8 @@ class Health:
         if report.error is not None:
             self._last_error = report.error
             self._is_failing = True
+        if report.retained_wal_bytes is not None:
+            self.retained_wal_bytes = report.retained_wal_bytes
         self._report = report
         self._reported_s = now_s
 

@@ -23,7 +23,7 @@ Value: TypeAlias = bool | list[str]
 
 @dataclass(frozen=True)
 class Job:
-    """One table of the file. `kind` is "sink" or "mirror", the key with the arguments.
+    """One table of the file. `kind` is the key that names the command, such as "sink".
 
     The variables in `values` are not replaced yet.
     """
@@ -80,7 +80,8 @@ def _job_of(name: str, table: Any, kinds: Collection[str]) -> Job:
         inner = [key for key, value in table.items() if isinstance(value, dict)]
         is_dotted = bool(inner) and len(inner) == len(table)
         hint = f'; a name with a dot needs quotes: ["{name}.{inner[0]}"]' if is_dotted else ""
-        keys = " and ".join(kinds)
+        *others, last = kinds
+        keys = f"{', '.join(others)} and {last}"
         raise InvalidArgument(f"job {name} needs exactly one of the keys {keys}{hint}")
     values = {key: _value_of(value, f"job {name}: {key}") for key, value in table.items()}
     return Job(name, found[0], values)

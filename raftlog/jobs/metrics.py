@@ -48,6 +48,10 @@ FIGURES: Final[Mapping[str, Figure]] = {
         "Time until the source may delete records that the job has not delivered.",
         lambda job: job.retention_left_s,
     ),
+    "raftlog_job_retained_wal_bytes": Figure(
+        "The WAL that a capture's slot retained in PostgreSQL when the job last looked.",
+        lambda job: job.retained_wal_bytes,
+    ),
     "raftlog_job_report_timestamp_seconds": Figure(
         "When the job last reported.", lambda job: job.reported_ms / 1000 or None
     ),

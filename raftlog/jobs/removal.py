@@ -14,21 +14,38 @@ from raftlog.codes import Code
 from .status import job_topic, read_status
 
 
+def has_job(brokers: Brokers, name: str) -> bool:
+    """True if a job has a topic. Raises ClientError."""
+    topic = job_topic(name)
+    (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
+    if found.error_code in (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.INVALID_TOPIC_EXCEPTION):
+        return False
+    check(found.error_code, about=f"topic {topic}")
+    return True
+
+
+def refuse_if_running(brokers: Brokers, name: str) -> None:
+    """Raises ClientError."""
+    if _is_running(brokers, name):
+        raise ClientError(
+            f"job {name} still runs, and would come back; stop its command, or remove it from its "
+            "file and restart `raftlog jobs run` on each machine"
+        )
+
+
 def remove_job(brokers: Brokers, name: str) -> None:
     """Delete the topic of a job that does not run. Raises NotFound, ClientError.
 
     Its group has no offsets, so the cluster forgets it by itself.
     """
-    topic = job_topic(name)
-    (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
-    if found.error_code in (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.INVALID_TOPIC_EXCEPTION):
+    if not has_job(brokers, name):
         raise NotFound(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no job {name}")
-    check(found.error_code, about=f"topic {topic}")
-    if _is_running(brokers, name):
-        raise ClientError(
-            f"job {name} still runs, and would come back; remove it from its file, and restart "
-            "`raftlog jobs run` on each machine"
-        )
+    refuse_if_running(brokers, name)
+    delete_topic(brokers, job_topic(name))
+
+
+def delete_topic(brokers: Brokers, topic: str) -> None:
+    """Raises ClientError."""
     error = delete_topics(brokers, [topic])[topic]
     if error is not None:
         check(error.code, str(error), about=f"topic {topic}")

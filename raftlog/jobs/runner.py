@@ -10,21 +10,22 @@ import socket
 import threading
 import time
 import traceback
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from typing import Final
 
 from raftlog.backoff import Backoff
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
 
 from .health import Health
 from .job_file import Job
 from .redaction import Redaction
 from .standby import SESSION_S, Election
-from .status import REPORT_INTERVAL_S, JobState, JobStatus, StatusWriter
-from .work import PossibleLoss, Task, WorkReport
+from .status import REPORT_INTERVAL_S, JobState, JobStatus, StatusWriter, has_job_topic
+from .work import OnReport, PossibleLoss, Task, WorkReport
 
 POLL_S: Final = 0.2
 RETRY_MS_FIRST: Final = 1000
@@ -64,15 +65,59 @@ def run_job(
             crash = None
 
 
-class _Worker:
-    """The thread that does the work, and starts it again after each failure."""
+@contextmanager
+def reporting(job: Job, session: Session, *, warn: Callable[[str], None]) -> Iterator[OnReport]:
+    """Write the status of work that runs as a plain command, from its first report to its end."""
+    observed = _Observed()
+    has_ended = threading.Event()
 
-    def __init__(self, task: Task, log: Callable[[str], None], crash: str | None) -> None:
+    def keep_writing(reporter: _Reporter) -> None:
+        while not has_ended.wait(POLL_S):
+            if observed.has_begun:
+                reporter.tick(observed)
+
+    with Brokers(session) as brokers:
+        reporter = _Reporter(job, brokers, None, warn)
+        thread = threading.Thread(target=keep_writing, args=(reporter,), daemon=True)
+        thread.start()
+        try:
+            yield observed.note
+        except PossibleLoss as error:
+            with observed.lock:
+                observed.health.note_loss(str(error))
+            # A command that was mistyped leaves no job behind.
+            observed.has_begun |= has_job_topic(brokers, job.name)
+            raise
+        finally:
+            has_ended.set()
+            thread.join()
+            if observed.has_begun:
+                observed.health.note_end()
+                reporter.write(observed)
+
+
+class _Observed:
+    """The health of the work, which one thread notes and another one reports."""
+
+    def __init__(self) -> None:
         self.lock = threading.Lock()  # For `health`.
         self.health = Health(now_s=time.monotonic())
         # False until the work has reported or failed. There is nothing to say before that.
-        self.has_begun = crash is not None
+        self.has_begun = False
+
+    def note(self, report: WorkReport) -> None:
+        with self.lock:
+            self.health.note_report(report, now_s=time.monotonic())
+        self.has_begun = True
+
+
+class _Worker(_Observed):
+    """The thread that does the work, and starts it again after each failure."""
+
+    def __init__(self, task: Task, log: Callable[[str], None], crash: str | None) -> None:
+        super().__init__()
         if crash is not None:
+            self.has_begun = True
             self.health.note_failure(crash, now_s=time.monotonic())
         self._task = task
         self._log = log
@@ -108,7 +153,7 @@ class _Worker:
         """Do the work once. Return the error if it must be tried again."""
         try:
             with self._task.open() as work:
-                work(self._must_stop.is_set, self._note)
+                work(self._must_stop.is_set, self.note)
         except PossibleLoss as error:
             with self.lock:
                 self.health.note_loss(str(error))
@@ -119,17 +164,15 @@ class _Worker:
             return f"unexpected {type(error).__name__}: {error}"
         return None
 
-    def _note(self, report: WorkReport) -> None:
-        with self.lock:
-            self.health.note_report(report, now_s=time.monotonic())
-        self.has_begun = True
-
 
 class _Reporter:
-    """Writes the status into the cluster, and its changes into the log."""
+    """Writes the status into the cluster, and its changes into the log.
+
+    A plain command has no election, and prints the changes itself.
+    """
 
     def __init__(
-        self, job: Job, brokers: Brokers, election: Election, log: Callable[[str], None]
+        self, job: Job, brokers: Brokers, election: Election | None, log: Callable[[str], None]
     ) -> None:
         self._job = job
         self._election = election
@@ -142,7 +185,7 @@ class _Reporter:
         self._logged: tuple[JobState, str | None] | None = None
         self._is_failing = False
 
-    def tick(self, worker: _Worker) -> None:
+    def tick(self, worker: _Observed) -> None:
         now_s = time.monotonic()
         # A process that was frozen may have a successor, whose status it must not replace. The
         # group soon tells it. Each poll may be as slow in an outage, so a report comes in between.
@@ -152,7 +195,7 @@ class _Reporter:
             self._write_if_due(worker)
         self._ticked_s = time.monotonic()
 
-    def _write_if_due(self, worker: _Worker) -> None:
+    def _write_if_due(self, worker: _Observed) -> None:
         waited_s = time.monotonic() - self._written_s
         has_news = worker.has_begun and (
             self._written is None or _gist(self._status(worker)) != _gist(self._written)
@@ -160,9 +203,10 @@ class _Reporter:
         if waited_s >= (CHANGE_INTERVAL_S if has_news else REPORT_INTERVAL_S):
             self.write(worker)
 
-    def write(self, worker: _Worker) -> None:
+    def write(self, worker: _Observed) -> None:
         status = self._written = self._status(worker)
-        self._log_change(status)
+        if self._election is not None:
+            self._log_change(status)
         try:
             self._writer.write(status)
             self._is_failing = False
@@ -180,11 +224,12 @@ class _Reporter:
             self._logged = news
             self._log(status.state if reason is None else f"{status.state}: {reason}")
 
-    def _status(self, worker: _Worker) -> JobStatus:
+    def _status(self, worker: _Observed) -> JobStatus:
         with worker.lock:
             state, error = worker.health.state(now_s=time.monotonic())
             report = worker.health.report(now_s=time.monotonic())
-        warnings = [*filter(None, [self._election.refusal]), *report.warnings]
+        refusal = None if self._election is None else self._election.refusal
+        warnings = [*filter(None, [refusal]), *report.warnings]
         return JobStatus(
             name=self._job.name,
             kind=self._job.kind,
@@ -196,6 +241,7 @@ class _Reporter:
             retention_left_s=report.retention_left_s,
             last_error=None if error is None else self._public(error),
             warnings=tuple(map(self._public, warnings[:WARNINGS_MAX])),
+            retained_wal_bytes=worker.health.retained_wal_bytes,
         )
 
     def _public(self, text: str) -> str:

@@ -66,11 +66,20 @@ class JobStatus:
     retention_left_s: float | None = None
     last_error: str | None = None
     warnings: tuple[str, ...] = ()
+    # What the slot of a capture kept on the database's disk when it last looked.
+    retained_wal_bytes: int | None = None
 
 
 def job_topic(name: str) -> str:
     """Return the name of a job's topic, which is also the name of its group."""
     return JOB_TOPIC_PREFIX + name
+
+
+def has_job_topic(brokers: Brokers, name: str) -> bool:
+    """False also if that can't be found out."""
+    with suppress(ClientError):
+        return bool(brokers.leaders([job_topic(name)]))
+    return False
 
 
 def ensure_job_topic(brokers: Brokers, name: str) -> None:
@@ -162,6 +171,7 @@ def decode(name: str, record: Record) -> JobStatus | None:
     if fields.get("state") not in get_args(JobState):
         return None
     lag_records = _number(fields.get("lag_records"))
+    wal_bytes = _number(fields.get("retained_wal_bytes"))
     warnings = fields.get("warnings")
     return JobStatus(
         name=name,
@@ -174,6 +184,7 @@ def decode(name: str, record: Record) -> JobStatus | None:
         retention_left_s=_number(fields.get("retention_left_s")),
         last_error=_text(fields.get("last_error")),
         warnings=tuple(filter(None, map(_text, warnings))) if isinstance(warnings, list) else (),
+        retained_wal_bytes=None if wal_bytes is None else int(wal_bytes),
     )
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -24,6 +24,7 @@ from raftlog.records.delivery_problems import error_of_kind
 from raftlog.records.fetching.request_size import RequestSize
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.sending.producers import LINGER_MS, QUEUE_KIB_MAX, RECORD_BYTES_MAX, has_topic
+from raftlog.records.sending.transaction_calls import finish, kafka_error_of
 from raftlog.records.text.lines import Consumed
 
 from .positions import Claim, StoredPositions, TopicIds, encode_claim, encode_position
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
 TRANSACTION_S_MAX: Final = 60
 FENCE_S_MAX: Final = 30
 ABORT_S_MAX: Final = 1.0
-STEP_S: Final = 0.5  # Python handles no signal during a call of librdkafka.
 BATCH_BYTES_MAX: Final = 1_000_000
 BATCH_MARGIN_BYTES: Final = 256  # Compression can make a batch a little larger.
 RECORD_BYTES_MIN: Final = 16  # The assumed overhead of each record and each header.
@@ -107,7 +107,7 @@ class TopicWriter:
                 # Without this metadata, librdkafka waits up to a second for each topic.
                 for topic in (self._stored.topic, self._target):
                     has_topic(producer, topic, timeout_s=self._session.timeout_s)
-                _finish(producer.init_transactions, FENCE_S_MAX)
+                finish(producer.init_transactions, FENCE_S_MAX)
 
     def resume(self, destination: Destination) -> None:
         """Claim the copy. The stored positions must have been read to their end since `fence`."""
@@ -159,7 +159,7 @@ class TopicWriter:
         with self._using_producer() as producer:
             producer.begin_transaction()
             producer.produce(self._stored.topic, encode_claim(claim), self.copy, partition=0)
-            _finish(producer.commit_transaction, TRANSACTION_S_MAX)
+            finish(producer.commit_transaction, TRANSACTION_S_MAX)
         self.claim = claim
 
     def write(self, chunks: Sequence[Chunk], brokers: Brokers, size: RequestSize) -> None:
@@ -220,7 +220,7 @@ class TopicWriter:
             found = existing_topics(brokers, [target]).get(target)
             if found is None or found.topic_id.hex != ids.target_topic_id:
                 raise ClientError(f"{target} was deleted")
-            _finish(producer.commit_transaction, TRANSACTION_S_MAX)
+            finish(producer.commit_transaction, TRANSACTION_S_MAX)
         self._positions |= moved
 
     def _writable(self) -> Destination:
@@ -246,14 +246,11 @@ class TopicWriter:
                 raise
             if isinstance(error, BufferError):
                 raise ClientError(f"the records for {self._target} are too large") from None
-            # confluent-kafka wraps a fatal error in a SystemError if a callback runs after it.
-            cause: BaseException | None = error
-            while isinstance(cause, SystemError):
-                cause = cause.__cause__
-            if not isinstance(cause, KafkaException):
+            cause = kafka_error_of(error)
+            if cause is None:
                 raise
-            is_refusal = bool(self._refusals) and not cause.args[0].fatal()
-            raise self._explained(self._refusals[0] if is_refusal else cause.args[0]) from None
+            is_refusal = bool(self._refusals) and not cause.fatal()
+            raise self._explained(self._refusals[0] if is_refusal else cause) from None
 
     def _explained(self, error: KafkaError) -> ClientError:
         from confluent_kafka import KafkaError
@@ -293,21 +290,3 @@ def _timed(size: RequestSize, size_bytes: int) -> Iterator[None]:
         yield
     finally:
         size.took(time.monotonic() - started_s, size_bytes=size_bytes)
-
-
-def _finish(step: Callable[[float], object], timeout_s: float) -> None:
-    """Wait for one of librdkafka's transaction calls, which continues after each timeout."""
-    from confluent_kafka import KafkaException
-
-    deadline_s = time.monotonic() + timeout_s
-    while True:
-        try:
-            step(STEP_S)
-            return
-        except KafkaException as error:
-            cause = error.args[0]
-            # After a timeout, the code may be that of the last attempt, such as a loading
-            # coordinator.
-            may_continue = cause.retriable() or cause.code() == cause._TIMED_OUT
-            if not may_continue or time.monotonic() >= deadline_s:
-                raise

@@ -1,1 +1,42 @@
-"""Captures the changes of PostgreSQL tables into topics."""
+"""Captures the rows and changes of PostgreSQL tables into topics, each exactly once.
+
+Start with capture.py, which states the invariant, and then read attempt.py. Nothing here prints.
+The way back, from a topic into a database, is a sink: see tables/sinks/.
+
+Running:
+    options.py         what to capture, and the names of the slot and the topics
+    capture.py         starts a new attempt after each error
+    start.py           checks the database and the topics, and takes the capture over
+    attempt.py         the loop: compare the tables with the catalog, then copy rows or stream
+    stream.py          reads the slot, commits, and confirms
+    snapshot.py        copies the existing rows, in steps
+    tables.py          keeps the state of each table in step with its definition
+    progress.py        the reports
+    requests.py        `raftlog jobs snapshot`
+    removal.py         `raftlog jobs remove`
+    slot_removal.py    its part in the database
+
+What can go wrong:
+    checks.py          finds all problems before a start
+    requirements.py    PURE: the settings, rights and keys that are needed, with the SQL for each
+    continuity.py      PURE: whether the slot and the WAL continue at the position
+    silent_changes.py  PURE: what changes rows without events
+    losses.py          the error for a loss, and what --accept-loss does
+
+The database:
+    connections.py     connections and their errors; the sink uses them, too
+    database.py        the server's state, the slot and the publication
+    catalog.py         the definitions of tables and types
+    copy_stream.py     reads what a command streams, without blocking
+    pgoutput.py        PURE: parses the messages of logical replication
+    decoder.py         PURE: moves the position with these messages
+
+The topics:
+    events.py          PURE: the records for a row or a change
+    values.py          PURE: converts the text of values
+    encodings.py       Debezium's envelope, and JSON
+    avro_encoding.py   Avro, and its schemas in the registry
+    state.py           PURE: what a capture stores in its own topic
+    writer.py          commits events and state in one transaction
+    topics.py          creates topics, and checks how they end
+"""

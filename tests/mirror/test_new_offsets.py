@@ -139,13 +139,13 @@ def test_the_later_of_two_mirrors_continues(pair: Pair, topic: str) -> None:
 
 @pytest.mark.parametrize("is_unclear", [False, True])
 def test_a_lost_commit_response_repeats_nothing(pair, target, topic, monkeypatch, is_unclear):
-    finish = transactions._finish
+    finish = transactions.finish
     create(pair.source, topic)
     send(pair.source, topic, 1)
     with pair.running(topic, into=topic) as mirror:
         wait_for_copy(pair, topic)
         if is_unclear:  # The mirror gives up before librdkafka has an answer.
-            monkeypatch.setattr(transactions, "_finish", lambda step, _: finish(step, 0))
+            monkeypatch.setattr(transactions, "finish", lambda step, _: finish(step, 0))
         with target.lose_response("EndTxn", **({} if is_unclear else {"times": 2})) as fault:
             send(pair.source, topic, 20)
             eventually(lambda: mirror.report.error if is_unclear else fault.hits == 2)

@@ -11,6 +11,7 @@ from clusters.postgres_server import VERSIONS, PostgresServer, installations
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT
 
+from .captures import Pipeline
 from .databases import Database
 
 NUMBERS = itertools.count()
@@ -54,3 +55,13 @@ def database(server: PostgresServer) -> Iterator[Database]:
 def cluster() -> Iterator[Cluster]:
     with Cluster(1, PATIENT) as running:
         yield running
+
+
+@pytest.fixture
+def pipeline(database: Database, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Pipeline:
+    """Its captures look at the catalog, and store their position, more often than usual."""
+    monkeypatch.setattr("raftlog.postgres.attempt.SURVEY_INTERVAL_S", 0.2)
+    monkeypatch.setattr("raftlog.postgres.stream.IDLE_COMMIT_INTERVAL_S", 0.2)
+    monkeypatch.setattr("raftlog.postgres.stream.STATUS_INTERVAL_S", 0.1)
+    monkeypatch.setattr("raftlog.postgres.start.SECOND_LOOK_AFTER_S", 0)
+    return Pipeline(database, cluster.bootstrap_servers)

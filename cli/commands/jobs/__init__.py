@@ -1,5 +1,6 @@
 """`raftlog jobs`.
 
-command.py  the subcommands
-tasks.py    parses a job's keys as the options of `sink` or `mirror`
+command.py  the subcommands that list, run and check jobs, and `jobs snapshot`
+remove.py   `jobs remove`
+tasks.py    parses a job's keys as the options of its command
 """

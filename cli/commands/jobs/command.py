@@ -1,4 +1,4 @@
-"""`raftlog jobs`: run mirrors and sinks from a file, and show how they are doing."""
+"""`raftlog jobs`: run captures, mirrors and sinks from a file, and show how they are doing."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.errors import RaftlogError
 from raftlog.jobs.status import JobStatus, list_jobs
 from raftlog.system.signals import STOP_SIGNALS
-from raftlog.text.display import duration_text, iso_time
+from raftlog.text.display import duration_text, iso_time, size_text
 
 from ...command import CommandSession, command, make_session
 from ...common_options import Given, given_to
@@ -39,7 +39,7 @@ _PRINTING: Final = threading.Lock()
 
 @app.callback(invoke_without_command=True)
 def list_by_default(context: typer.Context) -> None:
-    """Run mirrors and sinks from a file, and show how they are doing.
+    """Run captures, mirrors and sinks from a file, and show how they are doing.
 
     Without a command, list the jobs.
     """
@@ -58,6 +58,8 @@ def list_all(session: CommandSession) -> None:
     columns = ["job", "kind", "state", "lag records", "lag", "host", "reported"]
     print_table(columns, [_row_of(job) for job in jobs])
     for job in jobs:
+        if job.retained_wal_bytes is not None:
+            print_text(f"{job.name}: its slot retains {size_text(job.retained_wal_bytes)} of WAL")
         if job.last_error is not None:
             print_text(f"{job.name}: last error: {job.last_error}")
         for warning in job.warnings:
@@ -203,17 +205,25 @@ def _check_job(job: Job, given: Given) -> dict[str, Any]:
     }
 
 
-@command(app, "remove", "jobs remove lake")
-def remove(
+@command(app, "snapshot", "jobs snapshot shop public.orders")
+def snapshot(
     session: CommandSession,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the job.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the capture.")],
+    tables: Annotated[
+        list[str],
+        typer.Argument(metavar="TABLE...", help="Its tables, or patterns such as 'public.*'."),
+    ],
 ) -> None:
-    """Remove the status of a job that no longer runs. What it has copied stays."""
-    from raftlog.jobs.removal import remove_job
+    """Let a capture copy tables again.
+
+    Each topic gets an event that truncates the table, and then all rows. A running capture begins
+    within seconds, and a stopped one at its next start.
+    """
+    from raftlog.postgres.requests import request_snapshots
 
     with Brokers(session) as brokers:
-        remove_job(brokers, name)
+        chosen = request_snapshots(brokers, name, tables)
     if session.as_json:
-        print_json({"name": name, "removed": True})
+        print_json({"name": name, "tables": chosen})
     else:
-        print_text(f"removed job {name}")
+        print_text(f"the capture {name} will copy {', '.join(chosen)} again")

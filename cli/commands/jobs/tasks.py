@@ -1,4 +1,4 @@
-"""Parses a job's keys as the options of `sink` or `mirror`, so that each is declared once."""
+"""Parses a job's keys as the options of its command, so that each is declared once."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ from ...command import command
 from ...common_options import Given, add_common_options
 
 # The module of each kind. Its function of that name has the options, and returns a Task.
-KINDS: Final = {"sink": "..records.sink", "mirror": "..mirror"}
+KINDS: Final = {"sink": "..records.sink", "mirror": "..mirror", "capture": "..capture"}
 # These options of the commands are not allowed as keys.
-NO_KEYS: Final = ("json", "version", "traceback", "yes", "force")
+NO_KEYS: Final = ("json", "version", "traceback", "yes", "force", "name")
+TABLES_KEY: Final = "tables"  # A capture has these arguments after its database.
 CLUSTER_KEYS: Final = frozenset(("bootstrap-server", "client-config", "config", "profile"))
 
 
@@ -61,9 +62,10 @@ def _arguments_of(job: Job, parser: Any) -> list[str]:
         for flag in option.opts
         if flag.startswith("--") and flag.removeprefix("--") not in NO_KEYS
     }
-    words = []
+    is_capture = job.kind == "capture"
+    words = [f"--name={job.name}"] if is_capture else []
     for key, value in job.values.items():
-        if key == job.kind:
+        if key == job.kind or (is_capture and key == TABLES_KEY):
             continue
         if key not in options:
             raise InvalidArgument(f"unknown key {quoted_with_hint(key, options)}")
@@ -71,6 +73,11 @@ def _arguments_of(job: Job, parser: Any) -> list[str]:
     subjects = job.values[job.kind]
     if isinstance(subjects, bool):
         raise InvalidArgument(f'{job.kind} must say what to copy, as in {job.kind} = "orders"')
+    if is_capture:
+        tables = job.values.get(TABLES_KEY)
+        if len(subjects) != 1 or not isinstance(tables, list) or not tables:
+            raise InvalidArgument('a capture needs capture = "URL" and tables = ["public.orders"]')
+        subjects = [*subjects, *tables]
     return [*words, "--", *map(with_variables, subjects)]
 
 

@@ -1,11 +1,12 @@
-"""PURE check of jobs: those that do not work, and those that retention will soon overtake."""
+"""PURE check of jobs: those that do not work, will soon lose records, or fill a database's disk."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.text.display import duration_text, iso_time, printable
+from raftlog.text.display import duration_text, iso_time, printable, size_text
+from raftlog.text.shell import shell_command
 
 from ..facts import Facts
 from ..findings import Finding, Fix, Level
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from raftlog.jobs.status import JobState, JobStatus
 
 RETENTION_LEFT_S_MIN: Final = 86_400  # The alert JobLosesRecordsSoon has the same limit.
+RETAINED_WAL_BYTES_MAX: Final = 1 << 30  # The alert CaptureRetainsWal has the same limit.
 CHECK: Final = Fix("raftlog jobs check FILE", "on its machine: tests its addresses and rights")
 
 
@@ -68,6 +70,36 @@ def check_jobs(facts: Facts) -> Iterator[Finding]:
             text = f"{subject} {trouble.text}"
             yield Finding(trouble.level, text, meaning, trouble.fixes, (subject,))
         yield from _retention_findings(job, subject)
+        if job.kind == "capture":
+            yield from _capture_findings(job, subject)
+
+
+def _capture_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
+    size_bytes = job.retained_wal_bytes
+    size = "an unknown amount" if size_bytes is None else size_text(size_bytes)
+    retained = f"Its slot retained {size} of WAL at {iso_time(job.reported_ms)}."
+    if job.state in ("ended", "dead", "stopped"):
+        remove = shell_command("raftlog", "jobs", "remove", names=[job.name])
+        yield Finding(
+            Level.WARNING,
+            f"{subject} does not read its replication slot",
+            f"{retained} PostgreSQL keeps all later WAL for it, which can fill its disk.",
+            (
+                Fix("raftlog capture URL TABLE...", "or its job: it continues where it was"),
+                Fix(remove, "only if it will never run again: drops the slot"),
+            ),
+            (subject,),
+        )
+    elif size_bytes is not None and size_bytes >= RETAINED_WAL_BYTES_MAX:
+        yield Finding(
+            Level.WARNING,
+            f"the slot of {subject} retains {size} of WAL",
+            "The capture is behind, or a transaction in the database has been open for long.",
+            (Fix("raftlog jobs", "shows its lag"),),
+            (subject,),
+        )
+    for warning in job.warnings:
+        yield Finding(Level.WARNING, printable(f"{subject}: {warning}"), retained, (), (subject,))
 
 
 def _last_report(job: JobStatus) -> str:

@@ -113,6 +113,12 @@ raftlog_job_retention_left_seconds
         for: 5m
         annotations: {summary: "Retention may overtake the job {{ $labels.name }} in {{ \
 $value | humanizeDuration }}. Run raftlog doctor."}
+      - alert: CaptureRetainsWal
+        expr: raftlog_job_retained_wal_bytes >= 1073741824 or raftlog_job_state{kind="capture",\
+state="ended"} > 0
+        for: 1h
+        annotations: {summary: "The slot of the capture {{ $labels.name }} retains WAL, which \
+can fill the disk of PostgreSQL. Run raftlog doctor."}
 """
 
 

@@ -2,6 +2,7 @@
 
 sender.py              sends records and counts the results, also in transactions
 producers.py           creates librdkafka's producer
+transaction_calls.py   waits for its transaction calls, for mirrors and captures
 partitioners.py        how keys choose partitions
 source_partitions.py   gives a new topic the partitions that its records were read from
 placement.py           keeps the rows of a table in their partitions, or lets the keys choose

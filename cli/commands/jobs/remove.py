@@ -1,0 +1,57 @@
+"""`raftlog jobs remove`: remove a job, and the replication slot of a capture."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import InvalidArgument
+
+from ...command import CommandSession, command
+from ...options import YesOption, option
+from ...terminal.output import confirm, is_at_terminal, print_json, print_text
+from .command import app
+
+
+@command(
+    app, "remove", "jobs remove lake", "jobs remove shop --postgres postgresql://admin@db/shop"
+)
+def remove(
+    session: CommandSession,
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the job.")],
+    url: Annotated[
+        str | None,
+        option("--postgres", "URL", "The database of a capture. Default: where it last was."),
+    ] = None,
+    keeps_slot: Annotated[
+        bool,
+        option("--keep-slot", None, "Leave the database of a capture alone, as if it is gone."),
+    ] = False,
+    yes: YesOption = False,
+) -> None:
+    """Remove the status of a job that no longer runs. What it has copied stays.
+
+    For a capture, this also deletes its position, and drops its replication slot and its
+    publication. It asks first.
+    """
+    from raftlog.jobs.removal import remove_job
+    from raftlog.postgres.removal import is_capture, remove_capture
+
+    def ask(question: str) -> None:
+        if not yes and not is_at_terminal():
+            raise InvalidArgument(f"{question} Without a terminal, confirm that with --yes")
+        confirm(question, yes=yes)
+
+    notes = []
+    with Brokers(session) as brokers:
+        if is_capture(brokers, name):
+            notes = remove_capture(brokers, name, url=url, keeps_slot=keeps_slot, confirm=ask)
+        else:
+            remove_job(brokers, name)
+    if session.as_json:
+        print_json({"name": name, "removed": True, "notes": notes})
+        return
+    for line in (*notes, f"removed job {name}"):
+        print_text(line)

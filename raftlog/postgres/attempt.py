@@ -1,0 +1,193 @@
+"""The loop of a capture, from a start to the next error. Its state in memory ends with it."""
+
+from __future__ import annotations
+
+import time
+from contextlib import closing
+from typing import Final
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+
+from .catalog import Table
+from .checks import primary_of, requirements_of
+from .continuity import check_publication
+from .database import Database, Survey
+from .encodings import Encodings
+from .options import CaptureOptions
+from .pgoutput import Lsn
+from .progress import Progress
+from .requirements import server_warnings
+from .snapshot import Step
+from .start import Starter
+from .state import Position, request_partition
+from .stream import Stream
+from .tables import FollowedTables
+from .topics import read_requests
+
+SURVEY_INTERVAL_S: Final = 5.0
+# How long the stream pauses at first while a snapshot waits for open transactions.
+SNAPSHOT_WAIT_S_FIRST: Final = 10.0
+
+
+class _Blocked(Exception):
+    """A snapshot has waited too long for a transaction, which the message names."""
+
+
+class Attempt:
+    """All methods raise Stopped, ClientError and psycopg.Error."""
+
+    def __init__(
+        self,
+        options: CaptureOptions,
+        brokers: Brokers,
+        database: Database,
+        encodings: Encodings,
+        starter: Starter,
+        progress: Progress,
+    ) -> None:
+        self._options = options
+        self._brokers = brokers
+        self._database = database
+        self._progress = progress
+        self._stream: Stream | None = None
+        self._snapshot_wait_s = SNAPSHOT_WAIT_S_FIRST
+        self._snapshot_due_s = 0.0
+        self._blocked: list[str] = []
+        server = primary_of(database)
+        self._writer = starter.start(brokers, database, server, self._wait_for_cluster)
+        self._state = self._writer.state
+        self._tables = FollowedTables(
+            options,
+            self._state,
+            database,
+            requirements_of(options, database, server),
+            encodings,
+            self._writer.batch,
+            progress.say,
+        )
+
+    def close(self) -> None:
+        if self._stream is not None:
+            self._stream.close()
+
+    def run(self) -> None:
+        """Return only with `until_end`, when all is delivered that was committed before."""
+        while True:
+            survey = self._database.survey()
+            self._follow_to(survey.lsn)
+            self._take_requests()
+            pending = self._review(survey)
+            if pending and time.monotonic() >= self._snapshot_due_s:
+                self._copy(pending)
+            elif not self._state.position.lsn:
+                raise ClientError("; ".join(self._tables.problems.values()) or "there is no table")
+            elif self._options.until_end and not pending:
+                self._finish()
+                return
+            else:
+                self._open_stream().follow_for(SURVEY_INTERVAL_S)
+                self._writer.check_ends()
+
+    def _finish(self) -> None:
+        self._progress.report(is_caught_up=True)
+        self._open_stream().finish()
+        if self._progress.table_problems:
+            raise ClientError("; ".join(self._progress.table_problems))
+
+    def _follow_to(self, lsn: Lsn) -> None:
+        # Before the first snapshot, no change has a topic to go to.
+        if self._state.position.lsn:
+            self._open_stream().follow_to(lsn)
+
+    def _open_stream(self) -> Stream:
+        if self._stream is None:
+            self._stream = Stream(
+                self._options.slot, self._database, self._tables, self._writer, self._progress
+            )
+        return self._stream
+
+    def _take_requests(self) -> None:
+        key = request_partition(self._options.name)
+        names, end = read_requests(self._brokers, key, self._state.request_offset)
+        self._tables.request_snapshots(names)
+        self._state.request_offset = end
+
+    def _review(self, survey: Survey) -> list[Table]:
+        """Compare the tables with a survey. Return those that need a snapshot."""
+        options = self._options
+        assert self._state.identity is not None
+        check_publication(
+            options.slot, survey.publication, self._state.identity, self._state.position
+        )
+        pending = self._tables.review(survey)
+        self._writer.commit()
+        if self._stream is not None:
+            self._stream.forget_tables()
+
+        # A pattern may also match tables that the user does not care about.
+        problems = self._tables.problems.items()
+        self._progress.table_problems = [text for name, text in problems if name in options.tables]
+        self._progress.warnings = [
+            *self._blocked,
+            *self._tables.warnings(),
+            *server_warnings(self._database.server()),
+            *(text for name, text in problems if name not in options.tables),
+        ]
+        self._progress.is_copying = bool(pending)
+        self._progress.retained_wal_bytes = self._database.retained_wal_bytes()
+        self._progress.report()
+        return pending
+
+    def _copy(self, pending: list[Table]) -> None:
+        """Do one step of the snapshots."""
+        for table in pending:
+            if table.membership_oid is None:
+                self._database.publish(table)
+        started_s = time.monotonic()
+        try:
+            session, lsn = self._database.open_snapshot(
+                lambda blocker: self._wait_for_transaction(blocker, time.monotonic() - started_s)
+            )
+        except _Blocked as blocked:
+            # The stream gets as much time, and then the snapshot waits twice as long.
+            self._blocked = [f"a snapshot waits for {blocked} to end"]
+            self._snapshot_due_s = time.monotonic() + self._snapshot_wait_s
+            self._snapshot_wait_s *= 2
+            return
+        self._blocked = []
+        self._snapshot_wait_s = SNAPSHOT_WAIT_S_FIRST
+        self._progress.failure = None
+
+        with closing(session):
+            self._follow_to(lsn)
+            if not self._state.position.lsn:
+                self._state.position = Position(lsn, first_lsn=lsn)
+            pending = self._review(self._database.survey_of_snapshot(session, lsn))
+            # An open stream that nobody reads would keep the database from shutting down.
+            if self._stream is not None:
+                self._stream.finish()
+                self._stream = None
+            step = Step(
+                self._options,
+                session,
+                lsn,
+                self._brokers,
+                self._tables,
+                self._writer,
+                self._progress,
+            )
+            step.copy([table for table in pending if table.membership_oid is not None])
+
+    def _wait_for_transaction(self, blocker: str, waited_s: float) -> None:
+        self._progress.check_stop()
+        self._progress.note_wait(f"{blocker} to end", waited_s)
+        if self._stream is not None:
+            self._stream.keep_alive()
+            if waited_s >= self._snapshot_wait_s:
+                raise _Blocked(blocker)
+
+    def _wait_for_cluster(self, waited_s: float) -> None:
+        self._progress.note_wait("the cluster", waited_s)
+        if self._stream is not None:
+            self._stream.keep_alive()

@@ -1,0 +1,208 @@
+"""Reads the definitions of tables and types. It locks no table, so no migration makes it wait.
+
+All functions raise psycopg.Error.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from psycopg.rows import namedtuple_row
+
+from .connections import Connection
+from .pgoutput import Column
+from .state import ColumnShape, Shape
+from .values import ValueType
+
+# From this version on, a publication can include stored generated columns.
+GENERATED_VERSION: Final = 180000
+TEXT: Final = ValueType("text", "text")
+
+NAMES_QUERY: Final = """
+SELECT c.oid, nspname || '.' || relname, relkind IN ('r', 'p') AND NOT relispartition
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname !~ '^(pg_|information_schema$)'
+"""
+# Each table with all its partitions. A deferrable key is left out: it allows duplicates for a
+# moment, and PostgreSQL does not use it as a replica identity.
+PARTS_QUERY: Final = """
+WITH RECURSIVE tree (root, oid, attached_xid) AS (
+    SELECT oid, oid, xmin FROM pg_class WHERE oid = ANY(%(oids)s::oid[])
+    UNION ALL
+    SELECT root, c.oid, i.xmin
+    FROM tree JOIN pg_inherits i ON inhparent = tree.oid
+    JOIN pg_class c ON c.oid = inhrelid AND relispartition
+)
+SELECT root, c.oid, nspname, relname, format('%%I.%%I', nspname, relname) AS quoted, relkind,
+    quote_ident(nspname) AS quoted_schema, relpersistence, relreplident, relfilenode,
+    attached_xid::text,
+    ARRAY(
+        SELECT attname::text FROM unnest(indkey::int2[]) WITH ORDINALITY AS k (number, place)
+        JOIN pg_attribute ON attrelid = c.oid AND attnum = number
+        WHERE place <= indnkeyatts ORDER BY place
+    ) AS key,
+    ARRAY(
+        SELECT opcnamespace::regnamespace::text FROM pg_opclass WHERE oid = ANY(indclass::oid[])
+    ) AS operator_schemas,
+    ARRAY(
+        SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing
+    ) AS filled,
+    pg_has_role(relowner, 'USAGE') AS is_owned,
+    has_schema_privilege(n.oid, 'USAGE') AS may_use_schema,
+    relrowsecurity AND row_security_active(c.oid) AS hides_rows,
+    member.oid AS membership_oid, prqual IS NOT NULL OR prattrs IS NOT NULL AS is_filtered
+FROM tree JOIN pg_class c ON c.oid = tree.oid JOIN pg_namespace n ON n.oid = relnamespace
+LEFT JOIN pg_index ON indrelid = c.oid AND indisvalid AND indimmediate
+    AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END
+LEFT JOIN pg_publication_rel member ON prrelid = c.oid
+    AND prpubid = (SELECT oid FROM pg_publication WHERE pubname = %(publication)s)
+ORDER BY c.oid
+"""
+COLUMNS_QUERY: Final = """
+SELECT attrelid, attnum, attname, atttypid, atttypmod, attgenerated, a.xmin::text,
+    has_column_privilege(attrelid, attnum, 'SELECT') AS may_read,
+    (
+        SELECT json_object_agg(e.oid, enumlabel) FROM pg_enum e
+        WHERE enumtypid IN (t.oid, typelem, typbasetype)
+    ) AS labels
+FROM pg_attribute a JOIN pg_type t ON t.oid = atttypid
+WHERE attrelid = ANY(%s::oid[]) AND attnum > 0 AND NOT attisdropped
+ORDER BY attnum
+"""
+TYPE_QUERY: Final = """
+SELECT typname, format_type(oid, %s) AS sql_name, typbasetype, typtypmod, typelem, typdelim,
+    typinput = 'array_in'::regproc AS is_array,
+    typnamespace = 'pg_catalog'::regnamespace AND typtype <> 'c' AND typname !~ '^reg' AS is_common
+FROM pg_type WHERE oid = %s::oid
+"""
+
+
+class Part(NamedTuple):
+    """A table, or one of its partitions."""
+
+    oid: int
+    quoted: str  # Its name for SQL.
+    kind: str  # `relkind`: r for an ordinary table, p for a partitioned one.
+    is_logged: bool
+    identity: str  # `relreplident`: d for the primary key, i for an index, f for FULL, n for none.
+    key: tuple[str, ...]
+    attached_xid: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Table:
+    """A table that the capture is asked to copy."""
+
+    schema: str
+    table: str
+    quoted_schema: str
+    root: Part
+    part_oids: frozenset[int]  # Itself and its partitions on all levels.
+    partitions: tuple[Part, ...]  # Those that have rows.
+    columns: tuple[Column, ...]  # Those that PostgreSQL streams.
+    unpublished: tuple[str, ...]  # The generated columns that it does not stream.
+    unreadable: tuple[str, ...]
+    filled: frozenset[str]  # The columns that were added with a value for the existing rows.
+    shape: Shape
+    operator_schemas: tuple[str, ...]  # Where the operators are that compare its keys.
+    is_owned: bool
+    may_use_schema: bool
+    hides_rows: bool
+    membership_oid: int | None  # None if the publication does not have it.
+    is_filtered: bool  # True if the publication has only some of its rows or columns.
+
+    @property
+    def name(self) -> str:
+        return f"{self.schema}.{self.table}"
+
+
+def table_names(connection: Connection) -> dict[str, tuple[int, bool]]:
+    """Return the OID of each table and view, and whether a pattern may choose it."""
+    return {name: (oid, is_plain) for oid, name, is_plain in connection.execute(NAMES_QUERY)}
+
+
+def read_tables(connection: Connection, oids: list[int], publication: str) -> dict[str, Table]:
+    """Return the tables by SCHEMA.TABLE, the oldest first. Call this in one transaction."""
+    cursor = connection.cursor(row_factory=namedtuple_row)
+    parts = _grouped(
+        cursor.execute(PARTS_QUERY, {"oids": oids, "publication": publication}).fetchall(),
+        lambda row: row.root,
+    )
+    columns = _grouped(cursor.execute(COLUMNS_QUERY, [oids]).fetchall(), lambda row: row.attrelid)
+    streamed = ("", "s") if connection.info.server_version >= GENERATED_VERSION else ("",)
+    tables = [_table_of(parts[oid], columns[oid], streamed) for oid in sorted(parts)]
+    return {table.name: table for table in tables}
+
+
+def _grouped(rows: list[Any], key: Callable[[Any], int]) -> defaultdict[int, list[Any]]:
+    groups = defaultdict(list)
+    for row in rows:
+        groups[key(row)].append(row)
+    return groups
+
+
+def _table_of(parts: list[Any], columns: list[Any], streamed: tuple[str, ...]) -> Table:
+    root = next(part for part in parts if part.oid == part.root)
+    with_rows = [part for part in parts if part.relkind != "p"]
+    sent = [column for column in columns if column.attgenerated in streamed]
+    shape = Shape(
+        {each.attnum: ColumnShape(each.attname, each.atttypid, int(each.xmin)) for each in sent},
+        {part.oid: part.relfilenode for part in with_rows},
+        {int(oid): label for each in sent for oid, label in (each.labels or {}).items()},
+    )
+    return Table(
+        schema=root.nspname,
+        table=root.relname,
+        quoted_schema=root.quoted_schema,
+        root=_part_of(root),
+        part_oids=frozenset(part.oid for part in parts),
+        partitions=tuple(_part_of(part) for part in with_rows if part is not root),
+        columns=tuple(Column(each.attname, each.atttypid, each.atttypmod) for each in sent),
+        unpublished=tuple(each.attname for each in columns if each.attgenerated not in streamed),
+        unreadable=tuple(each.attname for each in sent if not each.may_read),
+        filled=frozenset(name for part in parts for name in part.filled),
+        shape=shape,
+        operator_schemas=tuple(root.operator_schemas),
+        is_owned=root.is_owned,
+        may_use_schema=root.may_use_schema,
+        hides_rows=root.hides_rows,
+        membership_oid=root.membership_oid,
+        is_filtered=root.is_filtered,
+    )
+
+
+def _part_of(row: Any) -> Part:
+    is_logged = row.relpersistence == "p"
+    key = tuple(row.key)
+    return Part(
+        row.oid, row.quoted, row.relkind, is_logged, row.relreplident, key, row.attached_xid
+    )
+
+
+class Types:
+    """Looks up the types of columns, each once."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._cursor = connection.cursor(row_factory=namedtuple_row)
+        self._known: dict[tuple[int, int], ValueType] = {}
+
+    def of(self, oid: int, modifier: int) -> ValueType:
+        if (oid, modifier) not in self._known:
+            self._known[oid, modifier] = self._read(oid, modifier)
+        return self._known[oid, modifier]
+
+    def _read(self, oid: int, modifier: int) -> ValueType:
+        row: Any = self._cursor.execute(TYPE_QUERY, [modifier, oid]).fetchone()
+        if row is None:  # The type was dropped after the change.
+            return TEXT
+        if row.typbasetype:
+            return self.of(row.typbasetype, row.typtypmod)
+        if row.is_array:
+            element = self.of(row.typelem, modifier)
+            if element.delimiter is not None:  # It is a domain over another array.
+                element = TEXT
+            return ValueType(f"{element.name}[]", element.kind, row.typdelim)
+        return ValueType(row.sql_name, row.typname) if row.is_common else TEXT

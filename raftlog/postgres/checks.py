@@ -1,0 +1,145 @@
+"""Finds what would keep a capture from starting, without changing anything."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.client.session import Session
+from raftlog.jobs.rights import may_use_topic
+
+from .connections import database_errors
+from .database import Database, Server, Survey
+from .options import CaptureOptions, is_pattern, matches
+from .requirements import VERSION_MIN, Requirements, server_problems
+from .state import State, state_partition
+from .topics import ensure_event_topic, ensure_state_topic, read_state
+
+
+def check_capture(session: Session, options: CaptureOptions) -> list[str]:
+    """Return the problems, for `raftlog jobs check`. Raises ClientError."""
+    with database_errors(), Brokers(session) as brokers, closing(Database(options)) as database:
+        state = read_state(brokers, options.name)
+        check_options(options, state)
+        server = primary_of(database)
+        return problems_of(options, state, brokers, database, server, is_strict=True)
+
+
+def check_options(options: CaptureOptions, state: State) -> None:
+    """Raise InvalidArgument if the capture of this name was created with other options."""
+    identity = state.identity
+    if identity is None:
+        return
+    if identity.prefix != options.prefix:
+        raise InvalidArgument(
+            f"the capture {options.name} has the prefix {identity.prefix}; "
+            f"give --prefix {identity.prefix}, or another --name for a second capture"
+        )
+    if identity.format != options.format:
+        raise InvalidArgument(
+            f"the topics of the capture {options.name} have {identity.format}; "
+            f"give --format {identity.format}, or another --prefix for new topics"
+        )
+
+
+def primary_of(database: Database) -> Server:
+    """Return the server, if it can have a capture at all. Raises ClientError, psycopg.Error."""
+    if database.version < VERSION_MIN:
+        raise ClientError(
+            f"a capture needs PostgreSQL 15 or later, not {database.version // 10000}"
+        )
+    server = database.server()
+    if server.is_standby:
+        raise Unreachable("this PostgreSQL is a standby; a capture needs the primary")
+    return server
+
+
+def requirements_of(options: CaptureOptions, database: Database, server: Server) -> Requirements:
+    return Requirements(
+        options,
+        server,
+        version=database.version,
+        publication_options=database.publication_options(),
+    )
+
+
+def problems_of(
+    options: CaptureOptions,
+    state: State,
+    brokers: Brokers,
+    database: Database,
+    server: Server,
+    *,
+    is_strict: bool,
+) -> list[str]:
+    """Return all problems at once. Raises ClientError, psycopg.Error.
+
+    Unless `is_strict`, this leaves out those that a running capture reports and works around:
+    one table that was dropped must not stop the others.
+    """
+    slot = database.slot()
+    may_replicate = server.may_replicate or _can_replicate(database)
+    problems = list(server_problems(server, has_slot=slot is not None, may_replicate=may_replicate))
+    if slot is not None and (slot.database, slot.plugin) != (server.database, "pgoutput"):
+        problems.append(f"the slot {options.slot} belongs to something else: use another --name")
+
+    survey = database.survey()
+    requirements = requirements_of(options, database, server)
+    if is_strict or not state.position.lsn:  # Later, a changed publication is a loss.
+        problems += requirements.publication_problems(survey)
+    of_tables = requirements.problems(survey)
+    known = set() if is_strict else state.tables.keys()
+    has_other_tables = bool(state.tables) or bool(survey.tables.keys() - of_tables.keys())
+    problems += [
+        problem
+        for name, problem in of_tables.items()
+        if name not in known and (name in options.tables or is_strict or not has_other_tables)
+    ]
+    problems += _unmatched(options, survey, requirements, state)
+
+    new = [name for name in survey.tables if name not in of_tables and name not in known]
+    return problems + list(_cluster_problems(options, brokers, survey, new))
+
+
+def _can_replicate(database: Database) -> bool:
+    """Hosted databases give this right by roles of their own, so only a try tells."""
+    try:
+        database.open_replication().close()
+    except Unreachable:
+        raise
+    except ClientError:
+        return False
+    return True
+
+
+def _unmatched(
+    options: CaptureOptions, survey: Survey, requirements: Requirements, state: State
+) -> Iterator[str]:
+    """Yield the patterns that are probably misspelt."""
+    tables = {*survey.tables, *state.tables}
+    for pattern in filter(is_pattern, options.tables):
+        if not any(matches(name, pattern) for name in tables):
+            yield f"no table matches {pattern}"
+    for pattern in requirements.unmatched_exclusions(survey):
+        if not any(matches(name, pattern.rpartition(".")[0]) for name in tables):
+            yield f"--exclude-column {pattern} names none of the captured tables"
+
+
+def _cluster_problems(
+    options: CaptureOptions, brokers: Brokers, survey: Survey, tables: list[str]
+) -> Iterator[str]:
+    for topic in (state_partition(options.name).topic, *map(options.topic_of, tables)):
+        if not all(may_use_topic(brokers, topic, each) for each in ("READ", "WRITE")):
+            yield f"it needs READ and WRITE on the topic {topic}"
+            return
+    try:
+        ensure_state_topic(brokers, options.name, validate_only=True)
+        for name in tables:
+            has_key = bool(survey.tables[name].root.key)
+            ensure_event_topic(brokers, options, name, has_key=has_key, validate_only=True)
+    except Unreachable:
+        raise
+    except ClientError as error:
+        yield str(error)

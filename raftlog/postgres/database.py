@@ -1,0 +1,289 @@
+"""What a capture asks of its database: the server's state, the slot, and the publication.
+
+All methods raise psycopg.Error, and ClientError if they open a connection.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from typing import Any, Final, NamedTuple
+
+import psycopg
+from psycopg.rows import namedtuple_row
+
+from .catalog import GENERATED_VERSION, Table, read_tables, table_names
+from .connections import Connection, connect
+from .copy_stream import CopyStream
+from .options import CaptureOptions, is_pattern, matches
+from .pgoutput import Lsn, parse_lsn
+
+APPLICATION: Final = "raftlog capture"
+FAILOVER_VERSION: Final = 170000  # From this version on, a standby can keep a copy of a slot.
+CANCEL_S_MAX: Final = 5.0
+# Users' functions must not replace those of our queries. A wait for a lock must not hold up the
+# other tables, or the statements that queue behind it.
+SESSION_SQL: Final = "SET search_path = pg_catalog; SET lock_timeout = '5s'; SET jit = off"
+SERVER_QUERY: Final = """
+SELECT current_database() AS database, quote_ident(current_database()) AS quoted_database,
+    quote_ident(current_user) AS quoted_user, pg_is_in_recovery() AS is_standby,
+    current_setting('wal_level') AS wal_level,
+    current_setting('max_slot_wal_keep_size') = '-1' AS keeps_all_wal,
+    current_setting('max_replication_slots')::int AS slots_max,
+    (SELECT count(*) FROM pg_replication_slots) AS slot_count,
+    EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'physical') AS has_standby,
+    current_setting('synchronized_standby_slots', true) AS awaited_standbys,
+    (SELECT rolreplication OR rolsuper FROM pg_roles WHERE rolname = current_user) AS may_replicate,
+    has_database_privilege(current_database(), 'CREATE') AS may_create
+"""
+SLOT_QUERY: Final = """
+SELECT database, plugin, confirmed_flush_lsn::text, active_pid,
+    wal_status = 'lost' OR to_jsonb(slot) ->> 'invalidation_reason' IS NOT NULL AS is_lost,
+    pg_current_wal_flush_lsn() - restart_lsn AS retained_bytes
+FROM pg_replication_slots slot WHERE slot_name = %s
+"""
+PUBLICATION_QUERY: Final = """
+SELECT oid, pg_has_role(pubowner, 'USAGE'), puballtables,
+    pubinsert AND pubupdate AND pubdelete AND pubtruncate AND pubviaroot
+        AND coalesce(to_jsonb(p) ->> 'pubgencols', 's') = 's'
+FROM pg_publication p WHERE pubname = %s
+"""
+# Only a superuser may end the sessions of other users.
+END_SESSIONS_QUERY: Final = """
+SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity
+WHERE application_name = %s AND usename = current_user AND pid <> pg_backend_pid()
+    AND (%s::int IS NULL OR pid = %s)
+"""
+
+
+class Server(NamedTuple):
+    """The settings of the server, and the rights of the user."""
+
+    database: str
+    quoted_database: str
+    quoted_user: str
+    is_standby: bool
+    wal_level: str
+    keeps_all_wal: bool
+    slots_max: int
+    slot_count: int
+    has_standby: bool
+    awaited_standbys: str | None  # None before PostgreSQL 17.
+    may_replicate: bool
+    may_create: bool
+
+
+class History(NamedTuple):
+    """Which WAL a server has. A failover or a restore ends one timeline, and begins the next."""
+
+    system_id: str
+    timelines: tuple[tuple[int, Lsn], ...]  # Each timeline that has ended, and where.
+    end_lsn: Lsn
+
+
+class Slot(NamedTuple):
+    database: str | None
+    plugin: str | None
+    confirmed_lsn: Lsn
+    active_pid: int | None
+    is_lost: bool
+    retained_bytes: int | None
+
+
+class Publication(NamedTuple):
+    oid: int
+    is_owned: bool
+    has_all_tables: bool
+    has_all_changes: bool
+
+
+class Survey(NamedTuple):
+    """The wanted tables, as they were at one moment between two LSNs."""
+
+    start_lsn: Lsn
+    lsn: Lsn
+    tables: dict[str, Table]
+    all_names: frozenset[str]
+    publication: Publication | None
+
+
+class Database:
+    """The database of one capture, with one connection for short queries."""
+
+    def __init__(self, options: CaptureOptions) -> None:
+        self._options = options
+        self._application = APPLICATION
+        self.connection = self.open_session()
+        self.version = self.connection.info.server_version
+
+    def close(self) -> None:
+        self.connection.close()
+
+    def open_session(self) -> Connection:
+        connection = connect(self._options.url, application=self._application)
+        connection.execute(SESSION_SQL)
+        return connection
+
+    def open_replication(self) -> Connection:
+        return connect(self._options.url, application=self._application, replication="database")
+
+    def mark_sessions(self, capture_id: str) -> None:
+        """Give the sessions of this capture a name by which its successor finds them."""
+        self._application = application_of(capture_id)
+        self.connection.execute(
+            "SELECT set_config('application_name', %s, false)", [self._application]
+        )
+
+    def end_sessions(self, pid: int | None = None) -> None:
+        """End one session of this capture, or all but that for short queries."""
+        self.connection.execute(END_SESSIONS_QUERY, [self._application, pid, pid])
+
+    def server(self) -> Server:
+        return Server(*self._row(SERVER_QUERY))
+
+    def wal_lsn(self) -> Lsn:
+        return parse_lsn(self._row("SELECT pg_current_wal_flush_lsn()::text")[0])
+
+    def history(self) -> History:
+        with closing(self.open_replication()) as connection:
+            stream = CopyStream(connection)
+            system_id, timeline, end, _ = stream.run("IDENTIFY_SYSTEM", lambda: None)
+            text = None
+            if timeline != "1":
+                _, text = stream.run(f"TIMELINE_HISTORY {timeline}", lambda: None)
+        lines = [line.split() for line in (text or "").splitlines() if line[:1].isdigit()]
+        timelines = tuple((int(words[0]), parse_lsn(words[1])) for words in lines)
+        return History(str(system_id), timelines, parse_lsn(str(end)))
+
+    def slot(self) -> Slot | None:
+        return read_slot(self.connection, self._options.slot)
+
+    def retained_wal_bytes(self) -> int | None:
+        slot = self.slot()
+        return None if slot is None else slot.retained_bytes
+
+    def create_slot(self, on_wait: Callable[[str], object]) -> None:
+        failover = ", FAILOVER true" if self.version >= FAILOVER_VERSION else ""
+        definition = f"{self._options.slot} LOGICAL pgoutput (SNAPSHOT 'nothing'{failover})"
+        with closing(self.open_replication()) as connection:
+            self._create_slot(connection, definition, on_wait)
+
+    def open_snapshot(self, on_wait: Callable[[str], object]) -> tuple[Connection, Lsn]:
+        """Return an LSN, and a session that sees exactly the transactions that commit before it."""
+        with closing(self.open_replication()) as exporter:
+            name = f"raftlog_snapshot_{exporter.info.backend_pid}"
+            definition = f"{name} TEMPORARY LOGICAL pgoutput (SNAPSHOT 'export')"
+            _, lsn, snapshot, _ = self._create_slot(exporter, definition, on_wait)
+            session = self.open_session()
+            try:
+                session.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+                session.execute(f"SET TRANSACTION SNAPSHOT '{snapshot}'")
+            except BaseException:
+                session.close()
+                raise
+        return session, parse_lsn(str(lsn))
+
+    def _create_slot(
+        self, connection: Connection, definition: str, on_wait: Callable[[str], object]
+    ) -> list[str | None]:
+        """A new slot waits for all transactions that have written. `on_wait` gets their names."""
+        pid = connection.info.backend_pid
+        connection.execute("SET lock_timeout = 0")
+        try:
+            command = f"CREATE_REPLICATION_SLOT {definition}"
+            return CopyStream(connection).run(command, lambda: on_wait(self._blocker_of(pid)))
+        except BaseException:
+            # The server does not notice a closed connection while it waits.
+            with suppress(psycopg.Error):
+                connection.cancel_safe(timeout=CANCEL_S_MAX)
+            raise
+
+    def _blocker_of(self, pid: int) -> str:
+        (pids,) = self._row("SELECT pg_blocking_pids(%s)", pid)
+        if not pids:
+            return "the open transactions"
+        if pids[0] == 0:
+            return "a prepared transaction, which pg_prepared_xacts shows"
+        return f"the open transaction of process {pids[0]}"
+
+    def publication(self) -> Publication | None:
+        row = self._row(PUBLICATION_QUERY, self._options.slot)
+        return None if row is None else Publication(*row)
+
+    def publication_options(self) -> str:
+        generated = ", publish_generated_columns = stored"
+        return "publish = 'insert, update, delete, truncate', publish_via_partition_root = true" + (
+            generated if self.version >= GENERATED_VERSION else ""
+        )
+
+    def create_publication(self) -> None:
+        self.connection.execute(
+            f"CREATE PUBLICATION {self._options.slot} WITH ({self.publication_options()})"
+        )
+
+    def publish(self, table: Table) -> None:
+        self.connection.execute(
+            f"ALTER PUBLICATION {self._options.slot} ADD TABLE ONLY {table.root.quoted}"
+        )
+
+    def unpublish(self, oid: int) -> None:
+        """Remove a table from the publication, if it is there and the user may do that."""
+        (quoted,) = self._row("SELECT %s::oid::regclass::text", oid)
+        with suppress(psycopg.ProgrammingError):
+            self.connection.execute(
+                f"ALTER PUBLICATION {self._options.slot} DROP TABLE ONLY {quoted}"
+            )
+
+    def survey(self) -> Survey:
+        start_lsn = self.wal_lsn()
+        with self.connection.transaction():
+            self.connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            tables, names = self._wanted_tables(self.connection)
+        return Survey(start_lsn, self.wal_lsn(), tables, names, self.publication())
+
+    def survey_of_snapshot(self, session: Connection, lsn: Lsn) -> Survey:
+        return Survey(lsn, lsn, *self._wanted_tables(session), self.publication())
+
+    def _wanted_tables(self, session: Connection) -> tuple[dict[str, Table], frozenset[str]]:
+        names = table_names(session)
+        patterns = [each for each in self._options.tables if is_pattern(each)]
+        oids = [
+            oid
+            for name, (oid, is_plain) in names.items()
+            if name in self._options.tables
+            or (is_plain and any(matches(name, pattern) for pattern in patterns))
+        ]
+        return read_tables(session, oids, self._options.slot), frozenset(names)
+
+    def has_rows_before(self, quoted: str, xid: str) -> bool:
+        """False if it is certain that a table has no row as old as a transaction."""
+        old_row = f"SELECT FROM {quoted.replace('%', '%%')} WHERE age(xmin) >= age(%s::xid)"
+        with suppress(psycopg.errors.InsufficientPrivilege):
+            return bool(self._row(f"SELECT EXISTS ({old_row})", xid)[0])
+        return bool(self._row("SELECT pg_relation_size(%s::regclass) > 0", quoted)[0])
+
+    def _row(self, query: str, *parameters: object) -> Any:
+        return self.connection.execute(query, parameters or None).fetchone()
+
+
+def application_of(capture_id: str) -> str:
+    return f"{APPLICATION} {capture_id}"
+
+
+def read_slot(connection: Connection, name: str) -> Slot | None:
+    row: Any = connection.cursor(row_factory=namedtuple_row).execute(SLOT_QUERY, [name]).fetchone()
+    if row is None:
+        return None
+    retained_bytes = None if row.retained_bytes is None else int(row.retained_bytes)
+    confirmed_lsn = parse_lsn(row.confirmed_flush_lsn or "0/0")
+    return Slot(
+        row.database, row.plugin, confirmed_lsn, row.active_pid, bool(row.is_lost), retained_bytes
+    )
+
+
+def wait_until(condition: Callable[[], object], timeout_s: float) -> None:
+    """Return when the condition is true, or when the time is over."""
+    deadline_s = time.monotonic() + timeout_s
+    while not condition() and time.monotonic() < deadline_s:
+        time.sleep(0.02)

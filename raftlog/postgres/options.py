@@ -1,0 +1,73 @@
+"""The options of a capture, and the names that follow from them. This needs no psycopg."""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+from typing import Final, Literal, TypeAlias
+
+Format: TypeAlias = Literal["json", "avro"]
+
+SCHEMA_DEFAULT: Final = "public"
+SLOT_PREFIX: Final = "raftlog_"
+SLOT_NAME_CHARS_MAX: Final = 40  # PostgreSQL allows 63. The rest is for the prefix and a checksum.
+NOT_IN_TOPICS: Final = re.compile(r"[^A-Za-z0-9._-]")
+
+
+@dataclass(frozen=True, kw_only=True)
+class CaptureOptions:
+    """What one capture copies.
+
+    `tables` are patterns for SCHEMA.TABLE, and `excluded` are patterns for SCHEMA.TABLE.COLUMN.
+    """
+
+    url: str = field(repr=False)
+    name: str
+    prefix: str
+    tables: tuple[str, ...]
+    excluded: tuple[str, ...] = ()
+    format: Format = "json"
+    registry: str | None = None
+    partition_count: int | None = None
+    topic_configs: Mapping[str, str] = field(default_factory=dict)
+    until_end: bool = False
+    accepts_loss: bool = False
+
+    @property
+    def slot(self) -> str:
+        return slot_of(self.name)
+
+    def wants(self, table: str) -> bool:
+        return any(matches(table, pattern) for pattern in self.tables)
+
+    def excludes(self, table: str, column: str) -> bool:
+        return any(matches(f"{table}.{column}", pattern) for pattern in self.excluded)
+
+    def topic_of(self, table: str) -> str:
+        """Return the topic of SCHEMA.TABLE, as Debezium names it."""
+        return NOT_IN_TOPICS.sub("_", f"{self.prefix}.{table}")
+
+
+def slot_of(name: str) -> str:
+    """Return the name of a capture's replication slot, which is also that of its publication."""
+    allowed = re.sub(r"[^a-z0-9_]", "_", name.lower())[:SLOT_NAME_CHARS_MAX]
+    # The checksum keeps `a-b` and `a.b` apart.
+    checksum = "" if allowed == name else f"_{zlib.crc32(name.encode()):08x}"
+    return SLOT_PREFIX + allowed + checksum
+
+
+def qualified(typed: str, *, dot_count: int = 1) -> str:
+    """Return a typed name without SQL's quotes, and with the default schema if it has none."""
+    name = typed.replace('"', "")
+    return name if name.count(".") >= dot_count else f"{SCHEMA_DEFAULT}.{name}"
+
+
+def matches(name: str, pattern: str) -> bool:
+    return name == pattern or fnmatchcase(name, pattern)
+
+
+def is_pattern(text: str) -> bool:
+    return any(sign in text for sign in "*?[")

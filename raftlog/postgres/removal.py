@@ -1,0 +1,79 @@
+"""Removes a capture: its slot, its position and its status. Its tables' topics stay."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, NotAuthorized
+from raftlog.extras import needed_for
+from raftlog.jobs.job_file import NAME
+from raftlog.jobs.removal import delete_topic, has_job, refuse_if_running
+from raftlog.jobs.status import job_topic, read_status
+
+from .options import slot_of
+from .state import Identity, state_partition
+from .topics import partition_count_of, read_state
+
+
+def is_capture(brokers: Brokers, name: str) -> bool:
+    """Raises ClientError."""
+    if not NAME.fullmatch(name):
+        return False
+    try:
+        return partition_count_of(brokers, state_partition(name).topic) > 0
+    except NotAuthorized:
+        # The owner of a sink or a mirror needs no right to the topics of captures.
+        if read_status(brokers, name).kind == "capture":
+            raise
+        return False
+
+
+def remove_capture(
+    brokers: Brokers,
+    name: str,
+    *,
+    url: str | None,
+    keeps_slot: bool,
+    confirm: Callable[[str], object],
+) -> list[str]:
+    """Return notes for the user. `confirm` gets a question, and may raise. Raises ClientError."""
+    has_status = has_job(brokers, name)
+    if has_status:
+        refuse_if_running(brokers, name)
+
+    notes = []
+    if keeps_slot:
+        confirm(f"Forget the position of the capture {name}, and keep its slot?")
+        notes.append(
+            f"if the slot is left, run SELECT pg_drop_replication_slot('{slot_of(name)}');"
+        )
+    elif (identity := read_state(brokers, name).identity) is not None:
+        notes += _drop_slot(name, identity, url, confirm)
+    # The slot goes first, so that a command that is interrupted can be repeated.
+    delete_topic(brokers, state_partition(name).topic)
+    if has_status:
+        delete_topic(brokers, job_topic(name))
+    return notes
+
+
+def _drop_slot(
+    name: str, identity: Identity, url: str | None, confirm: Callable[[str], object]
+) -> list[str]:
+    with needed_for("dropping a slot", extra="postgres"):
+        from .connections import address_of
+        from .slot_removal import drop_slot
+
+    # Whoever may write to the topic can change the stored address, so the question shows it.
+    address = address_of(url or identity.address)
+    confirm(
+        f"Drop the slot {slot_of(name)} at {address}? The changes that it has not delivered are "
+        "then lost."
+    )
+    try:
+        return drop_slot(name, identity, url or address)
+    except ClientError as error:
+        raise ClientError(
+            f"{error}. Nothing more was removed; --postgres URL names another address, and "
+            "--keep-slot leaves the database alone"
+        ) from None

@@ -1,0 +1,185 @@
+"""PURE: what a capture needs of the server and of a table. Each problem has the SQL to fix it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from raftlog.text.names import quoted_with_hint
+
+from .catalog import GENERATED_VERSION, Part, Table
+from .database import Server, Survey
+from .options import CaptureOptions, is_pattern, matches
+
+VERSION_MIN = 150000
+
+
+def server_problems(server: Server, *, has_slot: bool, may_replicate: bool) -> Iterator[str]:
+    if server.wal_level != "logical":
+        yield (
+            f"wal_level is {server.wal_level}: run ALTER SYSTEM SET wal_level = logical; "
+            "and restart PostgreSQL"
+        )
+    if not may_replicate:
+        yield f"the user may not read the WAL: run ALTER ROLE {server.quoted_user} REPLICATION;"
+    # A snapshot needs a second slot for a moment.
+    if not has_slot and server.slot_count + 2 > server.slots_max:
+        yield (
+            f"a capture needs 2 free replication slots, but {server.slot_count} of "
+            f"{server.slots_max} are in use: run ALTER SYSTEM SET max_replication_slots = "
+            f"{server.slot_count + 4}; and restart PostgreSQL"
+        )
+
+
+def server_warnings(server: Server) -> Iterator[str]:
+    if server.keeps_all_wal:
+        yield (
+            "nothing limits the WAL that the slot retains, so a capture that stays down fills the "
+            "database's disk: run ALTER SYSTEM SET max_slot_wal_keep_size = '10GB'; "
+            "SELECT pg_reload_conf();"
+        )
+    if server.has_standby and server.awaited_standbys == "":
+        yield (
+            "the capture can get ahead of the database's standby, and then stops after a failover: "
+            "name the standby's slot in the setting synchronized_standby_slots"
+        )
+
+
+class Requirements:
+    """Decides which of the wanted tables can be captured."""
+
+    def __init__(
+        self, options: CaptureOptions, server: Server, *, version: int, publication_options: str
+    ) -> None:
+        self._options = options
+        self._server = server
+        self._version = version
+        self._publication_options = publication_options
+
+    def problems(self, survey: Survey) -> dict[str, str]:
+        """Return what keeps each table from being captured, by its name."""
+        problems = {
+            name: f"there is no table {quoted_with_hint(name, survey.all_names)}"
+            for name in self._options.tables
+            if name not in survey.tables and not is_pattern(name)
+        }
+        unmatched = self.unmatched_exclusions(survey)
+        topics: dict[str, str] = {}
+        for name, table in survey.tables.items():
+            found = list(self._problems_of(table, survey))
+            # The column may have a new name, so the table is not copied without its exclusion.
+            found += [
+                f"it has no column for --exclude-column {each}"
+                for each in unmatched
+                if matches(name, each.rpartition(".")[0])
+            ]
+            topic = self._options.topic_of(name)
+            if topics.setdefault(topic, name) != name:
+                found.append(
+                    f"{topics[topic]} has the same topic, {topic}: capture it with another --prefix"
+                )
+            if found:
+                problems[name] = f"{name}: {'; '.join(found)}".replace(";;", ";")
+        return problems
+
+    def unmatched_exclusions(self, survey: Survey) -> list[str]:
+        columns = [
+            f"{name}.{column}"
+            for name, table in survey.tables.items()
+            for column in (*(each.name for each in table.columns), *table.unpublished)
+        ]
+        return [
+            pattern
+            for pattern in self._options.excluded
+            if not any(matches(column, pattern) for column in columns)
+        ]
+
+    def _problems_of(self, table: Table, survey: Survey) -> Iterator[str]:
+        parts = (table.root, *table.partitions)
+        if any(part.kind not in "rp" or not part.is_logged for part in parts):
+            yield "the WAL has no changes of views, or of foreign and unlogged tables"
+            return
+        if not table.columns:
+            yield "it has no columns"
+        for name, other in survey.tables.items():
+            if other.partitions and table.root.oid in other.part_oids and other is not table:
+                yield f"it is a partition of {name}, whose topic gets its changes"
+        yield from self._identity_problems(table)
+        yield from self._reading_problems(table)
+        yield from self._publishing_problems(table, survey)
+
+    def _identity_problems(self, table: Table) -> Iterator[str]:
+        """PostgreSQL refuses each UPDATE and DELETE of a published table with such a problem."""
+        key = table.root.key
+        parts = (table.root, *table.partitions)
+        lacking = [part for part in parts if not _identifies_rows(part, key)]
+        if lacking:
+            statements = " ".join(
+                f"ALTER TABLE {part.quoted} REPLICA IDENTITY FULL;" for part in lacking
+            )
+            yield (
+                "its UPDATEs and DELETEs fail while it is published, because it has no replica "
+                f"identity: give it a primary key that is not deferrable, or run {statements}"
+            )
+        is_full = any(part.identity == "f" for part in parts)
+        if table.unpublished and is_full and self._version >= GENERATED_VERSION:
+            yield (
+                "its UPDATEs fail while it is published, because it has REPLICA IDENTITY FULL and "
+                f"the virtual column {table.unpublished[0]}: run "
+                f"ALTER TABLE {table.root.quoted} REPLICA IDENTITY DEFAULT;"
+            )
+        for column in key:
+            if column in table.unpublished:
+                yield f"the generated column {column} of its key needs PostgreSQL 18"
+            elif self._options.excludes(table.name, column):
+                yield f"the column {column} belongs to its key, so it can't be left out"
+
+    def _reading_problems(self, table: Table) -> Iterator[str]:
+        user = self._server.quoted_user
+        grants = []
+        if not table.may_use_schema:
+            grants.append(f"GRANT USAGE ON SCHEMA {table.quoted_schema} TO {user};")
+        if any(not self._options.excludes(table.name, column) for column in table.unreadable):
+            grants.append(f"GRANT SELECT ON {table.root.quoted} TO {user};")
+        if grants:
+            yield f"the user may not read it: run {' '.join(grants)}"
+        if table.hides_rows:
+            yield f"row security may hide rows from the user: run ALTER ROLE {user} BYPASSRLS;"
+
+    def _publishing_problems(self, table: Table, survey: Survey) -> Iterator[str]:
+        name = self._options.slot
+        publication = survey.publication
+        if table.is_filtered:
+            yield (
+                f"the publication has only some of its rows or columns: run "
+                f"ALTER PUBLICATION {name} DROP TABLE ONLY {table.root.quoted};"
+            )
+        may_change = self._server.may_create if publication is None else publication.is_owned
+        if table.membership_oid is None and not (may_change and table.is_owned):
+            yield (
+                "the user may not publish it: as its owner, run "
+                f"ALTER PUBLICATION {name} ADD TABLE ONLY {table.root.quoted};"
+            )
+
+    def publication_problems(self, survey: Survey) -> Iterator[str]:
+        name = self._options.slot
+        publication = survey.publication
+        if publication is None:
+            if not (self._server.may_create and all(t.is_owned for t in survey.tables.values())):
+                yield (
+                    "the user may not publish the tables: as their owner, run "
+                    f"CREATE PUBLICATION {name} WITH ({self._publication_options});"
+                )
+        elif publication.has_all_tables:
+            yield f"the publication {name} must list its tables: run DROP PUBLICATION {name};"
+        elif not publication.has_all_changes:
+            yield (
+                f"the publication {name} leaves out changes: run "
+                f"ALTER PUBLICATION {name} SET ({self._publication_options});"
+            )
+
+
+def _identifies_rows(part: Part, key: tuple[str, ...]) -> bool:
+    """True if the WAL of this table or partition has the key of each old row, or the whole row."""
+    if part.identity == "f":
+        return True
+    return part.identity != "n" and bool(key) and set(key) <= set(part.key)

@@ -1,0 +1,182 @@
+"""Copies the rows of tables, in steps that are consistent with the stream.
+
+A step reads the database as of one LSN, after the stream has delivered exactly the changes before
+it. So each row is current at its place in the topic. The rows are read in the order of their keys,
+and the last key is committed with them. The next step continues there, as of a later LSN.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from psycopg import errors, sql
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, Unreachable
+from raftlog.records.delivery_problems import why_key_needed
+from raftlog.text.display import counted
+
+from .catalog import Table
+from .connections import Connection
+from .copy_stream import WAIT_S, CopyStream
+from .events import Moment, TableEvents
+from .losses import Loss
+from .options import CaptureOptions
+from .pgoutput import Lsn, Values
+from .progress import Progress
+from .state import TableState
+from .tables import FollowedTables
+from .topics import ensure_event_topic, topic_problem
+from .values import parse_copy_line
+from .writer import Writer
+
+# The changes of all tables wait during a step, and the database keeps old rows for it.
+STEP_S: Final = 60.0
+# These functions see the catalog as it is now, and not as of the snapshot.
+IS_UNCHANGED_QUERY: Final = """
+SELECT to_regclass(%s)::oid = %s AND NOT EXISTS (
+    SELECT FROM unnest(%s::oid[], %s::oid[]) AS part (oid, file)
+    WHERE pg_relation_filenode(oid) IS DISTINCT FROM file
+)
+"""
+
+
+class Step:
+    """One step. `session` is in the transaction that sees the database as of `lsn`."""
+
+    def __init__(
+        self,
+        options: CaptureOptions,
+        session: Connection,
+        lsn: Lsn,
+        brokers: Brokers,
+        tables: FollowedTables,
+        writer: Writer,
+        progress: Progress,
+    ) -> None:
+        self._options = options
+        self._session = session
+        self._lsn = lsn
+        self._brokers = brokers
+        self._tables = tables
+        self._writer = writer
+        self._progress = progress
+        self._moment = Moment(time.time_ns() // 1000, None, lsn)
+        self._deadline_s = time.monotonic() + STEP_S
+
+    def copy(self, tables: list[Table]) -> None:
+        """Copy rows until the time is over. Raises Stopped, ClientError, psycopg.Error."""
+        self._session.execute("SAVEPOINT unlocked")
+        for table in tables:
+            self._progress.check_stop()
+            if not self._copy_table(table) or time.monotonic() >= self._deadline_s:
+                return
+            self._session.execute("ROLLBACK TO unlocked")
+
+    def _copy_table(self, table: Table) -> bool:
+        """Return True if the snapshot of the table is complete."""
+        self._writer.batch.now_ns = time.time_ns()
+        events = self._tables.continue_snapshot(table) or self._begin(table)
+        known = self._writer.state.tables[table.name]
+        self._lock(table, known)
+
+        source = events.source(self._moment, self._lsn)
+        batch = self._writer.batch
+        places = {column.name: place for place, column in enumerate(table.columns)}
+        count = 0
+        for count, values in enumerate(self._rows(table, known), 1):
+            events.add_row(values, source)
+            if not batch.is_full:
+                continue
+            last_key = tuple(values[places[column]] for column in known.key)
+            self._commit(table, last_key=last_key or None)
+            self._progress.check_stop()
+            # Without a key, there is no row to continue after.
+            if known.key and time.monotonic() >= self._deadline_s:
+                self._progress.say(f"{table.name}: copied {counted(count, 'row')}; continuing")
+                return False
+        self._commit(table, last_key=None, snapshot="done")
+        self._progress.say(f"{table.name}: copied {counted(count, 'row')}; following its changes")
+        return True
+
+    def _begin(self, table: Table) -> TableEvents:
+        """Begin the snapshot of a table. If its topic has events, the first new one truncates."""
+        topic = self._options.topic_of(table.name)
+        has_key = bool(table.root.key)
+        count = ensure_event_topic(self._brokers, self._options, table.name, has_key=has_key)
+        if not has_key and why_key_needed(self._brokers.session, topic):
+            raise ClientError(
+                f"{table.name} has no key, but its topic is compacted; give it a primary key, "
+                f"or run: raftlog topics alter {topic} --config cleanup.policy=delete"
+            )
+        is_repeated = table.name in self._writer.state.tables
+        if not is_repeated and (problem := topic_problem(self._brokers, topic, {})):
+            raise Loss(problem, {table.name: TableState(table.schema, table.table, topic)})
+
+        events = self._tables.begin_snapshot(table, partition_count=count)
+        if is_repeated:
+            self._writer.restart_topic(topic)
+            events.add_truncation(events.source(self._moment, self._lsn))
+        again = " again" if is_repeated else ""
+        self._progress.say(f"{table.name}: copying its rows into {topic}{again}")
+        for column in table.unpublished:
+            self._progress.say(f"{table.name}: the WAL lacks the generated column {column}")
+        return events
+
+    def _lock(self, table: Table, known: TableState) -> None:
+        """Lock the table. If it was rewritten since the LSN, it would look empty."""
+        changed = Unreachable(f"{table.name} was altered while its snapshot began")
+        try:
+            # Unlike LOCK TABLE, this needs no right to the columns that are left out.
+            self._session.execute(_select(table, known) + sql.SQL(" LIMIT 0"))
+        except (errors.UndefinedTable, errors.UndefinedColumn):
+            raise changed from None
+        files = table.shape.files
+        parameters = [table.root.quoted, table.root.oid, list(files), list(files.values())]
+        if self._session.execute(IS_UNCHANGED_QUERY, parameters).fetchone() != (True,):
+            raise changed
+
+    def _rows(self, table: Table, known: TableState) -> Iterator[Values]:
+        # `>` must be the operator of the key's index, which may belong to an extension.
+        schemas = ", ".join(("pg_catalog", *table.operator_schemas))
+        self._session.execute(f"SET LOCAL search_path = {schemas}; SET LOCAL enable_sort = off")
+        query = _select(table, known) + _after_last_key(known)
+        copy = CopyStream(self._session)
+        copy.run(f"COPY ({query.as_string(self._session)}) TO STDOUT", self._while_waiting)
+        while not copy.has_ended:
+            yield from map(parse_copy_line, copy.receive(WAIT_S))
+            self._while_waiting()
+
+    def _while_waiting(self) -> None:
+        self._progress.check_stop()
+        self._progress.tick()
+
+    def _commit(self, table: Table, **changes: object) -> None:
+        self._writer.state.change_table(table.name, **changes)
+        self._progress.note_commit(self._writer.commit())
+        self._writer.batch.now_ns = time.time_ns()
+
+
+def _select(table: Table, known: TableState) -> sql.Composed:
+    columns = [
+        sql.NULL if column.name in known.hidden else sql.Identifier(column.name)
+        for column in table.columns
+    ]
+    # The children of an ordinary table are tables of their own, also in the stream.
+    only = sql.SQL("" if table.root.kind == "p" else "ONLY ")
+    name = sql.Identifier(table.schema, table.table)
+    return sql.SQL("SELECT {} FROM {}{}").format(sql.SQL(", ").join(columns), only, name)
+
+
+def _after_last_key(known: TableState) -> sql.Composable:
+    """PostgreSQL compares the keys, because only it knows their collations."""
+    if not known.key:
+        return sql.SQL("")
+    key = sql.SQL(", ").join(map(sql.Identifier, known.key))
+    order = sql.SQL(" ORDER BY {}").format(key)
+    if known.last_key is None:
+        return order
+    last = sql.SQL(", ").join(map(sql.Literal, known.last_key))
+    return sql.SQL(" WHERE ({}) > ({})").format(key, last) + order

@@ -1,0 +1,178 @@
+"""Begins an attempt: checks everything, takes the capture over, and creates the slot if needed."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, InvalidArgument
+
+from .checks import check_options, problems_of
+from .connections import address_of
+from .continuity import check_history, check_publication, check_slot
+from .database import Database, Server
+from .losses import Loss
+from .options import CaptureOptions
+from .progress import Progress
+from .state import VERSION, Identity, State, TableState
+from .topics import ensure_state_topic, read_state, topic_problem
+from .writer import Writer
+
+# A broker with stale metadata can make a topic look short or missing for a moment.
+SECOND_LOOK_AFTER_S: Final = 2.0
+
+
+class TakenOver(ClientError):
+    """Another process continues this capture."""
+
+
+class Starter:
+    """Starts the attempts of one process. All methods raise ClientError and psycopg.Error."""
+
+    def __init__(self, options: CaptureOptions, progress: Progress) -> None:
+        self.accepted: list[Loss] = []  # The next start gives up what these have lost.
+        self._options = options
+        self._progress = progress
+        self._claimed: Identity | None = None
+
+    def start(
+        self,
+        brokers: Brokers,
+        database: Database,
+        server: Server,
+        on_wait: Callable[[float], object],
+    ) -> Writer:
+        """Return the writer, with a state from which the stream and the topics can continue."""
+        # A wrong command must not disturb the running capture, so these checks precede the fence.
+        self._check_command(read_state(brokers, self._options.name), brokers, database, server)
+        ensure_state_topic(brokers, self._options.name)
+        writer = Writer(brokers, self._options.name, on_wait)
+        state = writer.state
+        self._check_owner(state)
+
+        for loss in self.accepted:
+            loss.accept(state)
+        self._check_database(state, database)
+        self._check_topics(state, brokers, database)
+        self._claim(writer, database)
+        self._progress.has_begun = True
+        if database.slot() is None:
+            self._create_slot(state, database)
+        return writer
+
+    def _check_command(
+        self, state: State, brokers: Brokers, database: Database, server: Server
+    ) -> None:
+        options = self._options
+        self._check_owner(state)
+        if self._claimed is not None and state.position.lsn:
+            return
+        if problems := problems_of(options, state, brokers, database, server, is_strict=False):
+            raise ClientError("; ".join(problems).replace(";;", ";"))
+        existing = database.survey().all_names
+        omitted = [
+            name
+            for name, table in state.tables.items()
+            if table.is_followed and name in existing and not options.wants(name)
+        ]
+        if omitted and not options.accepts_loss:
+            raise InvalidArgument(
+                f"the capture {options.name} also follows {', '.join(omitted)}. Name all its "
+                "tables, use another --name for a second capture, or give --accept-loss to stop "
+                "following the others"
+            )
+
+    def _check_owner(self, state: State) -> None:
+        check_options(self._options, state)
+        claimed = self._claimed
+        if claimed and state.identity and state.identity.generation > claimed.generation:
+            raise TakenOver(
+                f"another process has taken over the capture {self._options.name}, "
+                "so this one ends. Nothing is lost"
+            )
+
+    def _check_database(self, state: State, database: Database) -> None:
+        name = self._options.slot
+        slot = database.slot()
+        if state.identity is not None:
+            check_history(state.identity, state.position, database.history())
+            check_slot(name, slot, state.position)
+            check_publication(name, database.publication(), state.identity, state.position)
+            return
+        check_slot(name, slot, state.position)
+        if slot is not None and slot.active_pid is not None:
+            raise ClientError(
+                f"process {slot.active_pid} of the database reads the slot {name}, but not for "
+                "this cluster; use another --name"
+            )
+        if slot is not None and not any(loss.tables is None for loss in self.accepted):
+            raise Loss(
+                f"the database has the slot {name}, but this cluster has no capture "
+                f"{self._options.name}: it has lost its data, or the slot belongs to another "
+                "cluster. In that case, use another --name"
+            )
+
+    def _check_topics(self, state: State, brokers: Brokers, database: Database) -> None:
+        """Raise Loss unless each topic ends where the state says, and each new one is empty."""
+        tables = {
+            name: TableState(table.schema, table.table, self._options.topic_of(name))
+            for name, table in database.survey().tables.items()
+            if name not in state.tables
+        }
+        used_topics = {table.topic for table in state.tables.values()}
+        tables = {name: table for name, table in tables.items() if table.topic not in used_topics}
+        tables |= {name: table for name, table in state.tables.items() if table.is_followed}
+
+        def problem_of(table: TableState) -> str | None:
+            return topic_problem(brokers, table.topic, state.last_records.get(table.topic, {}))
+
+        suspects = {name: table for name, table in tables.items() if problem_of(table)}
+        if suspects:
+            time.sleep(SECOND_LOOK_AFTER_S)
+        problems = {name: text for name, table in suspects.items() if (text := problem_of(table))}
+        if problems:
+            raise Loss(next(iter(problems.values())), {name: tables[name] for name in problems})
+
+    def _claim(self, writer: Writer, database: Database) -> None:
+        """Commit who runs the capture. This precedes the slot, so that no slot is unknown."""
+        options = self._options
+        state = writer.state
+        identity = state.identity or Identity(
+            VERSION, secrets.token_hex(8), options.prefix, options.format
+        )
+        # A slot can't be read from a time at which its publication did not exist.
+        if database.publication() is None:
+            database.create_publication()
+        publication = database.publication()
+        history = database.history()
+        state.identity = replace(
+            identity,
+            generation=self._claimed.generation if self._claimed else identity.generation + 1,
+            address=address_of(options.url),
+            system_id=history.system_id,
+            timelines=history.timelines,
+            publication_oid=publication.oid if publication else 0,
+        )
+        writer.commit()
+        self._claimed = state.identity
+        self.accepted.clear()
+        # A frozen predecessor would keep the slot and its locks.
+        database.mark_sessions(identity.capture_id)
+        database.end_sessions()
+
+    def _create_slot(self, state: State, database: Database) -> None:
+        check_slot(self._options.slot, None, state.position)
+        started_s = time.monotonic()
+
+        def on_wait(blocker: str) -> None:
+            self._progress.check_stop()
+            self._progress.note_wait(f"{blocker} to end", time.monotonic() - started_s)
+
+        database.create_slot(on_wait)
+        self._progress.failure = None
+        self._progress.say(f"created the replication slot {self._options.slot}")

@@ -1,0 +1,168 @@
+"""PURE: what a capture remembers, and its records in the topic `_capture.NAME`.
+
+Partition 0 has the state, as the last committed value of each key. It is written in the same
+transactions as the events. Partition 1 has the requests for snapshots. The values are JSON. Later
+releases may add fields and keys, and raise the version only if this one would misunderstand them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, Literal
+
+import msgspec
+from msgspec import Struct
+
+from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.jobs.work import PossibleLoss
+
+from .options import Format
+from .pgoutput import Lsn, Transaction
+
+VERSION: Final = 1
+TOPIC_PREFIX: Final = "_capture."
+WARNINGS_MAX: Final = 3  # For one table. They all have the same fix.
+
+
+class Identity(Struct, frozen=True):
+    """Which capture this is, and which database it follows."""
+
+    version: int
+    capture_id: str  # A random id that marks its connections in the database.
+    prefix: str
+    format: Format
+    generation: int = 0  # Each process that takes the capture over increments it.
+    address: str = ""  # Where the database is, without secrets.
+    system_id: str = ""
+    timelines: tuple[tuple[int, Lsn], ...] = ()  # Each timeline that has ended, and where.
+    publication_oid: int = 0
+
+
+class Position(Struct, frozen=True):
+    """How far the WAL is delivered. All LSNs are 0 until the first snapshot begins."""
+
+    lsn: Lsn = 0  # The transactions that committed before this are delivered.
+    first_lsn: Lsn = 0  # Where the first snapshot was taken.
+    last: Transaction | None = None  # The last transaction that has arrived.
+    # The number of its changes that have arrived, if that is not all. It includes those that
+    # gave no event, so that it does not depend on the options.
+    change_count: int | None = None
+
+
+class ColumnShape(Struct, frozen=True):
+    name: str
+    type_oid: int
+    xmin: int  # The transaction that last changed the column's definition.
+
+
+class Shape(Struct, frozen=True):
+    """The parts of a table's definition whose change can alter rows without events."""
+
+    columns: dict[int, ColumnShape] = {}  # By `attnum`.
+    files: dict[int, int] = {}  # The `relfilenode` of the table or of each partition, by OID.
+    labels: dict[int, str] = {}  # The labels of its enums, by OID.
+
+
+class TableState(Struct, frozen=True):
+    """A table that has a topic. If it is not followed, only a new snapshot makes it whole."""
+
+    schema: str
+    table: str
+    topic: TopicName
+    is_followed: bool = False
+    snapshot: Literal["requested", "running", "done"] = "done"
+    last_key: tuple[str, ...] | None = None  # A running snapshot continues after this row.
+    oid: int = 0
+    membership_oid: int = 0  # Its row in `pg_publication_rel`.
+    key: tuple[str, ...] = ()
+    key_form: str = ""
+    # The partitions that the keys are spread over. Only a snapshot can use more.
+    partition_count: int = 1
+    columns: tuple[str, ...] = ()
+    hidden: tuple[str, ...] = ()
+    shape: Shape = Shape()
+    truncated_lsn: Lsn = 0  # A TRUNCATE with an event that `shape.files` may not show yet.
+    warnings: tuple[str, ...] = ()  # They hold until the next snapshot.
+
+
+class LastRecord(Struct, frozen=True):
+    """The last committed record of a partition, by which a lost end of its log is noticed."""
+
+    offset: Offset
+    checksum: int
+    is_tombstone: bool = False
+
+
+@dataclass
+class State:
+    """All values are immutable, so that `records` can be compared with an earlier result."""
+
+    identity: Identity | None = None
+    position: Position = field(default_factory=Position)
+    request_offset: Offset = 0  # The requests before it have been taken up.
+    tables: dict[str, TableState] = field(default_factory=dict)  # By SCHEMA.TABLE.
+    last_records: dict[TopicName, dict[int, LastRecord]] = field(default_factory=dict)
+
+    def records(self) -> dict[str, Any]:
+        return {
+            "identity": self.identity,
+            "position": self.position,
+            "request_offset": self.request_offset,
+            **{f"table/{name}": table for name, table in self.tables.items()},
+            **{f"last/{topic}": last for topic, last in self.last_records.items()},
+        }
+
+    def change_table(self, name: str, **changes: Any) -> None:
+        self.tables[name] = msgspec.structs.replace(self.tables[name], **changes)
+
+    def warn(self, name: str, warning: str) -> None:
+        warnings = self.tables[name].warnings
+        if warning not in warnings:
+            self.change_table(name, warnings=(*warnings[-WARNINGS_MAX + 1 :], warning))
+
+
+class _Version(Struct):
+    version: int
+
+
+def state_partition(name: str) -> TopicPartition:
+    return TopicPartition(TOPIC_PREFIX + name, 0)
+
+
+def request_partition(name: str) -> TopicPartition:
+    return TopicPartition(TOPIC_PREFIX + name, 1)
+
+
+def decode_state(topic: TopicName, values: Mapping[bytes, bytes]) -> State:
+    """Return the state that these records hold. Raises PossibleLoss if they can't be read."""
+    state = State()
+    key = b"identity"
+    if not values:
+        return state
+    try:
+        version = msgspec.json.decode(values[key], type=_Version).version
+        if version != VERSION:
+            raise PossibleLoss(f"{topic} has version {version}, and needs a newer raftlog")
+        for key, value in values.items():
+            _decode_into(state, key.decode(errors="replace"), value)
+    except (msgspec.DecodeError, KeyError, RecursionError, UnicodeError):
+        raise PossibleLoss(
+            f"the record with the key {key.decode(errors='replace')} in {topic} is missing, or was "
+            "not written by a capture; delete that topic, and start the capture with --accept-loss"
+        ) from None
+    return state
+
+
+def _decode_into(state: State, key: str, value: bytes) -> None:
+    kind, _, name = key.partition("/")
+    if kind == "identity":
+        state.identity = msgspec.json.decode(value, type=Identity)
+    elif kind == "position":
+        state.position = msgspec.json.decode(value, type=Position)
+    elif kind == "request_offset":
+        state.request_offset = msgspec.json.decode(value, type=int)
+    elif kind == "table":
+        state.tables[name] = msgspec.json.decode(value, type=TableState)
+    elif kind == "last":
+        state.last_records[name] = msgspec.json.decode(value, type=dict[int, LastRecord])

@@ -1,0 +1,195 @@
+"""Reads the slot, and commits its changes. The slot is confirmed only as far as is committed."""
+
+from __future__ import annotations
+
+import sys
+import time
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import psycopg
+
+from raftlog.client.errors import Unreachable
+
+from .connections import Connection, reason_of
+from .continuity import check_slot
+from .copy_stream import CopyStream
+from .database import Database, wait_until
+from .decoder import Decoder, Tables, start_lsn_of
+from .pgoutput import Lsn, encode_status, lsn_text
+from .progress import Progress, Stopped
+from .writer import Writer
+
+COMMIT_INTERVAL_S: Final = 0.1
+# A position without events is stored this often, so that quiet tables hold back no WAL.
+IDLE_COMMIT_INTERVAL_S: Final = 5.0
+STATUS_INTERVAL_S: Final = 1.0
+# The server sends each transaction by itself. A pause lets one read take many of them.
+GATHER_S: Final = 0.002
+GATHER_MESSAGES_MAX: Final = 50
+CONFIRM_S_MAX: Final = 2.0
+NO_END: Final = sys.maxsize
+
+
+class _Probe(NamedTuple):
+    """Where the WAL ended at a time. The lag is how long the stream takes to get there."""
+
+    time_s: float
+    lsn: Lsn
+
+
+class Stream:
+    """One replication connection. All methods raise Loss, ClientError and psycopg.Error."""
+
+    def __init__(
+        self, slot: str, database: Database, tables: Tables, writer: Writer, progress: Progress
+    ) -> None:
+        self._database = database
+        self._writer = writer
+        self._progress = progress
+        self._unread: bytes | None = None  # The first message after the LSN that was asked for.
+        self._probe: _Probe | None = None
+        self._committed_s = self._status_s = self._probed_s = 0.0
+        self._connection: Connection = database.open_replication()
+        self._copy = CopyStream(self._connection)
+        try:
+            self._confirmed_lsn = self._start(slot)
+        except BaseException:
+            self._connection.close()
+            raise
+        self._decoder = Decoder(writer.state.position, tables, slot_lsn=self._confirmed_lsn)
+
+    def _start(self, name: str) -> Lsn:
+        """Return the slot's own LSN."""
+        position = self._writer.state.position
+        slot = self._database.slot()
+        check_slot(name, slot, position)
+        if slot is not None and slot.active_pid is not None:
+            self._database.end_sessions(slot.active_pid)
+        self._copy.run(
+            f"START_REPLICATION SLOT {name} LOGICAL {lsn_text(start_lsn_of(position))} "
+            f"(proto_version '1', publication_names '{name}')",
+            self._progress.check_stop,
+        )
+        # Only now can nobody else move the slot.
+        slot = self._database.slot()
+        check_slot(name, slot, position)
+        assert slot is not None
+        return slot.confirmed_lsn
+
+    def close(self) -> None:
+        self._connection.close()
+
+    def finish(self) -> None:
+        """Close the stream after the server has taken the last confirmation."""
+
+        def is_confirmed() -> bool:
+            slot = self._database.slot()
+            return slot is None or slot.confirmed_lsn >= self._confirmed_lsn
+
+        with suppress(psycopg.Error):
+            wait_until(is_confirmed, CONFIRM_S_MAX)
+        self.close()
+
+    def forget_tables(self) -> None:
+        self._decoder.forget_tables()
+
+    def follow_to(self, lsn: Lsn) -> None:
+        """Deliver exactly the transactions that commit before an LSN. Raises Stopped."""
+        self._send_status()  # The answer tells how far the server has read.
+        while not self._decoder.has_reached(lsn):
+            self._turn(lsn)
+        self._commit()
+
+    def follow_for(self, duration_s: float) -> None:
+        """Deliver changes for a time. This may end within a transaction. Raises Stopped."""
+        deadline_s = time.monotonic() + duration_s
+        while time.monotonic() < deadline_s:
+            self._turn(NO_END)
+
+    def keep_alive(self) -> None:
+        """Keep the server from dropping the connection while the capture waits for something."""
+        if time.monotonic() - self._status_s >= STATUS_INTERVAL_S:
+            with suppress(psycopg.Error):  # The next read finds that out.
+                self._send_status()
+
+    def _turn(self, end_lsn: Lsn) -> None:
+        seen_lsn = self._decoder.seen_lsn
+        try:
+            self._read(end_lsn)
+        except psycopg.Error as error:
+            # The next attempt finds the cause, such as a slot that was invalidated.
+            raise Unreachable(f"PostgreSQL has ended the stream: {reason_of(error)}") from None
+        if self._progress.is_stopped():
+            self._commit()
+            self.finish()
+            raise Stopped
+        if self._is_commit_due():
+            self._commit()
+        self.keep_alive()
+        self._measure_lag()
+        self._progress.tick(is_moving=self._decoder.seen_lsn > seen_lsn)
+
+    def _read(self, end_lsn: Lsn) -> None:
+        """Take the messages that have arrived, until the batch is full."""
+        batch = self._writer.batch
+        handle = self._decoder.handle
+        if self._unread is not None:
+            batch.now_ns = time.time_ns()
+            if not handle(self._unread, end_lsn=end_lsn):
+                return
+            self._unread = None
+        count = 0
+        for count, data in enumerate(self._copy.receive(self._wait_s()), 1):
+            if count == 1:
+                batch.now_ns = time.time_ns()
+            if not handle(data, end_lsn=end_lsn):
+                self._unread = data
+                return
+            if batch.is_full:
+                return
+        if self._copy.has_ended:
+            raise Unreachable("PostgreSQL has ended the stream, probably to shut down")
+        if batch.records and 0 < count < GATHER_MESSAGES_MAX:
+            time.sleep(GATHER_S)
+
+    def _wait_s(self) -> float:
+        if not self._writer.batch.records:
+            return COMMIT_INTERVAL_S
+        return max(self._committed_s + COMMIT_INTERVAL_S - time.monotonic(), 0)
+
+    def _is_commit_due(self) -> bool:
+        batch = self._writer.batch
+        # A server that shuts down waits until all that it has sent is confirmed.
+        is_urgent = bool(batch.records) or self._decoder.is_answer_wanted
+        interval_s = COMMIT_INTERVAL_S if is_urgent else IDLE_COMMIT_INTERVAL_S
+        return batch.is_full or time.monotonic() - self._committed_s >= interval_s
+
+    def _commit(self) -> None:
+        self._committed_s = time.monotonic()
+        self._writer.state.position = self._decoder.position
+        self._progress.note_commit(self._writer.commit())
+        # The position may be further, but that WAL has not been compared with it yet.
+        self._confirmed_lsn = self._decoder.seen_lsn
+        self._decoder.is_answer_wanted = False
+        self._send_status()
+
+    def _send_status(self) -> None:
+        self._status_s = time.monotonic()
+        self._copy.send(encode_status(self._confirmed_lsn))
+
+    def _measure_lag(self) -> None:
+        now_s = time.monotonic()
+        if now_s - self._probed_s >= STATUS_INTERVAL_S:
+            self._probed_s = now_s
+            self._progress.retained_wal_bytes = self._database.retained_wal_bytes()
+            self._probe = self._probe or _Probe(now_s, self._database.wal_lsn())
+        probe = self._probe
+        if probe is None:
+            return
+        has_no_events = self._decoder.has_reached(probe.lsn) and not self._writer.batch.records
+        if has_no_events or self._confirmed_lsn >= probe.lsn:
+            self._probe = None
+            self._progress.delivered_s = probe.time_s
+            self._progress.failure = None
+            self._progress.report(is_caught_up=True)

@@ -1,0 +1,174 @@
+"""Creates and reads the topics of a capture. All functions raise ClientError."""
+
+from __future__ import annotations
+
+import time
+import zlib
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
+from raftlog.admin.queries.offsets import bounds_of
+from raftlog.admin.queries.topics import create_topics
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import AlreadyExists, ClientError, Refused, Unreachable
+from raftlog.client.wire import check
+from raftlog.codes import Code
+from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.records.fetching.unpacking import Batches
+from raftlog.records.text.lines import Consumed
+
+from .options import CaptureOptions
+from .state import LastRecord, State, decode_state, state_partition
+
+STATE_PARTITION_COUNT: Final = 2
+RECORD_BYTES_MAX: Final = 64 * 1024 * 1024  # Rows are often larger than Kafka's default of 1 MiB.
+# Each transaction adds a position and a marker. These configs keep the topic quick to read.
+STATE_CONFIGS: Final = {
+    "cleanup.policy": "compact",
+    "segment.bytes": str(4 * 1024 * 1024),
+    "delete.retention.ms": "60000",
+}
+EVENT_CONFIGS: Final = {"max.message.bytes": str(RECORD_BYTES_MAX)}
+# Such a topic has every change for a week, and the newest row of each key for ever.
+KEYED_CONFIGS: Final = {
+    "cleanup.policy": "compact",
+    "min.compaction.lag.ms": str(7 * 24 * 3600 * 1000),
+}
+LIMITS: Final = FetchLimits(256 * 1024, 256 * 1024, wait_ms=100)
+
+
+def partition_count_of(brokers: Brokers, topic: TopicName) -> int:
+    """Return 0 if the topic does not exist."""
+    (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
+    if found.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION:
+        check(found.error_code, about=f"topic {topic}")
+    return len(found.partitions)
+
+
+def ensure_state_topic(brokers: Brokers, name: str, *, validate_only: bool = False) -> None:
+    topic = state_partition(name).topic
+    _ensure(brokers, topic, STATE_PARTITION_COUNT, STATE_CONFIGS, validate_only=validate_only)
+
+
+def ensure_event_topic(
+    brokers: Brokers,
+    options: CaptureOptions,
+    table: str,
+    *,
+    has_key: bool,
+    validate_only: bool = False,
+) -> int:
+    """Create the topic of a table unless it exists, and return the number of its partitions."""
+    configs = {**EVENT_CONFIGS, **(KEYED_CONFIGS if has_key else {}), **options.topic_configs}
+    # Without a key, only a single partition keeps the changes of a row in order.
+    count = options.partition_count if has_key else 1
+    return _ensure(brokers, options.topic_of(table), count, configs, validate_only=validate_only)
+
+
+def _ensure(
+    brokers: Brokers,
+    topic: TopicName,
+    partition_count: int | None,
+    configs: Mapping[str, str],
+    *,
+    validate_only: bool,
+) -> int:
+    if count := partition_count_of(brokers, topic):
+        return count
+    error = create_topics(
+        brokers, [topic], partitions=partition_count, configs=configs, validate_only=validate_only
+    )[topic]
+    if error is not None and not isinstance(error, AlreadyExists):
+        raise Refused(error.code, f"can't create the topic {topic}: {error}")
+    count = partition_count_of(brokers, topic)
+    if not count and not validate_only:
+        raise Unreachable(f"the brokers do not show the new topic {topic} yet")
+    return count
+
+
+def read_state(brokers: Brokers, name: str, *, is_fenced: bool = False) -> State:
+    """Return the committed state. It is final only if all earlier writers are fenced."""
+    key = state_partition(name)
+    if not is_fenced and not partition_count_of(brokers, key.topic):
+        return State()
+    # After fencing, no transaction is open, so a stable end before the log's end is out of date.
+    offsets = offsets_of(brokers, key, is_committed=not is_fenced)
+    values = {record.key or b"": record.value for record in records_in(brokers, key, offsets)}
+    return decode_state(key.topic, {name: value or b"" for name, value in values.items()})
+
+
+def offsets_of(brokers: Brokers, key: TopicPartition, *, is_committed: bool) -> range:
+    return range(*bounds_of(brokers, [key], is_committed=is_committed)[key])
+
+
+def records_in(
+    brokers: Brokers, key: TopicPartition, offsets: range, *, is_committed: bool = True
+) -> Iterator[Consumed]:
+    offset = offsets.start
+    progress_s = time.monotonic()
+    while offset < offsets.stop:
+        fetched = fetch_partitions(
+            brokers, {key: offset}, LIMITS, retry_s=brokers.retry_s, is_committed=is_committed
+        )[key]
+        if isinstance(fetched, ClientError):
+            raise Unreachable(f"can't read {key}: {fetched}")
+        batches = Batches(key, fetched.data, offset, aborted=fetched.aborted)
+        yield from batches.checked(offsets.stop)
+        if batches.offset > offset:
+            offset = batches.offset
+            progress_s = time.monotonic()
+        elif time.monotonic() - progress_s > brokers.timeout_s:
+            raise Unreachable(f"can't read {key} at offset {offset}: a transaction may be open")
+
+
+def checksum_of(key: bytes | None, value: bytes | None) -> int:
+    return zlib.crc32(value or b"", zlib.crc32(key or b""))
+
+
+def topic_problem(
+    brokers: Brokers, topic: TopicName, last_records: Mapping[int, LastRecord]
+) -> str | None:
+    """Return None if each partition ends with the record that was committed to it last."""
+    count = partition_count_of(brokers, topic)
+    if any(number >= count for number in last_records):
+        return f"the topic {topic} was deleted"
+    for number in range(count):
+        key = TopicPartition(topic, number)
+        if problem := partition_problem(brokers, key, last_records.get(number)):
+            return problem
+    return None
+
+
+def partition_problem(brokers: Brokers, key: TopicPartition, last: LastRecord | None) -> str | None:
+    offsets = offsets_of(brokers, key, is_committed=True)
+    later = offsets
+    if last is not None and last.offset >= offsets.start:
+        if last.offset >= offsets.stop or not _still_has(brokers, key, last):
+            return (
+                f"{key} has lost the event at offset {last.offset}: the cluster was restored or "
+                "has lost its last records, or the topic was created again"
+            )
+        later = range(last.offset + 1, offsets.stop)
+    for record in records_in(brokers, key, later):
+        return (
+            f"{key} has a record at offset {record.offset} that this capture does not know: "
+            "another program or capture wrote it, or this one has lost its position"
+        )
+    return None
+
+
+def _still_has(brokers: Brokers, key: TopicPartition, last: LastRecord) -> bool:
+    offsets = range(last.offset, last.offset + 1)
+    for record in records_in(brokers, key, offsets):
+        return checksum_of(record.key, record.value) == last.checksum
+    # Compaction may have removed a tombstone. Then no aborted record has taken its offset.
+    return last.is_tombstone and not any(records_in(brokers, key, offsets, is_committed=False))
+
+
+def read_requests(brokers: Brokers, key: TopicPartition, start: Offset) -> tuple[list[str], Offset]:
+    """Return the tables for which a snapshot was requested from an offset on, and the end."""
+    offsets = offsets_of(brokers, key, is_committed=True)
+    unread = range(max(start, offsets.start), offsets.stop)
+    keys = [record.key or b"" for record in records_in(brokers, key, unread)]
+    return [each.decode(errors="replace") for each in keys], offsets.stop

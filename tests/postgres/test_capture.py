@@ -1,0 +1,259 @@
+"""What a capture writes. The numbered traps are ways in which other tools have lost changes."""
+
+from __future__ import annotations
+
+import json
+import math
+from pathlib import Path
+
+import pytest
+from confluent_kafka.schema_registry import SchemaRegistryClient
+from confluent_kafka.schema_registry.avro import AvroDeserializer
+from confluent_kafka.serialization import MessageField, SerializationContext
+
+from raftlog.client.session import Session
+from raftlog.records.sending.partitioners import java_partition
+from raftlog.registry.embedded import start_registry
+
+from .captures import Pipeline, read_messages
+
+EVERY_TYPE = (Path(__file__).parent / "every_type.sql").read_text(encoding="utf-8")
+ORDERS = "CREATE TABLE orders (id int PRIMARY KEY, item text)"
+PLACEHOLDER = "__debezium_unavailable_value"
+LARGE = (
+    "CREATE TABLE notes (id int PRIMARY KEY, n int, body text); "
+    "ALTER TABLE notes ALTER body SET STORAGE EXTERNAL; "
+    "INSERT INTO notes VALUES (1, 0, repeat('x', 5000))"
+)
+
+
+@pytest.fixture(scope="module")
+def version(each_version: int) -> int:
+    return each_version
+
+
+def test_rows_and_then_changes(pipeline: Pipeline) -> None:
+    pipeline.database.run(ORDERS, "INSERT INTO orders VALUES (1, 'tea')")
+    assert "copied 1 record" in pipeline.capture("orders")
+    pipeline.database.run(
+        "INSERT INTO orders VALUES (2, NULL)",
+        "UPDATE orders SET item = 'milk' WHERE id = 2",
+        "UPDATE orders SET id = 3 WHERE id = 2",
+        "DELETE FROM orders WHERE id = 1",
+        "BEGIN; INSERT INTO orders VALUES (9, 'never'); ROLLBACK",
+    )
+    pipeline.capture("orders")
+    assert "copied 0 records" in pipeline.capture("orders")
+
+    events = pipeline.events("orders")
+    assert [(each.op, each.key["id"]) for each in events] == [
+        *(("r", 1), ("c", 2), ("u", 2)),
+        *(("d", 2), ("-", 2), ("c", 3)),
+        *(("d", 1), ("-", 1)),
+    ]
+    update = events[2].value
+    assert (update["before"], update["after"]) == (None, {"id": 2, "item": "milk"})
+    assert (update["source"]["schema"], update["source"]["table"]) == ("public", "orders")
+    assert events[3].value["before"] == {"id": 2, "item": None}
+    assert events[5].headers["__debezium.oldkey"] == b'{"id":2}'
+    assert json.loads(events[0].headers["raftlog.columns"]) == {"id": "integer", "item": "text"}
+
+
+def test_truncate_reaches_each_partition_and_keys_are_placed_as_by_java(pipeline: Pipeline) -> None:
+    """Trap 15."""
+    pipeline.database.run(
+        "CREATE TABLE words (word text PRIMARY KEY)",
+        r"INSERT INTO words VALUES ('a'), ('b'), ('é'), ('😀'), (E'\x1f'), ('\u001f')",
+    )
+    pipeline.capture("words", "--partitions", "3")
+    messages = read_messages(pipeline.servers, pipeline.topic("words"))
+    assert all(java_partition(each.key(), 3) == each.partition() for each in messages)
+    assert {rb'{"word":"\uD83D\uDE00"}', rb'{"word":"\u001F"}', rb'{"word":"\\u001f"}'} < {
+        each.key() for each in messages
+    }
+
+    # Keys stay in their partitions until the next snapshot.
+    pipeline.command("topics", "alter", pipeline.topic("words"), "--partitions", "5", "--yes")
+    pipeline.database.run("TRUNCATE words", "INSERT INTO words VALUES ('a'), ('z')")
+    assert "without events" not in pipeline.capture("words")
+    assert sorted(e.partition for e in pipeline.events("words") if e.op == "t") == [0, 1, 2]
+    assert pipeline.is_equal("words")
+
+
+def every_type_twice(pipeline: Pipeline, *options: str) -> None:
+    """Capture each row by the snapshot and by the stream, with hostile defaults (trap 18)."""
+    hostile = {
+        "DateStyle": "'SQL, DMY'",
+        "TimeZone": "'Asia/Kolkata'",
+        "IntervalStyle": "sql_standard",
+        "extra_float_digits": "-3",
+        "bytea_output": "escape",
+        "client_encoding": "LATIN1",
+        "statement_timeout": "60000",
+    }
+    name = pipeline.database.name
+    pipeline.database.run(
+        EVERY_TYPE, *(f"ALTER DATABASE {name} SET {key} = {text}" for key, text in hostile.items())
+    )
+    pipeline.capture("every_type", *options)
+    pipeline.database.run("UPDATE every_type SET id = id")
+    pipeline.capture("every_type", *options)
+
+
+def test_every_type_keeps_its_value(pipeline: Pipeline) -> None:
+    every_type_twice(pipeline)
+    events = pipeline.events("every_type")
+    rows = [event.after for event in events]
+    assert rows[:6] == rows[6:]
+    expected = json.loads((Path(__file__).parent / "every_type.json").read_text(encoding="utf-8"))
+    without_nulls = [{k: v for k, v in row.items() if v is not None} for row in rows[:6]]
+    assert without_nulls == expected["rows"]
+    assert json.loads(events[0].headers["raftlog.columns"]) == expected["columns"]
+
+
+def test_confluents_deserializer_reads_avro(pipeline: Pipeline) -> None:
+    every_type_twice(pipeline, "--format", "avro")
+    pipeline.database.run(
+        'ALTER TABLE every_type ALTER a_smallint TYPE text, ADD "a b" int, ADD a_b int',
+        """UPDATE every_type SET "a b" = 1, a_b = 2 WHERE id = 1""",
+        "TRUNCATE every_type",
+    )
+    pipeline.capture("every_type", "--format", "avro")
+    assert "--format avro" in pipeline.capture("every_type", status=2)
+
+    topic = pipeline.topic("every_type")
+    with SchemaRegistryClient({"url": start_registry(Session(pipeline.servers))}) as registry:
+        decode = AvroDeserializer(registry)
+        messages = read_messages(pipeline.servers, topic)
+        keys = [decode(m.key(), SerializationContext(topic, MessageField.KEY)) for m in messages]
+        context = SerializationContext(topic, MessageField.VALUE)
+        rows = [decode(each.value(), context)["after"] for each in messages]
+    assert (keys[0], keys[-1], rows[-1]) == ({"id": 1}, {}, None)
+    assert (rows[0]["a_bytea"], rows[0]["a_decimal"]) == (b"\x00\xff\\", "12.50")
+    assert (rows[0]["ints"], rows[2]["ints"]) == ([1, None, 3], "{{1,2},{3,4}}")
+    assert math.isnan(rows[2]["a_real"])
+    assert (rows[12]["a_smallint"], rows[12]["a_b_"], rows[12]["a_b"]) == ("-7", 1, 2)
+
+
+def test_unchanged_large_values(pipeline: Pipeline) -> None:
+    """Trap 9."""
+    pipeline.database.run(LARGE)
+    pipeline.capture("notes")
+    pipeline.database.run("UPDATE notes SET n = 1")
+    output = pipeline.capture("notes")
+    assert "REPLICA IDENTITY FULL" in output
+    assert "jobs snapshot" not in output
+    pipeline.database.run("UPDATE notes SET id = 2")
+    assert "lacks a large value. To copy it again: raftlog jobs snapshot" in pipeline.capture(
+        "notes"
+    )
+    pipeline.database.run("ALTER TABLE notes REPLICA IDENTITY FULL", "UPDATE notes SET n = 2")
+    pipeline.capture("notes")
+
+    events = [each for each in pipeline.events("notes") if each.op in "cu"]
+    assert [each.after["body"] for each in events] == [PLACEHOLDER, PLACEHOLDER, "x" * 5000]
+    assert events[-1].value["before"]["n"] == 1
+
+
+@pytest.mark.long
+def test_a_row_of_several_megabytes(pipeline: Pipeline) -> None:
+    body = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 200000) n)"
+    pipeline.database.run(ORDERS, f"INSERT INTO orders VALUES (1, {body}), (2, 'small')")
+    output = pipeline.capture("orders", "--topic-config", "max.message.bytes=1000000", status=1)
+    assert "larger than max.message.bytes=1000000" in output
+    pipeline.capture("orders", "--prefix", "roomy" + pipeline.database.name)
+    (large, _) = read_messages(pipeline.servers, "roomy" + pipeline.topic("orders"))
+    assert len(json.loads(large.value())["after"]["item"]) == 6_400_000
+
+
+def test_a_table_without_a_key(pipeline: Pipeline) -> None:
+    pipeline.database.run(
+        "CREATE TABLE log (line text); ALTER TABLE log REPLICA IDENTITY FULL",
+        "INSERT INTO log VALUES ('a')",
+    )
+    pipeline.capture("log", "--partitions", "3")
+    pipeline.database.run("UPDATE log SET line = 'b'", "DELETE FROM log")
+    pipeline.capture("log")
+    events = pipeline.events("log")
+    assert [(each.op, each.key, each.value["before"]) for each in events] == [
+        ("r", None, None),
+        ("u", None, {"line": "a"}),
+        ("d", None, {"line": "b"}),
+    ]
+
+
+def test_generated_columns_are_the_same_in_snapshot_and_stream(pipeline: Pipeline) -> None:
+    """Trap 8."""
+    pipeline.database.run(
+        "CREATE TABLE t (id int PRIMARY KEY, twice int GENERATED ALWAYS AS (2 * id) STORED, n int)",
+        "ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t (id) VALUES (1)",
+    )
+    output = pipeline.capture("t")
+    pipeline.database.run("UPDATE t SET id = id")
+    pipeline.capture("t")
+    is_published = pipeline.database.server.version >= 18
+    row = {"id": 1, "n": None} | ({"twice": 2} if is_published else {})
+    assert [each.after for each in pipeline.events("t")] == [row, row]
+    assert ("lacks the generated column twice" in output) != is_published
+
+
+def test_a_partitioned_table_has_one_topic(pipeline: Pipeline) -> None:
+    """Trap 14: a partition may have its columns in another order."""
+    pipeline.database.run(
+        "CREATE TABLE t (id int PRIMARY KEY, item text) PARTITION BY RANGE (id)",
+        "CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (10)",
+        "CREATE TABLE high (item text, id int NOT NULL)",
+        "ALTER TABLE t ATTACH PARTITION high FOR VALUES FROM (10) TO (20)",
+        "INSERT INTO t VALUES (1, 'a'), (11, 'b')",
+    )
+    pipeline.capture("*")
+    pipeline.database.run(
+        "TRUNCATE t",
+        "CREATE TABLE next PARTITION OF t FOR VALUES FROM (20) TO (30)",
+        "INSERT INTO t VALUES (2, 'c'), (12, 'd'), (22, 'e')",
+        "UPDATE t SET id = 13 WHERE id = 2",
+    )
+    assert "without events" not in pipeline.capture("*")
+    assert pipeline.is_equal("t")
+    assert not pipeline.events("high")
+    assert "partition of public.t" in pipeline.capture("t", "high", status=1)
+
+
+def test_excluded_columns_stay_out_under_any_name(pipeline: Pipeline) -> None:
+    pipeline.database.run(
+        "CREATE TABLE users (id int PRIMARY KEY, password text, name text)",
+        "ALTER TABLE users REPLICA IDENTITY FULL; INSERT INTO users VALUES (1, 'hunter2', 'Ann')",
+    )
+    assert "no column" in pipeline.capture("users", "--exclude-column", "users.pasword", status=1)
+    assert "none of" in pipeline.capture("users", "--exclude-column", "user.password", status=1)
+    assert "its key" in pipeline.capture("users", "--exclude-column", "users.id", status=1)
+    pipeline.capture("users", "--exclude-column", "users.password")
+    pipeline.database.run(
+        "UPDATE users SET name = 'Bo'",
+        "ALTER TABLE users RENAME password TO old; ALTER TABLE users ADD password text",
+        "UPDATE users SET name = 'Cy'",
+    )
+    assert "the column old is left out" in pipeline.capture("users")
+
+    assert [each.after for each in pipeline.events("users")] == [
+        {"id": 1, "name": name} for name in ("Ann", "Bo", "Cy")
+    ]
+    for topic in (pipeline.topic("users"), f"_capture.{pipeline.database.name}"):
+        assert all(b"hunter2" not in m.value() for m in read_messages(pipeline.servers, topic))
+
+
+@pytest.mark.long
+def test_names_stay_names(pipeline: Pipeline) -> None:
+    table = '"My %s"."a""; DROP é"'
+    pipeline.database.run(
+        'CREATE SCHEMA "My %s"',
+        f'CREATE TABLE {table} ("the ""key"" %s" text PRIMARY KEY, "{{}}" int)',
+        f"CREATE TABLE child () INHERITS ({table}); INSERT INTO child VALUES ('child', 0)",
+        f"INSERT INTO {table} VALUES ('it''s', 1)",
+    )
+    pipeline.capture("My %s.*")
+    pipeline.database.run(f'UPDATE {table} SET "{{}}" = 2')
+    pipeline.capture("My %s.*")
+    assert [each.after for each in pipeline.events("My__s.a___DROP__")] == [
+        {'the "key" %s': "it's", "{}": number} for number in (1, 2)
+    ]

@@ -1,0 +1,309 @@
+"""After a failure, a capture continues exactly where it was, or it stops with the reason."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from clusters.postgres_server import HOST, PostgresServer
+
+from raftlog.client.errors import Unreachable
+from raftlog.postgres import events
+from raftlog.postgres.stream import Stream
+from raftlog.postgres.writer import Writer
+from raftlog.testing import Cluster
+from tests.waiting import PATIENT, eventually
+
+from .captures import Pipeline
+from .databases import Database
+
+ORDERS = "CREATE TABLE orders (id int PRIMARY KEY, n int); INSERT INTO orders VALUES (1, 0)"
+UPDATE = "UPDATE orders SET n = n + 1"
+
+
+@pytest.fixture(scope="module")
+def version(each_version: int) -> int:
+    return each_version
+
+
+def check_stop_and_repair(pipeline: Pipeline, reason: str) -> None:
+    before = pipeline.events("orders")
+    output = pipeline.capture("orders", status=1)
+    assert reason in output
+    assert "--accept-loss" in output
+    assert pipeline.events("orders") == before
+
+    pipeline.capture("orders", "--accept-loss")
+    pipeline.database.run(UPDATE)
+    pipeline.capture("orders")
+    assert pipeline.is_equal("orders")
+
+
+@pytest.mark.parametrize("is_confirmed", [True, False])
+def test_a_large_transaction_continues_after_each_commit(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch, is_confirmed: bool
+) -> None:
+    """Traps 1 and 2: the rows of a COPY share LSNs, and transactions overlap."""
+    database = pipeline.database
+    database.run("CREATE TABLE t (id int PRIMARY KEY)")
+    pipeline.capture("t")
+    with database.server.connect(database.name) as early:
+        early.execute("BEGIN")
+        with early.cursor().copy("COPY t FROM STDIN") as copy:
+            copy.write("".join(f"{number}\n" for number in range(2, 100)))
+        database.run("INSERT INTO t VALUES (1)")
+        early.execute("COMMIT; INSERT INTO t VALUES (100)")
+
+    monkeypatch.setattr(events, "BATCH_BYTES_MAX", 16_000)
+    commit = Writer.commit
+
+    def commit_and_fail(writer: Writer) -> int:
+        if count := commit(writer):
+            raise Unreachable(f"lost the answer to a commit of {count} records")
+        return 0
+
+    monkeypatch.setattr(Writer, "commit", commit_and_fail)
+    if not is_confirmed:
+        monkeypatch.setattr("raftlog.postgres.stream.encode_status", lambda _: ping())
+        monkeypatch.setattr(Stream, "finish", Stream.close)
+    with pipeline.running("t") as capture:
+        capture.wait_until_caught_up()
+    assert [each.key["id"] for each in pipeline.events("t")] == list(range(1, 101))
+
+
+def ping() -> bytes:
+    return b"r" + bytes(32) + b"\1"
+
+
+@pytest.mark.parametrize(
+    ("statements", "reason"),
+    [
+        (["SELECT pg_drop_replication_slot('SLOT')"], "has no slot"),
+        (
+            [
+                "SELECT pg_drop_replication_slot('SLOT')",
+                "SELECT pg_create_logical_replication_slot('SLOT', 'pgoutput')",
+            ],
+            "the slot was created again",
+        ),
+        (["DROP PUBLICATION SLOT", UPDATE], "was dropped"),
+    ],
+)
+def test_a_lost_slot_or_publication(pipeline: Pipeline, statements: list[str], reason: str) -> None:
+    """Trap 3."""
+    database = pipeline.database
+    database.run(ORDERS)
+    pipeline.capture("orders")
+    eventually(lambda: not database.value("SELECT bool_or(active) FROM pg_replication_slots"))
+    database.run("INSERT INTO orders VALUES (2, 0)", "DELETE FROM orders WHERE id = 1")
+    database.run(*(each.replace("SLOT", f"raftlog_{database.name}") for each in statements))
+    check_stop_and_repair(pipeline, reason)
+
+
+@pytest.mark.parametrize(
+    ("topics", "reason"),
+    [
+        (["NAME.public.orders"], "was deleted"),
+        (["_capture.NAME"], "this cluster has no capture"),
+    ],
+)
+def test_deleted_topics(pipeline: Pipeline, topics: list[str], reason: str) -> None:
+    pipeline.database.run(ORDERS)
+    pipeline.capture("orders")
+    names = [each.replace("NAME", pipeline.database.name) for each in topics]
+    pipeline.command("topics", "delete", *names, "--yes")
+    check_stop_and_repair(pipeline, reason)
+
+
+def test_a_second_capture_does_not_write_into_the_same_topic(pipeline: Pipeline) -> None:
+    pipeline.database.run(ORDERS)
+    pipeline.capture("orders")
+    assert "does not know" in pipeline.capture("orders", "--name", "second", status=1)
+    assert pipeline.database.value("SELECT count(*) FROM pg_replication_slots") == 1
+
+
+@contextmanager
+def own_server(pipeline: Pipeline, **settings: str) -> Iterator[Pipeline]:
+    """Yield a pipeline with a server of its own, after the first snapshot."""
+    name = pipeline.database.name
+    with PostgresServer(pipeline.database.server.version, settings) as server:
+        server.create_database(name)
+        own = Pipeline(Database(server, name), pipeline.servers)
+        own.database.run(ORDERS)
+        own.capture("orders")
+        yield own
+
+
+@pytest.mark.long
+def test_it_outlasts_a_shutdown_and_a_crash_of_the_database(pipeline: Pipeline) -> None:
+    with own_server(pipeline) as own, own.running("orders") as capture:
+        server = own.database.server
+        for count, stop in enumerate((server.stop, server.kill), 1):
+            own.database.run(UPDATE)
+            capture.wait_for(lambda count=count: own.ops("orders") == "r" + count * "u")
+            stop()
+            capture.wait_for(lambda: capture.report.error)
+            server.start()
+        own.database.run(UPDATE)
+        capture.wait_for(lambda: own.is_equal("orders") and not capture.report.error)
+        assert own.ops("orders") == "ruuu"
+
+
+@pytest.mark.long
+def test_an_invalidated_slot(pipeline: Pipeline) -> None:
+    with own_server(pipeline, max_slot_wal_keep_size="1MB") as own:
+        own.database.run(*3 * [UPDATE, "SELECT pg_switch_wal()", "CHECKPOINT"])
+        assert "has invalidated the slot" in own.capture("orders", "--accept-loss", status=1)
+        own.database.run(f"SELECT pg_drop_replication_slot('raftlog_{own.database.name}')")
+        check_stop_and_repair(own, "has no slot")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("later", "reason"),
+    [
+        ("SELECT 1", "has lost the WAL"),
+        (
+            f"CREATE TABLE filler AS SELECT generate_series(1, 50000); {UPDATE}",
+            "other transactions",
+        ),
+    ],
+)
+def test_a_database_that_is_restored_from_a_copy_of_its_disk(
+    pipeline: Pipeline, later: str, reason: str
+) -> None:
+    """Trap 4. The copy has the slot and the same timeline, and may write past the position."""
+    with own_server(pipeline) as own:
+        server = own.database.server
+        server.stop()
+        subprocess.run(["cp", "-a", server.data, server.directory / "copy"], check=True)
+        server.start()
+        own.database.run("INSERT INTO orders SELECT generate_series(2, 1000), 0")
+        own.capture("orders")
+
+        server.stop()
+        shutil.rmtree(server.data)
+        (server.directory / "copy").rename(server.data)
+        server.start()
+        own.database.run(later)
+        check_stop_and_repair(own, reason)
+
+
+@pytest.mark.long
+def test_another_server_at_the_same_address(pipeline: Pipeline) -> None:
+    with own_server(pipeline):
+        pipeline.database.run(ORDERS)
+        check_stop_and_repair(pipeline, "not the server that was captured")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_standby_behind", [False, True])
+def test_a_failover(pipeline: Pipeline, is_standby_behind: bool) -> None:
+    """Trap 4. From PostgreSQL 17 on, the standby has the slot."""
+    with own_server(pipeline) as own:
+        primary = own.database.server
+        standby = PostgresServer(primary.version, {"hot_standby_feedback": "on"})
+        source = f"--dbname=host={HOST} port={primary.port} user=postgres dbname=postgres"
+        options = ["--write-recovery-conf", "--create-slot", "--slot=standby", "--checkpoint=fast"]
+        standby.run_program("pg_basebackup", source, *options, "--no-sync", f"-D{standby.data}")
+        with standby:
+            promoted = Pipeline(Database(standby, own.database.name), own.servers)
+            assert "is a standby" in promoted.capture("orders", status=3)
+            has_slot = primary.version >= 17
+
+            def is_synchronized() -> bool:
+                own.database.run("CHECKPOINT", UPDATE)
+                assert ("synchronized_standby_slots" in own.capture("orders")) == has_slot
+                end = own.database.value("SELECT pg_current_wal_lsn()")
+                query = f"SELECT pg_last_wal_replay_lsn() >= '{end}'"
+                eventually(lambda: promoted.database.value(query))
+                if not has_slot:
+                    return True
+                slots = "SELECT count(*) FROM pg_replication_slots WHERE synced AND NOT temporary"
+                return promoted.database.run("SELECT pg_sync_replication_slots()", slots) == [(1,)]
+
+            eventually(is_synchronized)
+            promoted.database.run("SELECT pg_promote()")
+            if is_standby_behind:
+                own.database.run("INSERT INTO orders VALUES (2, 0)")
+                own.capture("orders")
+            promoted.database.run(UPDATE)
+            if is_standby_behind or not has_slot:
+                reason = "has failed over" if is_standby_behind else "has no slot"
+                check_stop_and_repair(promoted, reason)
+            else:
+                promoted.capture("orders")
+                assert "t" not in promoted.ops("orders")
+                assert promoted.is_equal("orders")
+
+
+@pytest.mark.long
+def test_a_successor_does_not_wait_for_a_frozen_capture(pipeline: Pipeline) -> None:
+    """Trap 20."""
+    database = pipeline.database
+    database.run(ORDERS, f"ALTER DATABASE {database.name} SET wal_sender_timeout = 0")
+    command = ["-m", "raftlog_cli", "-b", pipeline.servers, "capture", database.url, "orders"]
+    with subprocess.Popen([sys.executable, *command], stderr=subprocess.PIPE, text=True) as first:
+        try:
+            streaming = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'"
+            eventually(lambda: database.value(streaming))
+            first.send_signal(signal.SIGSTOP)
+            database.run(UPDATE)
+            pipeline.capture("orders")
+            database.run(UPDATE)
+            first.send_signal(signal.SIGCONT)
+            assert "another process has taken over" in first.communicate()[1]
+        finally:
+            first.kill()
+    pipeline.capture("orders")
+    assert pipeline.ops("orders") == "ruu"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("topics", "is_running", "reason"),
+    [
+        (["NAME.public.orders"], False, "has lost the event"),
+        (["NAME.public.orders"], True, "has lost the event"),
+        (["_capture.NAME"], False, "the cluster was restored"),
+        (["_capture.NAME", "NAME.public.orders"], False, "the cluster was restored"),
+    ],
+)
+def test_a_cluster_that_has_lost_its_last_records(
+    pipeline: Pipeline, tmp_path: Path, topics: list[str], is_running: bool, reason: str
+) -> None:
+    """As after a power failure, or a restore with a position that is ahead of its events."""
+    database = pipeline.database
+    database.run(ORDERS)
+    with Cluster(1, PATIENT, directory=tmp_path) as cluster:
+        own = Pipeline(database, cluster.bootstrap_servers)
+        own.capture("orders")
+        eventually(lambda: own.ops("orders") == "r")
+        names = [each.replace("NAME", database.name) for each in topics]
+        segments = [path for name in names for path in tmp_path.rglob(f"{name}-0/*.log")]
+        sizes = {path: path.stat().st_size for path in segments}
+
+        def lose_records() -> None:
+            cluster.kill(1)
+            for path, size_bytes in sizes.items():
+                os.truncate(path, size_bytes)
+            cluster.start(1)
+
+        database.run("INSERT INTO orders VALUES (2, 0)")
+        if is_running:
+            with own.running("orders") as capture:
+                capture.wait_for(lambda: own.ops("orders") == "rc")
+                lose_records()
+                database.run("INSERT INTO orders SELECT generate_series(3, 10), 0")
+                assert reason in capture.wait_for_error()
+        else:
+            own.capture("orders")
+            lose_records()
+        check_stop_and_repair(own, reason)

@@ -1,0 +1,165 @@
+"""A capture protects its database, and says what it needs of it."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+from clusters.postgres_server import PostgresServer
+from prometheus_client import CollectorRegistry
+
+from raftlog import Admin
+from raftlog.jobs.metrics import JobMetrics
+from raftlog.testing import Cluster
+
+from .captures import Pipeline
+from .databases import Database
+
+ORDERS = "CREATE TABLE orders (id int PRIMARY KEY, n int); INSERT INTO orders VALUES (1, 0)"
+SLOTS = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()"
+
+
+@pytest.fixture(scope="module")
+def version(each_version: int) -> int:
+    return each_version
+
+
+def advised_sql(output: str) -> list[str]:
+    return re.findall(r"(?:ALTER|GRANT|CREATE|SELECT) [A-Za-z][^;]*;", output)
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        "CREATE TABLE t (id int)",
+        "CREATE TABLE t (id int PRIMARY KEY DEFERRABLE)",
+        "CREATE TABLE t (id int PRIMARY KEY); ALTER TABLE t REPLICA IDENTITY NOTHING",
+        "CREATE TABLE t (id int) PARTITION BY LIST (id); CREATE TABLE p PARTITION OF t DEFAULT",
+    ],
+)
+def test_a_table_whose_updates_would_fail_is_not_published(pipeline: Pipeline, table: str) -> None:
+    """Trap 7."""
+    database = pipeline.database
+    database.run(table, "INSERT INTO t VALUES (1)")
+    output = pipeline.capture("t", status=1)
+    database.run("UPDATE t SET id = 2")
+    assert database.value(SLOTS) == database.value("SELECT count(*) FROM pg_publication") == 0
+    assert database.name not in pipeline.command("topics", "list").split()
+
+    database.run(*advised_sql(output))
+    pipeline.capture("t")
+    database.run("UPDATE t SET id = 3")
+    pipeline.capture("t")
+    assert [each.after for each in pipeline.events("t")] == [{"id": 2}, {"id": 3}]
+
+
+def test_a_pattern_leaves_out_such_tables(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(ORDERS, "CREATE TABLE t (id int)", "CREATE UNLOGGED TABLE u (id int PRIMARY KEY)")
+    if database.server.version >= 18:  # Trap 8.
+        database.run(
+            "CREATE TABLE v (id int, n int GENERATED ALWAYS AS (id) VIRTUAL)",
+            "ALTER TABLE v REPLICA IDENTITY FULL",
+        )
+    output = pipeline.capture("public.*")
+    assert "public.t: its UPDATEs" in output
+    assert "public.u: the WAL has no changes" in output
+    assert database.run("SELECT tablename FROM pg_publication_tables") == [("orders",)]
+
+
+def test_one_error_has_the_sql_for_all_missing_rights(pipeline: Pipeline) -> None:
+    """Trap 16 is the row security."""
+    database = pipeline.database
+    user = f"{database.name}_user"
+    database.run(
+        f"CREATE ROLE {user} LOGIN; CREATE SCHEMA app",
+        "CREATE TABLE app.t (id int PRIMARY KEY); INSERT INTO app.t VALUES (1)",
+        "ALTER TABLE app.t ENABLE ROW LEVEL SECURITY",
+    )
+    output = pipeline.capture("app.t", user=user, status=1)
+    assert len(output.splitlines()) == 1
+    database.run(*advised_sql(output))
+    pipeline.capture("app.t", user=user)
+    assert pipeline.ops("app.t") == "r"
+
+
+@pytest.mark.long
+def test_missing_settings(version: int, cluster: Cluster) -> None:
+    with PostgresServer(version, {"wal_level": "replica", "max_replication_slots": "1"}) as server:
+        pipeline = Pipeline(Database(server, "postgres"), cluster.bootstrap_servers)
+        pipeline.database.run(ORDERS)
+        assert advised_sql(pipeline.capture("orders", status=1)) == [
+            "ALTER SYSTEM SET wal_level = logical;",
+            "ALTER SYSTEM SET max_replication_slots = 4;",
+        ]
+
+
+def test_wrong_commands_show_no_password(pipeline: Pipeline) -> None:
+    server = pipeline.database.server
+    pipeline.database.run(ORDERS)
+    assert "did you mean 'public.orders'" in pipeline.capture("order", status=1)
+    assert "no table matches" in pipeline.capture("other.*", status=1)
+    for url, status in (
+        (server.url("nowhere", "postgres:hunter2"), 1),
+        (server.url("shop", "postgres:hunter2%zz"), 2),
+        (server.url("", "postgres:hunter2"), 2),
+    ):
+        assert "hunter2" not in pipeline.command("capture", url, "orders", status=status)
+    assert pipeline.database.name not in pipeline.command("jobs").split()
+
+
+def test_a_quiet_table_holds_back_no_wal(pipeline: Pipeline) -> None:
+    """Trap 5. The busy table is in another database."""
+    database = pipeline.database
+    database.run(ORDERS)
+    other = Database(database.server, "postgres")
+    with pipeline.running("orders") as capture:
+        capture.wait_until_caught_up()
+        other.run(f"CREATE TABLE {database.name} AS SELECT generate_series(1, 50000)")
+        end = other.value("SELECT pg_current_wal_lsn()")
+        query = f"SELECT restart_lsn >= '{end}' FROM pg_replication_slots"
+        capture.wait_for(lambda: other.run("CHECKPOINT") or other.value(query))
+
+
+def test_the_retained_wal_is_shown_until_the_job_is_removed(pipeline: Pipeline) -> None:
+    """Trap 6."""
+    database = pipeline.database
+    name = database.name
+    database.run(ORDERS)
+    assert "max_slot_wal_keep_size" in pipeline.capture("orders")
+    findings = json.loads(pipeline.command("doctor", "--json", status=4))["findings"]
+    texts = [each["text"] for each in findings if f"job {name}" in each["subjects"]]
+    assert "does not read its replication slot" in texts[0]
+    assert "nothing limits the WAL" in texts[1]
+    assert f"{name}: its slot retains" in pipeline.command("jobs")
+    registry = CollectorRegistry()
+    with Admin(pipeline.servers) as admin:
+        registry.register(JobMetrics(admin.list_jobs()))
+    labels = {"name": name, "kind": "capture"}
+    assert registry.get_sample_value("raftlog_job_retained_wal_bytes", labels) > 0
+
+    assert "--yes" in pipeline.command("jobs", "remove", name, status=2)
+    with pipeline.running("orders") as capture:
+        capture.wait_until_caught_up()
+        assert "still runs" in pipeline.command("jobs", "remove", name, "--yes", status=1)
+    assert database.value(SLOTS) == 1
+    assert "dropped the replication slot" in pipeline.command("jobs", "remove", name, "--yes")
+    assert database.value(SLOTS) == database.value("SELECT count(*) FROM pg_publication") == 0
+    assert name not in pipeline.command("jobs").split()
+    assert pipeline.ops("orders") == "r"
+
+
+def test_jobs_check_changes_nothing(pipeline: Pipeline, tmp_path: Path) -> None:
+    pipeline.database.run(ORDERS, "CREATE TABLE t (id int)")
+    file = tmp_path / "jobs.toml"
+    job = f'[checked]\ncapture = "{pipeline.database.url}"\n'
+    file.write_text(job + 'tables = ["orders", "t"]', encoding="utf-8")
+    assert "REPLICA IDENTITY FULL" in pipeline.command("jobs", "check", str(file), status=1)
+    file.write_text(job + 'tables = "orders"\npartitions = 2', encoding="utf-8")
+    assert pipeline.command("jobs", "check", str(file)) == "checked: ok\n"
+    file.write_text(job, encoding="utf-8")
+    assert "tables = " in pipeline.command("jobs", "check", str(file), status=1)
+    assert pipeline.database.value(SLOTS) == 0
+    assert "checked" not in pipeline.command("topics", "list")
