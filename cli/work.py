@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import re
 import sys
 import time
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from .terminal.output import print_text, print_warning, progress_bar
 from .terminal.signals import noting_signals
 
 BAR_AFTER_S: Final = 1.0
+OUTAGE_ERRORS_MAX: Final = 10  # So many different errors are printed until the work recovers.
 
 # What such a command does instead if its arguments describe no work. It returns the exit status.
 Action: TypeAlias = Callable[[], int]
@@ -85,14 +87,19 @@ class ReportPrinter:
         self._kind = kind
         self._on_report = on_report
         self._last = WorkReport()
+        self._errors: set[str] = set()  # Those of the current outage, without their numbers.
 
     def say(self, text: str) -> None:
         print_text(text, file=sys.stderr)
 
     def show(self, report: WorkReport) -> None:
-        if report.error is not None and self._last.error is None:
-            print_warning(f"{report.error}; trying again")
-        elif report.error is None and self._last.error is not None:
+        if report.error is not None:
+            gist = re.sub(r"\d+", "", report.error)
+            if gist not in self._errors and len(self._errors) < OUTAGE_ERRORS_MAX:
+                self._errors.add(gist)
+                print_warning(f"{report.error}; trying again")
+        elif self._last.error is not None:
+            self._errors.clear()
             self.say(f"the {self._kind} works again")
         for text in report.warnings:
             if text not in self._last.warnings:

@@ -1,4 +1,6 @@
-"""The runtime of long-running tools: mirrors and sinks. Start with work.py, then runner.py.
+"""The runtime of long-running tools: captures, mirrors and sinks.
+
+Start with work.py, then runner.py.
 
 work.py        the interface between a tool and the runtime
 job_file.py    reads jobs.toml

@@ -57,7 +57,7 @@ class Health:
         self._report = WorkReport(losses=tuple(dict.fromkeys((error, *self._report.losses))))
 
     def note_end(self) -> None:
-        self._report = WorkReport(losses=self._report.losses)
+        self._report = WorkReport(losses=self._report.losses, warnings=self._report.warnings)
         self._has_ended = True
 
     def state(self, *, now_s: float) -> tuple[JobState, str | None]:

@@ -90,7 +90,8 @@ class Attempt:
                 self._writer.check_ends()
 
     def _finish(self) -> None:
-        self._progress.report(is_caught_up=True)
+        self._progress.failure = None
+        self._progress.report()
         self._open_stream().finish()
         if self._progress.table_problems:
             raise ClientError("; ".join(self._progress.table_problems))
@@ -135,6 +136,7 @@ class Attempt:
             *(text for name, text in problems if name not in options.tables),
         ]
         self._progress.is_copying = bool(pending)
+        self._progress.is_keeping_up &= not pending
         self._progress.retained_wal_bytes = self._database.retained_wal_bytes()
         self._progress.report()
         return pending

@@ -32,7 +32,12 @@ SOURCE: Final = {
     "name": "io.debezium.connector.postgresql.Source",
     "fields": [{"name": each.name, "type": SOURCE_TYPES[each.type]} for each in fields(Source)],
 }
-TRUNCATION_KEY: Final = {"type": "record", "name": "raftlog.Truncation", "fields": []}
+# It has a field, because Confluent's deserializers refuse a record without bytes.
+TRUNCATION_KEY: Final = {
+    "type": "record",
+    "name": "raftlog.Truncation",
+    "fields": [{"name": "__truncate", "type": "boolean"}],
+}
 
 
 class AvroEncodings:
@@ -108,7 +113,7 @@ class _AvroEncoding:
         truncations: _Writer,
     ) -> None:
         self.fields = names
-        self.truncation_key = truncations({})
+        self.truncation_key = truncations({"__truncate": True})
         self.key_form = "" if keys is None else f"schema {keys.schema_id}"
         self._keys = keys
         self._values = values

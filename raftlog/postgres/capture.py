@@ -66,10 +66,7 @@ class Capture:
     def _keep_running(self, progress: Progress) -> None:
         starter = Starter(self._options, progress)
         backoff = Backoff(first_ms=RETRY_MS_FIRST, max_ms=RETRY_MS_MAX)
-        failing_since_s = time.monotonic()
-        copied_count = -1
         while True:
-            started_s = time.monotonic()
             try:
                 self._attempt(starter, progress)
                 return
@@ -79,24 +76,20 @@ class Capture:
                 self._say(f"accepting a loss: {loss.problem}")
                 starter.accepted.append(loss)
             except ClientError as error:
-                has_worked = progress.copied_count > copied_count or (
-                    (progress.delivered_s or 0) > started_s and not self._options.until_end
-                )
-                if has_worked:
-                    copied_count = progress.copied_count
-                    failing_since_s = time.monotonic()
+                if progress.failure is None:
                     backoff.reset()
-                if not (progress.has_begun and self._may_retry(error, failing_since_s)):
-                    raise
                 progress.failure = str(error)
+                progress.is_keeping_up = False
+                if not (progress.has_begun and self._may_retry(error, progress)):
+                    raise
                 progress.report()
             _pause(progress, backoff.next_pause_ms() / 1000)
 
-    def _may_retry(self, error: ClientError, failing_since_s: float) -> bool:
+    def _may_retry(self, error: ClientError, progress: Progress) -> bool:
         if isinstance(error, PossibleLoss | InvalidArgument | TakenOver):
             return False
         if self._options.until_end:
-            return is_retriable(error) and time.monotonic() - failing_since_s < OUTAGE_S_MAX
+            return is_retriable(error) and time.monotonic() - progress.moved_s < OUTAGE_S_MAX
         # The slot retains WAL whether the capture runs or not, so it keeps trying.
         return True
 

@@ -26,9 +26,11 @@ class Progress:
         self.say = say
         self.has_begun = False  # Before that, a wrong command must leave no status behind.
         self.copied_count = 0
+        self.moved_s = time.monotonic()  # When it last delivered a record.
         self.retained_wal_bytes: int | None = None
         self.is_copying = False  # True while a table needs a snapshot.
         self.delivered_s: float | None = None  # All that was committed at this time is delivered.
+        self.is_keeping_up = False  # True if the stream is less than a second behind.
         self.failure: str | None = None  # What the last attempt or a wait is failing at.
         self.table_problems: Sequence[str] = ()
         self.warnings: Sequence[str] = ()
@@ -42,29 +44,32 @@ class Progress:
     def note_commit(self, record_count: int) -> None:
         self.copied_count += record_count
         if record_count:
+            self.moved_s = time.monotonic()
             self.failure = None
 
     def note_wait(self, what: str, waited_s: float) -> None:
         """Report a long wait as a failure. Raises Stopped."""
         if waited_s >= PATIENCE_S:
             self.check_stop()
-            self.failure = self.failure or f"waiting for {what}"
+            self.failure = f"waiting for {what}"
         self.tick()
 
     def tick(self, *, is_moving: bool = False) -> None:
         if time.monotonic() - self._reported_s >= REPORT_INTERVAL_S:
             self.report(is_moving=is_moving)
 
-    def report(self, *, is_caught_up: bool = False, is_moving: bool = False) -> None:
+    def report(self, *, is_moving: bool = False) -> None:
         """`is_moving` means that the capture passes WAL that has no events."""
         if not self.has_begun:
             return
         now_s = self._reported_s = time.monotonic()
         delivered_s = None if self.is_copying else self.delivered_s
+        # The WAL does not tell how many events it holds, so any other lag is unknown.
+        is_caught_up = self.is_keeping_up and not self.is_copying and self.failure is None
         self._report(
             WorkReport(
                 copied_count=self.copied_count,
-                lag_records=0 if is_caught_up and not self.is_copying else None,
+                lag_records=0 if is_caught_up else None,
                 lag_s=None if delivered_s is None else now_s - delivered_s,
                 retained_wal_bytes=self.retained_wal_bytes,
                 is_idle=is_moving,

@@ -28,6 +28,7 @@ STATUS_INTERVAL_S: Final = 1.0
 GATHER_S: Final = 0.002
 GATHER_MESSAGES_MAX: Final = 50
 CONFIRM_S_MAX: Final = 2.0
+KEEPING_UP_S: Final = 1.0
 NO_END: Final = sys.maxsize
 
 
@@ -187,9 +188,13 @@ class Stream:
         probe = self._probe
         if probe is None:
             return
+        is_recent = now_s - probe.time_s < KEEPING_UP_S
         has_no_events = self._decoder.has_reached(probe.lsn) and not self._writer.batch.records
         if has_no_events or self._confirmed_lsn >= probe.lsn:
             self._probe = None
             self._progress.delivered_s = probe.time_s
+            self._progress.is_keeping_up = is_recent
             self._progress.failure = None
-            self._progress.report(is_caught_up=True)
+            self._progress.report()
+        elif not is_recent:
+            self._progress.is_keeping_up = False

@@ -73,7 +73,7 @@ def test_truncate_reaches_each_partition_and_keys_are_placed_as_by_java(pipeline
     }
 
     # Keys stay in their partitions until the next snapshot.
-    pipeline.command("topics", "alter", pipeline.topic("words"), "--partitions", "5", "--yes")
+    pipeline.command("topics", "add-partitions", pipeline.topic("words"), "--to", "5")
     pipeline.database.run("TRUNCATE words", "INSERT INTO words VALUES ('a'), ('z')")
     assert "without events" not in pipeline.capture("words")
     assert sorted(e.partition for e in pipeline.events("words") if e.op == "t") == [0, 1, 2]
@@ -128,7 +128,7 @@ def test_confluents_deserializer_reads_avro(pipeline: Pipeline) -> None:
         keys = [decode(m.key(), SerializationContext(topic, MessageField.KEY)) for m in messages]
         context = SerializationContext(topic, MessageField.VALUE)
         rows = [decode(each.value(), context)["after"] for each in messages]
-    assert (keys[0], keys[-1], rows[-1]) == ({"id": 1}, {}, None)
+    assert (keys[0], keys[-1], rows[-1]) == ({"id": 1}, {"__truncate": True}, None)
     assert (rows[0]["a_bytea"], rows[0]["a_decimal"]) == (b"\x00\xff\\", "12.50")
     assert (rows[0]["ints"], rows[2]["ints"]) == ([1, None, 3], "{{1,2},{3,4}}")
     assert math.isnan(rows[2]["a_real"])

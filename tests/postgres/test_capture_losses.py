@@ -61,7 +61,7 @@ def test_a_large_transaction_continues_after_each_commit(
         database.run("INSERT INTO t VALUES (1)")
         early.execute("COMMIT; INSERT INTO t VALUES (100)")
 
-    monkeypatch.setattr(events, "BATCH_BYTES_MAX", 16_000)
+    monkeypatch.setattr(events, "BATCH_BYTES_MAX", 24_000)
     commit = Writer.commit
 
     def commit_and_fail(writer: Writer) -> int:
@@ -294,7 +294,7 @@ def test_a_cluster_that_has_lost_its_last_records(
             cluster.kill(1)
             for path, size_bytes in sizes.items():
                 os.truncate(path, size_bytes)
-            cluster.start(1)
+            cluster.restart(1)
 
         database.run("INSERT INTO orders VALUES (2, 0)")
         if is_running:

@@ -40,7 +40,7 @@ def test_a_snapshot_continues_in_steps_while_the_table_changes(
         "INSERT INTO t SELECT n % 2, chr(65 + n / 2 + n / 2 % 2 * 32) || '''%\\', 0 "
         "FROM generate_series(0, 39) n",
     )
-    monkeypatch.setattr(events, "BATCH_BYTES_MAX", 4000)
+    monkeypatch.setattr(events, "BATCH_BYTES_MAX", 7000)
     monkeypatch.setattr(snapshot, "STEP_S", 0)
     copy = Step.copy
 
@@ -158,7 +158,8 @@ def long(*values: object) -> object:
         long(ORDERS, "ALTER TABLE orders DROP n", "n was dropped"),
         long(ORDERS, "ALTER TABLE orders RENAME n TO m", "n was renamed to m"),
         long(
-            f"{ORDERS}; CREATE TYPE mood AS ENUM ('sad'); ALTER TABLE orders ADD m mood DEFAULT 'sad'",
+            f"{ORDERS}; CREATE TYPE mood AS ENUM ('sad'); "
+            "ALTER TABLE orders ADD m mood DEFAULT 'sad'",
             "ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'",
             "enum value sad was renamed",
         ),

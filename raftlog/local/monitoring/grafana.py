@@ -99,6 +99,11 @@ PANELS: Final = (
     ),
     Panel("Lag of jobs", "s", {"{{name}}": "max by (name) (raftlog_job_lag_seconds)"}),
     Panel(
+        "WAL that captures retain",
+        "bytes",
+        {"{{name}}": "max by (name) (raftlog_job_retained_wal_bytes)"},
+    ),
+    Panel(
         "Jobs that are not running",
         "short",
         {"{{name}} {{state}}": 'max by (name, state) (raftlog_job_state{state!="running"}) > 0'},
