@@ -219,7 +219,7 @@ def test_a_failover(pipeline: Pipeline, is_standby_behind: bool) -> None:
             has_slot = primary.version >= 17
 
             def is_synchronized() -> bool:
-                own.database.run("CHECKPOINT", UPDATE)
+                own.database.run("SELECT pg_log_standby_snapshot()" if has_slot else UPDATE)
                 assert ("synchronized_standby_slots" in own.capture("orders")) == has_slot
                 end = own.database.value("SELECT pg_current_wal_lsn()")
                 query = f"SELECT pg_last_wal_replay_lsn() >= '{end}'"
