@@ -10,7 +10,8 @@ api.py             `raftlog.read` and `raftlog.write`
 client.py          finds a topic and its schema registry, and opens the topic as a table
 columns.py         the columns that every topic has, such as `_offset`
 formats/           the Arrow types and values of Avro, Protobuf and JSON
-sinks/             copies a topic into Delta Lake or Iceberg
+changes/           reads records as changes of a table: envelopes, and keys with tombstones
+sinks/             copies a topic into Delta Lake, Iceberg or PostgreSQL
 
 Reading:
 table.py           a topic as a table with fixed columns and end offsets

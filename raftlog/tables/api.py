@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from datetime import datetime, timedelta
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from raftlog.admin.arguments import one_name, timestamp_of, whole_number
 from raftlog.admin.checked_calls import plain_integer
@@ -43,7 +43,7 @@ def read(
     partitions: int | Iterable[int] | None = None,
     since: datetime | timedelta | str | int | None = None,
     until: datetime | timedelta | str | int | None = None,
-    latest: bool = False,
+    latest: bool | Literal["rows"] = False,
     sample: int = SAMPLE_DEFAULT,
     types: Any = None,
     registry: str | None = None,
@@ -67,7 +67,9 @@ def read(
         since: Read only the records with this time or a later one.
         until: Read only the records before this time.
         latest: Of the selected records, keep only the last one of each key in its partition,
-            unless that is a tombstone. This holds all keys in memory.
+            unless that is a tombstone. This holds all keys in memory. With `"rows"`, the result is
+            the table that the changes of `raftlog capture` or Debezium leave, with its own columns
+            and types. This holds all rows in memory.
         sample: The types of plain JSON are inferred from about this many records.
         types: Declares types instead: a dict such as `{"price": "decimal(12,2)"}`, a
             `pyarrow.Schema`, or what `--types` takes, such as `"order.avsc"` or
@@ -88,8 +90,10 @@ def read(
     until_ms = None if until is None else timestamp_of(until, "until")
     sample_size = whole_number(plain_integer(sample), "sample", minimum=1)
     events = Events()
-    if not isinstance(latest, bool):
-        raise InvalidArgument(f"latest must be True or False, not {type(latest).__name__}")
+    if not isinstance(latest, bool) and not (isinstance(latest, str) and latest == "rows"):
+        raise InvalidArgument(
+            f'latest must be True or False, not {type(latest).__name__}; "rows" applies changes'
+        )
 
     with ExitStack() as stack:
         client = stack.enter_context(
@@ -98,28 +102,30 @@ def read(
         # Import these only after `_connect` has checked that the extra is installed.
         import pyarrow
 
+        from .changes.latest import LatestRows
         from .declared import wanted_in_python
         from .frame_table import as_frame
         from .frames import marked_for_pandas
-        from .table import Cut, batches_of
+        from .table import Cut, TopicTable, batches_of
 
         found = client.find(one_name(topic, "topic"), partitions)
         offsets = client.offsets_since(found, found.offsets, since_ms)
-        table = client.open(
-            found,
-            events,
-            registry=registry,
-            sample=sample_size,
-            within=offsets,
-            wanted=wanted_in_python(types),
-        )
-        table = as_frame(table)
+        cut = Cut(offsets, since_ms, until_ms, bool(latest))
+        wanted = wanted_in_python(types)
+        table: TopicTable
+        if latest == "rows":
+            table = LatestRows(client, found, cut, events, registry=registry, wanted=wanted)
+        else:
+            table = client.open(
+                found, events, registry=registry, sample=sample_size, within=offsets, wanted=wanted
+            )
+            table = as_frame(table)
         warn_for_reader(client.session().properties, events.warn)
         stack.pop_all()  # From here on, the reader closes the client.
 
     def batches() -> Iterator[pyarrow.RecordBatch]:
         with client:
-            yield from batches_of(table, Cut(offsets, since_ms, until_ms, latest), events)
+            yield from batches_of(table, cut, events)
 
     source = batches()
     failures: list[str] = []

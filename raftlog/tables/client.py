@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
+from raftlog.admin.queries.configs import Resource, describe_configs
 from raftlog.admin.queries.groups import commit_offsets, committed_metadata
 from raftlog.admin.queries.offsets import (
     EpochEnd,
@@ -81,6 +82,10 @@ class TableClient(RecordAdmin):
             described[name].topic_id or NO_UUID,
             {key.partition: range(*bounds[key]) for key in chosen},
         )
+
+    def topic_configs(self, name: str) -> dict[str, str]:
+        found = describe_configs(self._brokers, Resource("topic", name))
+        return {each.name: each.value for each in found if each.value is not None}
 
     def create_topic(self, name: str) -> bool:
         """Create a topic as producing to it would, unless it exists.

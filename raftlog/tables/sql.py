@@ -30,6 +30,7 @@ from raftlog.client.progress import OnProgress
 from raftlog.records.reading.reader import Events
 
 from . import SAMPLE_DEFAULT, sql_text
+from .changes.latest import LatestRows
 from .client import TableClient
 from .columns import UNDECODED, distinct
 from .conditions import cut_for
@@ -84,6 +85,7 @@ class Request(NamedTuple):
     types: Sequence[str]
     is_one_of_several: bool
     confined_bytes: int | None
+    latest_rows: Sequence[str]
 
 
 @contextmanager
@@ -97,6 +99,7 @@ def query(
     registry: str | None = None,
     sample: int = SAMPLE_DEFAULT,
     latest: Sequence[str] = (),
+    latest_rows: Sequence[str] = (),
     types: Sequence[str] = (),
     is_one_of_several: bool = False,
     confined_bytes: int | None = None,
@@ -110,6 +113,7 @@ def query(
         check: Called for each batch, and several times a second while DuckDB computes. It may
             raise to end the query.
         latest: The topics that have only the last record of each key.
+        latest_rows: The topics that are the tables which their changes leave.
         is_one_of_several: The options are for several queries, so this one need not read the
             topics in `latest`.
         confined_bytes: If given, the query can read only topics, and DuckDB has this much memory.
@@ -118,7 +122,9 @@ def query(
         ClientError: The query has failed. The rows can raise this too.
     """
     warn = cache(warn)  # Each attempt has the same warnings.
-    request = Request(text, registry, sample, latest, types, is_one_of_several, confined_bytes)
+    request = Request(
+        text, registry, sample, latest, types, is_one_of_several, confined_bytes, latest_rows
+    )
     widened: list[Operand] = []
     overflows: list[Overflow] = []
     with ExitStack() as stack:
@@ -258,8 +264,11 @@ def _prepare(
         _add_operands(database.sql(f"from {view}"), file, tables.uses, widened, scans.operands)
     text = _rewritten(database, text, tables, widened, views)
 
-    latest = [(_topics_among([[name]], topics) or [name])[0] for name in request.latest]
-    if unused := set(latest) - set(topics if request.is_one_of_several else names):
+    latest, latest_rows = (
+        [(_topics_among([[name]], topics) or [name])[0] for name in given]
+        for given in (request.latest, request.latest_rows)
+    )
+    if unused := {*latest, *latest_rows} - set(topics if request.is_one_of_several else names):
         raise InvalidArgument(
             f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic"
         )
@@ -272,16 +281,24 @@ def _prepare(
         of_topic = replace(
             wanted[topic.name], json_names=json_names, uses=tables.uses.of_table(topic.name)
         )
-        table = client.open(
-            topic,
-            scans,
-            registry=request.registry,
-            sample=request.sample,
-            wanted=of_topic,
-            is_for_sql=True,
-        )
-        database.register(topic.name, TopicDataset(table, scans, is_latest=topic.name in latest))
-        scans.is_sampled |= count_of(topic.offsets) > request.sample
+        table: TopicTable
+        if topic.name in latest_rows:
+            cut = Cut(topic.offsets)
+            table = LatestRows(
+                client, topic, cut, scans, registry=request.registry, wanted=of_topic
+            )
+        else:
+            table = client.open(
+                topic,
+                scans,
+                registry=request.registry,
+                sample=request.sample,
+                wanted=of_topic,
+                is_for_sql=True,
+            )
+            scans.is_sampled |= count_of(topic.offsets) > request.sample
+        is_latest = topic.name in (*latest, *latest_rows)
+        database.register(topic.name, TopicDataset(table, scans, is_latest=is_latest))
         scans.operands.choose(topic.name, table.schema, tables.uses, widened)
     return text
 

@@ -102,14 +102,14 @@ class TopicTable:
 
             def selected() -> Iterator[Chunk]:
                 scanned = scanner.chunks(cut.offsets, rows_max=rows_max, part_bytes=part_bytes)
-                return (Chunk(_within(raw, cut), offsets) for raw, offsets in scanned)
+                return (Chunk(within(raw, cut), offsets) for raw, offsets in scanned)
 
             chunks = _latest(selected, self.topic.name, events) if cut.is_latest else selected()
             for raw, offsets in chunks:
                 if is_decoded:
                     yield Chunk(self.decoded(raw), offsets)
                 else:
-                    yield Chunk(pa.record_batch(_undecoded(raw), schema=UNDECODED), offsets)
+                    yield Chunk(pa.record_batch(undecoded(raw), schema=UNDECODED), offsets)
 
     def decoded(self, raw: pa.RecordBatch) -> pa.RecordBatch:
         """Return one row for each record of a Scanner. Raises ClientError."""
@@ -134,7 +134,7 @@ class TopicTable:
             for row in range(len(raw) if reasons else 0)
         ]
 
-        columns = dict(zip(self._fields, values, strict=True)) | _undecoded(raw)
+        columns = dict(zip(self._fields, values, strict=True)) | undecoded(raw)
         columns |= {
             KEY: keys,
             ERROR: pa.array(texts, pa.string()) if reasons else pa.nulls(len(raw), pa.string()),
@@ -144,7 +144,7 @@ class TopicTable:
         return pa.record_batch([columns[name] for name in self.schema.names], schema=self.schema)
 
 
-def _undecoded(raw: pa.RecordBatch) -> dict[str, pa.Array]:
+def undecoded(raw: pa.RecordBatch) -> dict[str, pa.Array]:
     times_ms = raw["timestamp_ms"].to_numpy()
     times = pa.array(times_ms * 1000, mask=~_has_time(times_ms)).view(TIMESTAMP_TYPE)
     return {
@@ -167,7 +167,7 @@ def _has_time(times_ms: np.ndarray) -> np.ndarray:
     return (times_ms != NO_TIME) & (times_ms >= TIMES_MS.start) & (times_ms < TIMES_MS.stop)
 
 
-def _within(raw: pa.RecordBatch, cut: Cut) -> pa.RecordBatch:
+def within(raw: pa.RecordBatch, cut: Cut) -> pa.RecordBatch:
     """Filter by time. Each record is checked, because timestamps need not be in order."""
     if cut.since_ms is None and cut.until_ms is None:
         return raw
@@ -228,6 +228,7 @@ class Misfits:
         self.count = 0
         self._topic = topic
         self._first = ""
+        self._columns = ERROR
 
     def add(self, batch: pa.RecordBatch) -> None:
         if ERROR not in batch.schema.names:
@@ -236,14 +237,16 @@ class Misfits:
         if count and not self._first:
             misfits = batch.select([PARTITION, OFFSET, ERROR]).filter(batch[ERROR].is_valid())
             (row,) = misfits[:1].to_pylist()
+            if RAW_KEY in batch.schema.names:
+                self._columns = f"{ERROR}, {RAW_KEY} and {RAW_VALUE}"
             self._first = f"partition {row[PARTITION]}, offset {row[OFFSET]}: {row[ERROR]}"
         self.count += count
 
     def __str__(self) -> str:
         records = "1 record does" if self.count == 1 else f"{self.count:,} records do"
         return (
-            f"{self._topic}: {records} not fit the columns; see {ERROR}, "
-            f"{RAW_KEY} and {RAW_VALUE}. The first is in {self._first}"
+            f"{self._topic}: {records} not fit the columns; see {self._columns}. "
+            f"The first is in {self._first}"
         )
 
 

@@ -10,6 +10,8 @@ import pyarrow as pa
 from deltalake import DeltaTable
 from pyiceberg.catalog.sql import SqlCatalog
 
+from raftlog.tables.sinks.delta import DeltaStore
+from raftlog.tables.sinks.iceberg import IcebergStore
 from tests.in_process import run_here
 
 FORMATS = ("delta", "iceberg")
@@ -25,6 +27,9 @@ class Lake:
     @property
     def errors(self) -> Lake:
         return Lake(self.form, self.path.with_name(f"{self.path.name}_errors"))
+
+    def store(self) -> DeltaStore | IcebergStore:
+        return (DeltaStore if self.form == "delta" else IcebergStore)(str(self.path))
 
     def open(self) -> Any:
         if self.form == "delta":

@@ -1,10 +1,10 @@
-"""`raftlog sink`: copy a topic into a table of Delta Lake or Iceberg."""
+"""`raftlog sink`: copy a topic into a table of Delta Lake, Iceberg or PostgreSQL."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -13,10 +13,10 @@ import typer
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
-from raftlog.extras import needed_for
+from raftlog.extras import needed_for, require
 from raftlog.jobs.work import OnReport, Task, Work
 from raftlog.records.schemas.declared_types import parse_declaration, without_topic
-from raftlog.tables.sinks import INTERVAL_S_DEFAULT
+from raftlog.tables.sinks import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
 from raftlog.text.display import counted
 
 from ...command import CommandSession, command
@@ -28,7 +28,7 @@ from .table_options import TypesOption
 
 if TYPE_CHECKING:
     from raftlog.tables.sinks.bad_records import Reason
-    from raftlog.tables.sinks.sink import Committed, Options, Repaired
+    from raftlog.tables.sinks.sink import Committed, Options, Repaired, Sink
     from raftlog.tables.sinks.store import Store
 
 INTERVAL_S_MAX: Final = 86_400
@@ -37,9 +37,18 @@ ICEBERG_HELP: Final = (
     "With --catalog: NAMESPACE.TABLE."
 )
 GROUP_HELP: Final = (
-    "The group that shows the lag. Default: sink-delta-NAME or sink-iceberg-NAME, "
-    "with the name of the table."
+    "The group that shows the lag. Default: sink-delta-NAME, sink-iceberg-NAME or "
+    "sink-postgres-NAME, with the name of the table."
 )
+TABLE_HELP: Final = (
+    "With --postgres: the table, as NAME or SCHEMA.NAME. Default: the topic's name after its last "
+    "dot."
+)
+UPSERT_HELP: Final = (
+    "Keep only the newest row of each key, and apply deletes and truncations. It takes the "
+    "changes of `raftlog capture` and Debezium, and records with keys and tombstones."
+)
+INTERVAL_HELP: Final = "The time between commits. Default: 60, or 1 with --postgres."
 LOSS_HELP: Final = (
     "Continue if records were deleted before they were in the table, "
     "or if the topic was created again."
@@ -61,6 +70,8 @@ def register(app: typer.Typer) -> None:
         "sink orders --delta lake/orders",
         "sink orders --iceberg warehouse/orders --until-end",
         "sink orders --iceberg shop.orders --catalog production",
+        "sink shop.public.orders --delta lake/orders --upsert",
+        "sink totals --postgres postgresql://app@db/reports --upsert",
         "sink orders --delta lake/orders --partition-by day",
         "sink orders --delta lake/orders --types price=double --repair",
     )(as_plain_command(sink))
@@ -82,13 +93,19 @@ def sink(
             "--catalog", metavar="NAME", help="An Iceberg catalog in pyiceberg's settings."
         ),
     ] = None,
+    postgres: Annotated[
+        str | None,
+        typer.Option("--postgres", metavar="URL", help="A database: postgresql://USER@HOST/NAME."),
+    ] = None,
+    table: Annotated[str | None, typer.Option("--table", metavar="NAME", help=TABLE_HELP)] = None,
+    upsert: Annotated[bool, typer.Option("--upsert", help=UPSERT_HELP)] = False,
     until_end: Annotated[
         bool,
         typer.Option("--until-end", help="End when the records that exist now are in the table."),
     ] = False,
     interval: Annotated[
-        float, typer.Option("--interval", metavar="SECONDS", help="The time between commits.")
-    ] = INTERVAL_S_DEFAULT,
+        float | None, typer.Option("--interval", metavar="SECONDS", help=INTERVAL_HELP)
+    ] = None,
     group: Annotated[str | None, typer.Option("--group", help=GROUP_HELP)] = None,
     accept_loss: Annotated[bool, typer.Option("--accept-loss", help=LOSS_HELP)] = False,
     registry: Annotated[
@@ -106,15 +123,26 @@ def sink(
     ] = False,
     repair: Annotated[bool, typer.Option("--repair", help=REPAIR_HELP)] = False,
 ) -> Task:
-    """Copy each committed record of a topic exactly once into a table of Delta Lake or Iceberg.
+    """Copy each committed record of a topic exactly once into Delta Lake, Iceberg or PostgreSQL.
 
     It runs until it is stopped, unless --until-end is given.
 
     It creates the table, and continues after the table's last commit. Records that do not fit the
     columns go into a second table, whose name ends in _errors. `raftlog docs sink` has the details.
     """
+    if interval is None:
+        interval = POSTGRES_INTERVAL_S_DEFAULT if postgres else INTERVAL_S_DEFAULT
     interval_s = seconds_of(interval, "--interval", minimum=0.01, maximum=INTERVAL_S_MAX)
-    open_store = _store_opener(delta, iceberg, catalog)
+    if partition_by and (upsert or postgres):
+        raise InvalidArgument("--partition-by excludes --upsert and --postgres")
+    if table is not None and postgres is None:
+        raise InvalidArgument("--table needs --postgres")
+    open_store: Callable[[], Store]
+    if postgres and (delta, iceberg, catalog) == (None, None, None):
+        name = topic.rpartition(".")[2] if table is None else table
+        open_store = partial(_postgres_store, postgres, name)
+    else:
+        open_store = _store_opener(delta, iceberg, catalog, has_database=postgres is not None)
 
     # This imports Arrow, which the process that only starts jobs should not load.
     def make_options() -> Options:
@@ -132,6 +160,7 @@ def sink(
             partition_by=parse_partitions(partition_by or ()),
             stops_at_bad=stop_at_bad,
             repairs=repair,
+            upserts=upsert,
         )
 
     return Task(
@@ -144,10 +173,10 @@ def sink(
 @contextmanager
 def _opened(session: CommandSession, topic: str, store: Store, options: Options) -> Iterator[Work]:
     from raftlog.tables.client import TableClient
-    from raftlog.tables.sinks.sink import Sink
 
     def print_commit(commit: Committed) -> None:
-        _print_commit(commit, store.place, copier.errors.place, as_json=session.as_json)
+        places = (store.place, copier.errors.place)
+        _print_commit(commit, *places, upserts=options.upserts, as_json=session.as_json)
 
     def work(is_stopped: Callable[[], bool], report: OnReport) -> int:
         is_complete = copier.run(is_stopped, report)
@@ -157,18 +186,33 @@ def _opened(session: CommandSession, topic: str, store: Store, options: Options)
             _print_repaired(copier.repaired, copier.errors.place)
         return EXIT_INTERRUPTED if options.until_end and not is_complete else 0
 
-    with connect(TableClient, session) as client:
-        copier = Sink(client, topic, store, options, report=print_commit, warn=print_error)
+    with closing(store), connect(TableClient, session) as client:
+        kind = _sink_class(store, options)
+        copier = kind(client, topic, store, options, report=print_commit, warn=print_error)
         yield work
+
+
+def _sink_class(store: Store, options: Options) -> type[Sink]:
+    from raftlog.tables.sinks.lake_upserts import LakeUpsertSink
+    from raftlog.tables.sinks.sink import Sink
+
+    if store.FORMAT == "postgres":
+        from raftlog.tables.sinks.postgres_sink import PostgresSink
+
+        return PostgresSink
+    return LakeUpsertSink if options.upserts else Sink
 
 
 def _check(session: CommandSession, topic: str, store: Store, options: Options) -> list[str]:
     from raftlog.tables.sinks.checks import check_sink
 
-    return check_sink(session, topic, store, registry=options.registry)
+    with closing(store):
+        return check_sink(session, topic, store, registry=options.registry)
 
 
-def _print_commit(commit: Committed, place: str, errors_place: str, *, as_json: bool) -> None:
+def _print_commit(
+    commit: Committed, place: str, errors_place: str, *, upserts: bool, as_json: bool
+) -> None:
     if as_json:
         print_json(
             {
@@ -183,9 +227,16 @@ def _print_commit(commit: Committed, place: str, errors_place: str, *, as_json: 
             if commit.errors
             else ""
         )
-        print_text(f"added {counted(commit.rows, 'row')} to {place}{bad}")
+        if upserts:
+            added = f"applied {counted(commit.rows, 'change')}"
+            bad = bad.replace(", and ", ", and added ", 1)
+        else:
+            added = f"added {counted(commit.rows, 'row')}"
+        print_text(f"{added} to {place}{bad}")
     sys.stdout.flush()
     _print_reasons(commit.reasons)
+    if upserts and commit.errors:
+        print_error(f"warning: a key whose newest record is bad has no row in {place}")
     if commit.has_many_errors:
         share = (
             f"{commit.errors:,} of {commit.rows + commit.errors:,} records are bad, "
@@ -209,17 +260,25 @@ def _print_repaired(repaired: Repaired, place: str) -> None:
 
 
 def _store_opener(
-    delta: str | None, iceberg: str | None, catalog: str | None
+    delta: str | None, iceberg: str | None, catalog: str | None, *, has_database: bool
 ) -> Callable[[], Store]:
     """Return a function that opens the one table that the options name. Raises InvalidArgument."""
-    if delta and iceberg is None and catalog is None:
+    if delta and iceberg is None and catalog is None and not has_database:
         return partial(_delta_store, delta)
-    if iceberg and delta is None:
+    if iceberg and delta is None and not has_database:
         return partial(_iceberg_store, iceberg, catalog)
     raise InvalidArgument(
         "name one table: --delta PATH, --iceberg PATH, "
-        "or --iceberg NAMESPACE.TABLE with --catalog NAME"
+        "--iceberg NAMESPACE.TABLE with --catalog NAME, or --postgres URL"
     )
+
+
+def _postgres_store(url: str, table: str) -> Store:
+    for extra in ("postgres", "tables"):
+        require("--postgres", extra=extra)
+    with needed_for("--postgres", extra="tables"):
+        from raftlog.tables.sinks.postgres_store import Database, PostgresStore
+    return PostgresStore(Database(url), table)
 
 
 def _delta_store(place: str) -> Store:

@@ -88,6 +88,17 @@ def sql(
             help="This topic has only the last record of each key. Can be repeated.",
         ),
     ] = None,
+    latest_rows: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--latest-rows",
+            metavar="TOPIC",
+            help=(
+                "This topic of `raftlog capture` or Debezium is the table that its changes leave. "
+                "Can be repeated."
+            ),
+        ),
+    ] = None,
     sample: Annotated[
         int,
         typer.Option(
@@ -138,6 +149,7 @@ def sql(
                 registry=registry,
                 sample=sample,
                 latest=latest or (),
+                latest_rows=latest_rows or (),
                 types=types or (),
                 is_one_of_several=len(statements) != 1,
             ) as rows:
@@ -156,7 +168,8 @@ def sql(
     warn_for_reader(session.properties, print_error)
     with raising_on_hangup(), connect(TableClient, session) as client:
         if is_shell:
-            check_options(client, latest=latest or (), types=types or (), registry=registry)
+            named = [*(latest or ()), *(latest_rows or ())]
+            check_options(client, latest=named, types=types or (), registry=registry)
             run_shell(client, run, registry=registry, sample=sample)
         for number, statement in enumerate(statements, 1):
             try:

@@ -1,4 +1,4 @@
-"""Copies a topic into a Delta Lake or Iceberg table, exactly once. Nothing here prints.
+"""Copies a topic into a table of Delta Lake, Iceberg or PostgreSQL, exactly once. Nothing prints.
 
 Start with sink.py, which states the invariant, and then read store.py.
 
@@ -8,6 +8,13 @@ checks.py         finds what would keep a sink from working, for `raftlog jobs c
 bad_records.py    the rows and reasons of bad records
 repair.py         moves bad records into the main table
 truncations.py    detects records that a restore or an unclean election has replaced
+
+Changes (see ../changes)
+change_sink.py    the sink that reads records as changes, for upserts and for PostgreSQL
+missed_deletes.py notices that compaction may have removed unread deletes
+lake_upserts.py   applies changes to the files of Delta or Iceberg
+postgres_sink.py  applies changes to a table in PostgreSQL
+postgres_text.py  converts values to PostgreSQL's text
 
 Columns
 layout.py         the columns of a table, and how they grow
@@ -20,7 +27,8 @@ partitions.py     partitions a table by day or by a column
 written_back.py   restores the topic's columns when a table is written back to a topic
 
 Tables
-store.py          the base class of both formats, which commits rows with their offsets
+store.py          the base class of all formats, which commits rows with their offsets
+postgres_store.py PostgreSQL; it needs its own extra
 delta.py          Delta Lake; it needs its own extra
 iceberg.py        Iceberg; it needs its own extra
 
@@ -43,3 +51,4 @@ place           For a Store, its path or name. For a field, the path of names th
 from typing import Final
 
 INTERVAL_S_DEFAULT: Final = 60.0
+POSTGRES_INTERVAL_S_DEFAULT: Final = 1.0  # A commit leaves no small file behind.

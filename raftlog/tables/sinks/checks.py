@@ -19,7 +19,9 @@ def check_sink(session: Session, topic: str, store: Store, *, registry: str | No
         found = client.find(topic)
         if registry is not None and (schemas := client.registry(registry)) is not None:
             schemas.has_schema(topic)
+    if problems := store.problems():
+        return problems
     store.load(str(found.id))
     if store.state is not None and store.state.topic_name not in (None, topic):
         return [f"{store.place} has the records of the topic {store.state.topic_name}"]
-    return [] if store.may_be_written else [f"{store.place}: permission denied"]
+    return []

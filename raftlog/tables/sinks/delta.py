@@ -9,6 +9,7 @@ action that the sink ever reads:
 raftlog:version         the version of the table after this commit
 raftlog:bad             the number of bad records
 raftlog:repaired        the number of those that were repaired; tables of version 1 lack it
+raftlog:complete        `State.complete_ms`; only tables with upserts have it
 raftlog:topics          the number of topic ids that the table has rows of; this commit is for the
                         first, whose N is 0
 raftlog:N:id            a hash of a topic's id
@@ -23,15 +24,21 @@ column `_offset`.
 from __future__ import annotations
 
 import hashlib
+import json
 import os
-from collections.abc import Callable, Iterator, Mapping
+import uuid
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import quote
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 from deltalake import CommitProperties, DeltaTable, Transaction, WriterProperties, write_deltalake
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
+from deltalake.transaction import AddAction, RemoveAction
 
 from raftlog.ids import NO_LEADER_EPOCH
 
@@ -44,8 +51,13 @@ from .store import (
     SMALL_FILES_MIN,
     TOPIC_ID,
     TOPIC_PROPERTY,
+    DataFile,
+    LakeStore,
+    Replacement,
     State,
     Store,
+    padded,
+    wall_ms,
 )
 
 APPLICATION: Final = "raftlog"
@@ -60,7 +72,7 @@ WRITER: Final = WriterProperties(compression="ZSTD", compression_level=1, max_ro
 PROPERTIES: Final = {"delta.dataSkippingStatsColumns": f"{PARTITION},{OFFSET},{TIMESTAMP}"}
 
 
-class DeltaStore(Store):
+class DeltaStore(LakeStore):
     FORMAT = "delta"
     CONFLICTS = (CommitFailedError,)
     FIRST_FILES = "_delta_log/*"
@@ -71,6 +83,7 @@ class DeltaStore(Store):
         place = place.rstrip("/") if "://" in place else os.path.abspath(place)
         super().__init__(place, os.path.basename(place), None if "://" in place else Path(place))
         self._table: Any = None
+        self._file_system: Any = None  # That of the last call of `_files`.
         # The table id, table version and topic id for which `state` is valid.
         self._known: tuple[str, int, str | None] | None = None
         # The offsets of the other topics that the table has, by the hashes of their ids.
@@ -117,6 +130,7 @@ class DeltaStore(Store):
             self._number(table, "bad"),
             repaired_count,
             epochs,
+            self._number(table, "complete") if layout.changes else 0,
         )
         self._other_topics = topics
         self._known = loaded
@@ -206,7 +220,8 @@ class DeltaStore(Store):
             self._set_layout(state)
         else:
             if not missing:
-                rows = _padded(rows, self._schema())
+                # The library requires every column unless it merges schemas.
+                rows = padded(rows, self._schema())
             write_deltalake(
                 self._table,
                 rows,
@@ -257,6 +272,41 @@ class DeltaStore(Store):
             with suppress(CommitFailedError):
                 self._set_layout(state)
 
+    def _files(self) -> list[DataFile]:
+        if self._maps_columns or self._table.metadata().partition_columns:
+            raise ValueError("--upsert can't change a table with column mapping or partitions")
+        schema = self._schema()
+
+        def read(fragment: Any, names: Sequence[str] | None) -> pa.Table:
+            return fragment.to_table(schema=schema, columns=names)
+
+        # The library refuses this for a table with deletion vectors, whose rows would come back.
+        dataset = self._table.to_pyarrow_dataset()
+        self._file_system = dataset.filesystem
+        return [DataFile(each.path, partial(read, each)) for each in dataset.get_fragments()]
+
+    def _replace(self, state: State, replacement: Replacement) -> None:
+        now_ms = wall_ms()
+        actions: list[Any] = [
+            RemoveAction(quote(file.path, safe="/="), True, now_ms) for file in replacement.removed
+        ]
+        for rows in replacement.added:
+            path = f"part-00000-{uuid.uuid4()}-c000.zstd.parquet"
+            with self._file_system.open_output_stream(path) as file:
+                pq.write_table(rows, file, compression="zstd", store_schema=False)
+                size_bytes = file.tell()
+            statistics = json.dumps({"numRecords": len(rows)})
+            actions.append(AddAction(path, size_bytes, {}, now_ms, True, statistics))
+        version = self._table.version() + 1
+        self._table.create_write_transaction(
+            actions,
+            "append",
+            self._table.schema(),
+            commit_properties=self._with_offsets(state, version),
+        )
+        self._table.update_incremental()
+        self._known = self._table.metadata().id, version, state.topic_id
+
     def _set_layout(self, state: State) -> None:
         properties = self._with_offsets(state, self._table.version() + 1)
         self._table.alter.set_table_properties(
@@ -292,6 +342,8 @@ class DeltaStore(Store):
             "repaired": state.repaired_count,
             "topics": len(topics),
         }
+        if state.layout.changes:
+            numbers["complete"] = state.complete_ms
         for n, (topic_hash, offsets) in enumerate(topics.items()):
             numbers |= {f"{n}:id": topic_hash, f"{n}:partitions": len(offsets)}
             numbers |= {f"{n}:{partition}": offset for partition, offset in offsets.items()}
@@ -339,19 +391,3 @@ def _epochs_of(table: Any, offsets: Mapping[int, int]) -> dict[int, int]:
 
 def _hash_of(topic_id: str) -> int:
     return int.from_bytes(hashlib.sha256(topic_id.encode()).digest()[:7])
-
-
-def _padded(rows: pa.Table, schema: pa.Schema) -> pa.Table:
-    """Return the rows with nulls for the columns that other programs have added.
-
-    The library requires every column unless it merges schemas.
-    """
-    names = set(rows.schema.names)
-    return pa.table(
-        {
-            field.name: rows[field.name].cast(field.type)
-            if field.name in names
-            else pa.nulls(len(rows), field.type)
-            for field in schema
-        }
-    )

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
@@ -54,6 +54,9 @@ from .store import (
     SMALL_FILES_MIN,
     TOPIC_ID,
     TOPIC_PROPERTY,
+    DataFile,
+    LakeStore,
+    Replacement,
     State,
     Store,
 )
@@ -128,7 +131,7 @@ pyiceberg.io.pyarrow.ArrowProjectionVisitor = _KeepsNulls
 pyiceberg.io.pyarrow.truncate_upper_bound_text_string = _upper_bound
 
 
-class IcebergStore(Store):
+class IcebergStore(LakeStore):
     FORMAT = "iceberg"
     CONFLICTS = (CommitFailedException, TableAlreadyExistsError, ValidationException)
     FIRST_FILES = "metadata/00000-*.metadata.json"
@@ -241,6 +244,7 @@ class IcebergStore(Store):
             found["bad_count"],
             found.get("repaired_count", 0),
             epochs,
+            found.get("complete_ms", 0),
         )
 
     def _occupied(self, file: Path) -> ClientError:
@@ -377,12 +381,7 @@ class IcebergStore(Store):
 
     def _commit(self, state: State, rows: pa.Table) -> None:
         """Add a snapshot, even without rows, because only snapshots conflict with each other."""
-        last_row = self._last_row
-        if len(rows):
-            last_row = [
-                rows[name][-1].cast(pa.int64()).as_py()
-                for name in (TOPIC_PARTITION, OFFSET, TIMESTAMP)
-            ]
+        last_row = _last_row_of(rows) if len(rows) else self._last_row
         with self._transaction() as transaction:
             if self._missing(rows.schema):
                 with transaction.update_schema() as update:
@@ -423,6 +422,30 @@ class IcebergStore(Store):
                     ):
                         overwrite.append_data_file(file)
 
+    def _files(self) -> list[DataFile]:
+        schema = self._schema()
+
+        def read(task: Any, names: Sequence[str] | None) -> pa.Table:
+            (rows,) = self._read([task], pa.schema(map(schema.field, names or schema.names)))
+            return rows
+
+        tasks = self._table.scan().plan_files()
+        return [DataFile(task.file.file_path, partial(read, task), task.file) for task in tasks]
+
+    def _replace(self, state: State, replacement: Replacement) -> None:
+        files = []
+        last_row = None if replacement.removed else self._last_row
+        for rows in replacement.added:
+            files += _dataframe_to_data_files(self._table.metadata, rows, self._table.io)
+            last_row = _last_row_of(rows)
+        with self._transaction() as transaction:
+            update = transaction.update_snapshot(self._set_state(transaction, state, last_row))
+            with update.overwrite() if replacement.removed else update.merge_append() as snapshot:
+                for removed in replacement.removed:
+                    snapshot.delete_data_file(removed.handle)
+                for file in files:
+                    snapshot.append_data_file(file)
+
     def _tables(self, schema: pa.Schema) -> Iterator[pa.Table]:
         return self._read(self._table.scan().plan_files(), schema)
 
@@ -451,6 +474,8 @@ class IcebergStore(Store):
             "repaired_count": state.repaired_count,
             "rewrite_count": state.layout.rewrite_count,
         }
+        if state.complete_ms:
+            counts["complete_ms"] = state.complete_ms
         return {OFFSETS_PROPERTY: json.dumps(found | counts | {"epochs": dict(state.epochs)})}
 
     def _tidy(self) -> None:
@@ -532,6 +557,12 @@ class IcebergStore(Store):
         )
         reader = ArrowScan(table.metadata, table.io, scan.projection(), scan.row_filter)
         return reader.to_table(tasks)[OFFSET]
+
+
+def _last_row_of(rows: pa.Table) -> Row:
+    return [
+        rows[name][-1].cast(pa.int64()).as_py() for name in (TOPIC_PARTITION, OFFSET, TIMESTAMP)
+    ]
 
 
 def _replace_columns(transaction: Any, old: pa.Schema, new: pa.Schema) -> None:

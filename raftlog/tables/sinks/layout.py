@@ -4,7 +4,8 @@ The layout is stored in the table, so that every sink decodes records in the sam
 
 Version 1 of the stored form lacks declared types, partitions, `may_widen`, `rewrite_count`, and the
 types MIXED and list of UNKNOWN. A layout is written as version 1 whenever that can hold it, so that
-earlier releases can still read it.
+earlier releases can still read it. Only a table of changes has version 3, so that the releases that
+would append to it refuse it.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.records.schemas.codec import Part, Schema
 from raftlog.records.schemas.declared_types import Place as Place
 
+from ..changes.layout import ChangeLayout
 from ..columns import HEADERS, KEY
 from ..declared import Declared
 from ..formats.places import simple_types, type_at, with_type_at
@@ -45,7 +47,7 @@ from ..sampling import Survey
 from .partitions import PartitionField
 
 # The format version of everything that a sink stores in a table.
-VERSION: Final = 2
+VERSION: Final = 3
 FIRST_FIELDS: Final = ("type", "is_whole", "has_schemas")  # Version 1 stores only these.
 # These errors mean that a column can't hold a value.
 REFUSALS: Final = (ValueError, OverflowError, InvalidArgument)
@@ -161,6 +163,7 @@ class Layout(NamedTuple):
     may_widen: bool = False
     partition_by: tuple[PartitionField, ...] = ()
     rewrite_count: int = 0  # The number of rewrites that have changed types or names.
+    changes: ChangeLayout | None = None  # A table of changes has this instead of keys and values.
 
     def fields_of(self, part: Part) -> Fields:
         return self.keys if part == "key" else self.values
@@ -205,7 +208,11 @@ class Layout(NamedTuple):
         if self.fits_first_version and not needs_newest_version:
             keys, values = ({name: part[name] for name in FIRST_FIELDS} for part in (keys, values))
             return json.dumps({"version": 1, "keys": keys, "values": values})
-        return json.dumps({"version": VERSION, **self._asdict(), "keys": keys, "values": values})
+        found = {"version": VERSION, **self._asdict(), "keys": keys, "values": values}
+        if self.changes is None:
+            del found["changes"]
+            found["version"] = 2
+        return json.dumps(found)
 
     @classmethod
     def parse(cls, text: str) -> Layout:
@@ -219,6 +226,7 @@ class Layout(NamedTuple):
             found.get("may_widen", False),
             tuple(PartitionField(*field) for field in found.get("partition_by", ())),
             found.get("rewrite_count", 0),
+            ChangeLayout.parse(found["changes"]) if "changes" in found else None,
         )
 
 

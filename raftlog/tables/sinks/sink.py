@@ -22,7 +22,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import numpy as np
 import pyarrow as pa
@@ -55,7 +55,7 @@ from .partitions import PartitionField, check_partitions
 from .reading import LayoutReader
 from .repair import Repair
 from .retyping import changes_between, retyped_rows
-from .store import BUFFER_BYTES, Overtaken, State, Store
+from .store import BUFFER_BYTES, Overtaken, RowsRefused, State, Store, wall_ms
 from .truncations import Position, Truncations, UnknownEpoch, positions_of, retire_bad_records
 
 # The pause before the sink looks for new records, or retries after an error.
@@ -93,6 +93,7 @@ class Options:
     partition_by: tuple[PartitionField, ...] = ()
     stops_at_bad: bool = False
     repairs: bool = False
+    upserts: bool = False  # Only a ChangeSink can do that.
 
 
 @dataclass(frozen=True)
@@ -206,6 +207,7 @@ class Sink:
         self._group = options.group or f"sink-{store.FORMAT}-{store.name}"
         self._topic = client.find(topic)
         self._end = self._topic  # With `until_end`, the sink stops at these end offsets.
+        self._found_ms = wall_ms()  # About when the topic had the end offsets that are read up to.
         self._former_ids: set[TopicId] = set()
         self._reader = LayoutReader(client, self._topic, store, options.registry)
         self._columns = ColumnChoice(
@@ -230,7 +232,7 @@ class Sink:
         self._refresh_due_s = time.monotonic() + options.interval_s
         # The records before these offsets are in the tables, or buffered in the next two lists.
         self._offsets: dict[int, int] = {}
-        self._rows: list[pa.RecordBatch] = []
+        self._rows: list[Any] = []  # The parts for `_commit_rows`.
         self._bad: list[pa.RecordBatch] = []
         self._size_bytes = 0
         # By partition, the offsets of the bad records that were committed ahead of the main table.
@@ -279,6 +281,8 @@ class Sink:
                         if self._options.until_end:
                             return True
                         self._pause()
+            except RowsRefused:
+                self._is_loaded = False
             except Overtaken:
                 self._is_loaded = False
                 self._events.warn(
@@ -293,7 +297,7 @@ class Sink:
                     self._events.warn(f"{error}; trying again")
                 if not failures.may_retry(error):
                     raise
-                with suppress(Overtaken):
+                with suppress(Overtaken, Unreachable):
                     self._commit()
                 self._pause()
 
@@ -341,6 +345,8 @@ class Sink:
         """
         self._is_idle = False
         started_s = time.monotonic()
+        if not self._options.until_end:
+            self._found_ms = wall_ms()
         try:
             found = self._client.find(self._topic.name)
         except Refused:
@@ -398,13 +404,14 @@ class Sink:
         Return False if the scan must start again, because new columns have changed the size of
         chunks or the offsets were rewound.
         """
-        table = self._reader.table
+        rows_max, part_bytes = self._chunk_limits
         with closing(
-            scanner.chunks(self._unread(), rows_max=table.rows_max, part_bytes=table.part_bytes)
+            scanner.chunks(self._unread(), rows_max=rows_max, part_bytes=part_bytes)
         ) as chunks:
             for raw, covered in chunks:
                 if self._rewind_if_truncated(self._truncations.before_new_epochs(scanner, covered)):
                     return False
+                self._check_chunk(raw, covered)
                 try:
                     if not self._add(raw):
                         return False
@@ -416,6 +423,20 @@ class Sink:
                     )
                 self._commit_if_full()
         return True
+
+    @property
+    def _chunk_limits(self) -> tuple[int, int | None]:
+        return self._reader.table.rows_max, self._reader.table.part_bytes
+
+    def _check_chunk(self, raw: pa.RecordBatch, covered: Offsets) -> None:
+        """Raise PossibleLoss if the table needs records that these offsets no longer have."""
+
+    @property
+    def _layout(self) -> Layout:
+        return self._reader.layout
+
+    def _use(self, layout: Layout) -> None:
+        self._reader.use(layout)
 
     def _check_positions(self) -> None:
         """Look for truncated logs.
@@ -501,6 +522,7 @@ class Sink:
             self.errors.load(self._topic_id)
         self._refuse_other_tables()
         if state is not None:
+            self._refuse_other_mode(state.layout)
             self._check_for_loss(state)
             self._refuse_other_partitions(state.layout)
             self._continue_from(state)
@@ -560,6 +582,14 @@ class Sink:
                 f"{problem}; they are bad records again if {self.errors.place} is set back as far"
             )
 
+    def _refuse_other_mode(self, layout: Layout) -> None:
+        has_upserts = layout.changes is not None and layout.changes.is_upsert
+        if has_upserts != self._options.upserts:
+            made, fix = ("with", "add it") if has_upserts else ("without", "leave it out")
+            raise InvalidArgument(
+                f"{self._store.place} was created {made} --upsert; {fix}, or fill a new table"
+            )
+
     def _refuse_other_partitions(self, layout: Layout) -> None:
         if self._options.partition_by not in ((), layout.partition_by):
             fields = " and ".join(map(str, layout.partition_by))
@@ -576,7 +606,7 @@ class Sink:
         self._truncations.begin(state)
         self._are_positions_checked = False
         self._bad_ahead = self._find_bad_ahead()
-        self._reader.use(state.layout)
+        self._use(state.layout)
         for store in (self.errors, self._store):
             store.keep_acceptance()
 
@@ -653,7 +683,7 @@ class Sink:
             self._is_declared = True
 
     def _state(self) -> State:
-        layout = self._reader.layout
+        layout = self._layout
         epochs = self._truncations.epochs_at(self._offsets)
         return State(
             self._topic_id,
@@ -778,29 +808,36 @@ class Sink:
         if not self._is_loaded or before is None or not self._has_changes_since(before):
             return
         self._is_loaded = False
-        rows = pa.Table.from_batches(self._rows, self._reader.empty.schema)
+        rows = self._rows
         bad = pa.Table.from_batches(self._bad, ERRORS)
         self._rows = []
         self._bad = []
         self._size_bytes = 0
 
         # The bad records go first. The main table's offsets must never pass an uncommitted record.
-        if len(bad) or self.errors.needs_commit:
-            self._commit_bad(bad)
-        self._store.commit(self._state(), rows)
+        with self._store.transaction():
+            if len(bad) or self.errors.needs_commit:
+                self._commit_bad(bad)
+            row_count = self._commit_rows(rows)
         # After an accepted loss, the count also rises without rows.
-        self.repaired.added += min(len(rows), self._repaired_count - before.repaired_count)
+        self.repaired.added += min(row_count, self._repaired_count - before.repaired_count)
         self._is_loaded = True
         self._due_s = time.monotonic() + self._options.interval_s
-        self._copied_count += len(rows) + len(bad)
+        self._copied_count += row_count + len(bad)
         self._delivered_s = self._read_s or self._delivered_s
 
-        committed = Committed(len(rows), len(bad), dict(self._offsets), reasons_of(bad))
+        committed = Committed(row_count, len(bad), dict(self._offsets), reasons_of(bad))
         del rows, bad  # Merging small files needs the memory.
         self._publish_offsets()
         self._report(committed)
         for store in (self._store, self.errors) if committed.errors else (self._store,):
             store.tidy(self._events.warn)
+
+    def _commit_rows(self, parts: list[Any]) -> int:
+        """Commit what `_add` has buffered to the main table, and return the number of records."""
+        rows = pa.Table.from_batches(parts, self._reader.empty.schema)
+        self._store.commit(self._state(), rows)
+        return len(rows)
 
     def _has_changes_since(self, committed: State) -> bool:
         """True if a commit is needed.

@@ -6,17 +6,18 @@ attempt takes these steps:
 2. Write the rows and the new state in one commit of the table's format.
 3. If that commit conflicts with another one, begin again at step 1.
 
-The subclasses for Delta and Iceberg implement the abstract methods.
+The subclasses for Delta, Iceberg and PostgreSQL implement the abstract methods.
 """
 
 from __future__ import annotations
 
 import os
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
 import pyarrow as pa
 
@@ -39,6 +40,10 @@ TIDY_COMMITS: Final = 20
 SMALL_FILES_MIN: Final = 10  # Fewer small files are not worth merging.
 
 
+def wall_ms() -> int:
+    return int(time.time() * 1000)
+
+
 class State(NamedTuple):
     """What a commit stores in addition to its rows.
 
@@ -57,6 +62,7 @@ class State(NamedTuple):
     repaired_count: int = 0  # The number of those that were moved to the main table. See repair.py.
     # The leader epoch of the record before each offset, if it is known. See truncations.py.
     epochs: Mapping[int, int] = {}
+    complete_ms: int = 0  # Only a table with upserts has it. See missed_deletes.py.
 
 
 class Overtaken(Exception):
@@ -65,6 +71,31 @@ class Overtaken(Exception):
     The buffered records may not be the ones that the table needs next, so the sink must load it
     again.
     """
+
+
+class RowsRefused(Overtaken):
+    """The table has refused some rows, and has committed nothing.
+
+    The sink must read the records again, and take these for bad ones.
+    """
+
+    def __init__(self, reasons: Mapping[tuple[int, int], str]) -> None:
+        self.reasons = reasons  # By partition and offset.
+
+
+class DataFile(NamedTuple):
+    """A file of a table. `read` returns the columns with these names in the table, or else all."""
+
+    path: str
+    read: Callable[[Sequence[str] | None], pa.Table]
+    handle: Any = None  # What the library needs to remove the file.
+
+
+class Replacement(NamedTuple):
+    """The files to remove, and the rows of each file to add."""
+
+    removed: Sequence[DataFile]
+    added: Iterator[pa.Table]
 
 
 class Store(ABC):
@@ -92,13 +123,20 @@ class Store(ABC):
         self._commits = 0
         self._partition_by: tuple[PartitionField, ...] = ()
 
-    @property
-    def may_be_written(self) -> bool:
-        """False if the table is local, and this user can't write or create its directory."""
+    def problems(self) -> list[str]:
+        """Return why this user can't write or create the table, as far as that is known."""
         if self._local is None:
-            return True
+            return []
         places = (self._local, *self._local.parents)
-        return os.access(next(filter(os.path.exists, places), self._local), os.W_OK)
+        may_write = os.access(next(filter(os.path.exists, places), self._local), os.W_OK)
+        return [] if may_write else [f"{self.place}: permission denied"]
+
+    def transaction(self) -> AbstractContextManager[None]:
+        """Join the commits to this table and to that of its bad records, if the format can."""
+        return nullcontext()
+
+    def close(self) -> None:  # noqa: B027 - only PostgreSQL has a connection
+        """Close the connection to the table."""
 
     def load(self, topic_id: str) -> None:
         """Read the newest state.
@@ -317,3 +355,48 @@ class Store(ABC):
 
     @abstractmethod
     def _offsets_from(self, topic_id: str, partition: int, start: int) -> pa.ChunkedArray: ...
+
+
+class LakeStore(Store):
+    """A table whose rows are in files that never change."""
+
+    def replace_files(
+        self, state: State, schema: pa.Schema, plan: Callable[[Sequence[DataFile]], Replacement]
+    ) -> None:
+        """Replace some files and the state in one step. Raises Overtaken.
+
+        The table first gets the columns of `schema`. `plan` gets the current files, and is called
+        again if another program has changed them meanwhile.
+        """
+        schema = pa.schema([field.with_name(self.column_name(field.name)) for field in schema])
+
+        def write(state: State) -> None:
+            assert self.state is not None
+            self._check(schema)
+            if self._missing(schema):
+                self._commit(self.state._replace(topic_id=state.topic_id), schema.empty_table())
+            removed, added = plan(self._files())
+            own = self._schema()
+            self._replace(state, Replacement(removed, (padded(rows, own) for rows in added)))
+
+        self._attempt(state, write)
+
+    @abstractmethod
+    def _files(self) -> list[DataFile]: ...
+
+    @abstractmethod
+    def _replace(self, state: State, replacement: Replacement) -> None:
+        """Raise one of CONFLICTS as `_commit` does."""
+
+
+def padded(rows: pa.Table, schema: pa.Schema) -> pa.Table:
+    """Return the rows with nulls for the columns that other programs have added."""
+    names = set(rows.schema.names)
+    return pa.table(
+        {
+            field.name: rows[field.name].cast(field.type)
+            if field.name in names
+            else pa.nulls(len(rows), field.type)
+            for field in schema
+        }
+    )

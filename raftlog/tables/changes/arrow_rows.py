@@ -1,0 +1,196 @@
+"""Converts changes to Arrow, in types that Delta, Iceberg and DuckDB all have.
+
+No value is rounded. One that its type can't hold, such as an infinite date, is refused.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Sequence
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from functools import lru_cache, partial
+from typing import Any, Final
+
+import pyarrow as pa
+from pyarrow import types
+
+from raftlog.records.formats.problems import Mismatch, is_not
+from raftlog.records.formats.values import decimal_of
+from raftlog.records.schemas.declared_types import text_of_place
+from raftlog.text import exact_json
+from raftlog.text.times import fraction_of
+
+from ..columns import KEY, OFFSET, PARTITION, TIMESTAMP, TIMESTAMP_TYPE
+from ..declared import as_option
+from ..formats.simple_values import exact_double, fitting, lenient_parser
+from ..formats.types import DECIMAL_DIGITS_MAX, Type
+from ..table import NO_TIME
+from . import kinds
+from .change import Change
+from .encodings import UNREADABLE, Convert, declared_conversion, text_of
+from .layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
+
+OPEN_SCALE: Final = 18  # The scale for a numeric that has none.
+OWN_COLUMNS: Final = pa.schema(
+    {
+        PARTITION: pa.int32(),
+        OFFSET: pa.int64(),
+        TIMESTAMP: TIMESTAMP_TYPE,
+        KEY: pa.string(),
+        UNAVAILABLE: pa.list_(pa.string()),
+        EVENT_US: pa.int64(),
+    }
+)
+SIMPLE: Final = {
+    **dict.fromkeys(kinds.INTEGER_DIGITS, pa.int64()),
+    **dict.fromkeys((*kinds.FLOATS, kinds.NUMBER), pa.float64()),
+    "boolean": pa.bool_(),
+    "money": pa.decimal128(DECIMAL_DIGITS_MAX, 2),
+    "bytea": pa.binary(),
+    "date": pa.date32(),
+    kinds.TIMESTAMP: pa.timestamp("us"),
+    kinds.TIMESTAMPTZ: TIMESTAMP_TYPE,
+}
+
+
+def arrow_type(kind: str) -> Type:
+    base, sizes, is_array = kinds.parts_of(kind)
+    if is_array:
+        return pa.list_(arrow_type(kinds.item_of(kind)))
+    if base == kinds.NUMERIC:
+        digits, scale = sizes or (DECIMAL_DIGITS_MAX, OPEN_SCALE)
+        is_wide = max(digits, scale) > DECIMAL_DIGITS_MAX
+        return pa.decimal128(DECIMAL_DIGITS_MAX, min(scale, OPEN_SCALE) if is_wide else scale)
+    return SIMPLE.get(base, pa.string())
+
+
+@lru_cache(1024)
+def converter(kind: str) -> Convert:
+    """Return the conversion of a value to what Arrow takes. It raises one of UNREADABLE."""
+    wanted = arrow_type(kind)
+    if types.is_list(wanted):
+        return partial(_list_of, converter(kinds.item_of(kind)))
+    if types.is_decimal(wanted):
+        return lambda value: fitting(decimal_of(text_of(value), "decimal"), wanted)
+    if types.is_timestamp(wanted):
+        return partial(_timestamp_of, wanted)
+    if types.is_floating(wanted):
+        return _double_of
+    if kind.startswith("time") and kinds.parts_of(kind).base == kinds.TIME:
+        return lambda value: text_of(value).removesuffix("Z")
+    return {
+        pa.string(): text_of,
+        pa.binary(): lambda value: base64.b64decode(value, validate=True),
+        pa.date32(): lambda value: date.fromisoformat(value.removesuffix("Z")),
+    }.get(wanted) or partial(_not_empty, lenient_parser(wanted))
+
+
+def _not_empty(parse: Convert, value: Any) -> Any:
+    if value == "":
+        raise is_not(value, "number or boolean")
+    return parse(value)
+
+
+def _double_of(value: Any) -> float:
+    if type(value) is str and value not in ("NaN", "Infinity", "-Infinity"):
+        value = exact_json.loads(value)
+    return value if type(value) is float else exact_double(value)
+
+
+def _list_of(convert: Convert, value: Any) -> list[Any]:
+    if type(value) is not list or list in map(type, value):
+        raise Mismatch("it is not a simple list")
+    return [None if item is None else convert(item) for item in value]
+
+
+def _timestamp_of(kind: Type, value: Any) -> datetime:
+    moment = datetime.fromisoformat(value)
+    if len(value) > len("2026-01-31T12:00:00.123456Z") and len(fraction_of(value)) > 6:
+        raise Mismatch("it has nanoseconds")
+    if moment.tzinfo is None:
+        raise Mismatch("it has no time zone")
+    moment = moment.astimezone(UTC)
+    return moment if kind.tz else moment.replace(tzinfo=None)
+
+
+def convert_rows(changes: Sequence[Change], layout: ChangeLayout) -> list[tuple[Change, str]]:
+    """Replace the values of the rows with those that Arrow takes.
+
+    Return the changes with a value that does not fit, and why. That value becomes null.
+    """
+    converters = {column.field: (converter(column.kind), column) for column in layout.columns}
+    misfits = []
+    for change in changes:
+        row = change.row
+        reason = None
+        for field, value in row.items():
+            if value is not None:
+                convert, column = converters[field]
+                try:
+                    row[field] = convert(value)
+                except UNREADABLE:
+                    row[field] = None
+                    reason = reason or _reason(column, value)
+        if reason is not None:
+            misfits.append((change, reason))
+    return misfits
+
+
+def _reason(column: Column, value: Any) -> str:
+    option = as_option(f"{text_of_place((column.field,))}=string")
+    return (
+        f"the column {column.name} ({arrow_type(column.kind)}) can't hold "
+        f"{text_of(value)[:60]!r}; {option} would keep it"
+    )
+
+
+def table_of(changes: Sequence[Change], layout: ChangeLayout) -> pa.Table:
+    """Return the rows of changes that `convert_rows` has converted."""
+    rows = [change.row for change in changes]
+    names = {column.field: column.name for column in layout.columns}
+    columns = {
+        column.name: pa.array([row.get(column.field) for row in rows], arrow_type(column.kind))
+        for column in layout.columns
+    }
+    own: list[list[Any]] = [
+        [each.partition for each in changes],
+        [each.offset for each in changes],
+        [None if each.timestamp_ms == NO_TIME else each.timestamp_ms * 1000 for each in changes],
+        [each.key for each in changes],
+        [[names.get(field, field) for field in each.unavailable] or None for each in changes],
+        [each.event_us for each in changes],
+    ]
+    for field, values in zip(OWN_COLUMNS, own, strict=True):
+        columns[field.name] = pa.array(values, field.type)
+    return pa.table(columns)
+
+
+def retyped(values: pa.ChunkedArray, column: Column) -> pa.Array:
+    """Convert the stored values of a column to its new kind. Raises ValueError."""
+    declared = declared_conversion(column.kind, is_envelope=True) if column.is_declared else None
+    convert = converter(column.kind)
+    is_count = types.is_integer(values.type) and not column.kind.startswith(kinds.NUMERIC)
+    found = []
+    for value in map(_as_json_value, values.to_pylist()):
+        try:
+            if value is not None and declared is not None and is_count:
+                value = declared(value)
+            found.append(None if value is None else convert(value))
+        except UNREADABLE:
+            raise ValueError(f"a row in the table does not fit: {_reason(column, value)}") from None
+    return pa.array(found, arrow_type(column.kind))
+
+
+def _as_json_value(value: Any) -> Any:
+    if isinstance(value, list):
+        return list(map(_as_json_value, value))
+    if isinstance(value, datetime):
+        return f"{value.replace(tzinfo=None).isoformat()}Z"
+    if isinstance(value, date):
+        return f"{value}Z"
+    if isinstance(value, Decimal):
+        return f"{value:f}"
+    if isinstance(value, float):
+        return {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}.get(repr(value), value)
+    return base64.b64encode(value).decode() if isinstance(value, bytes) else value

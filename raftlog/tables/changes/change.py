@@ -1,0 +1,126 @@
+"""One change of a table, and the net effect of many.
+
+A row is identified by its partition and its key, as in compaction. Only a partition has an order,
+so no other rule gives the same table in whatever order the partitions are read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+PLAIN: Final = None  # The operation of a value that is no envelope. The others are Debezium's.
+DELETE: Final = "d"
+TRUNCATE: Final = "t"
+TOMBSTONE: Final = "tombstone"
+
+RowId: TypeAlias = tuple[int, str]
+
+
+@dataclass(frozen=True, eq=False)
+class Form:
+    """The kinds of a record's fields. The `guessed` ones are known only from their values."""
+
+    kinds: Mapping[str, str] = field(default_factory=dict)
+    guessed: frozenset[str] = frozenset()
+
+
+NO_FORM: Final = Form()
+
+
+class Change(msgspec.Struct, gc=False):
+    """What one record does to a table."""
+
+    partition: int
+    offset: int
+    timestamp_ms: int
+    key: str | None
+    op: str | None = PLAIN
+    row: dict[str, Any] = {}
+    form: Form = NO_FORM
+    unavailable: tuple[str, ...] = ()  # The fields that had the placeholder. They are null.
+    event_us: int | None = None  # When the connector has made the envelope.
+    error: str | None = None  # Why the record is bad.
+
+    @property
+    def truncates_all(self) -> bool:
+        """True for Debezium's own truncation, which is in only one of the partitions."""
+        return self.op == TRUNCATE and self.key is None
+
+
+class NetChanges:
+    """The net effect of changes. A table applies its parts in this order:
+
+    1. Remove the rows of the `truncated` partitions, and those from before `truncated_us`.
+    2. Remove the `deleted` rows.
+    3. Write the `rows`. An unavailable field takes the value of the row that it replaces.
+
+    A bad record deletes its key's row, which would otherwise look current.
+    """
+
+    def __init__(self, changes: Iterable[Change] = (), *, horizon_us: int = 0) -> None:
+        """`horizon_us` is the time of the last truncation of all partitions, if there are several.
+
+        Other partitions may have older changes that are read later.
+        """
+        self._horizon_us = horizon_us
+        self.truncated: set[int] = set()
+        self.truncated_us = 0
+        self.deleted: set[RowId] = set()
+        self.rows: dict[RowId, Change] = {}
+        self.add(changes)
+
+    def add(self, changes: Iterable[Change]) -> None:
+        rows = self.rows
+        horizon_us = self._horizon_us
+        for change in changes:
+            if change.op == TRUNCATE and change.error is None:
+                self._truncate(change)
+                continue
+            if change.key is None:
+                continue
+            row_id = (change.partition, change.key)
+            is_outdated = horizon_us and (change.event_us or horizon_us) < horizon_us
+            if change.op in (DELETE, TOMBSTONE) or change.error is not None or is_outdated:
+                rows.pop(row_id, None)
+                self.deleted.add(row_id)
+            elif change.unavailable and row_id in rows:
+                earlier = rows[row_id]
+                rows[row_id] = completed(change, earlier.row, earlier.unavailable)
+            else:
+                rows[row_id] = change
+
+    def _truncate(self, change: Change) -> None:
+        self.truncated.add(change.partition)
+        for row_id in [each for each in self.rows if each[0] == change.partition]:
+            del self.rows[row_id]
+        if change.truncates_all:
+            self.truncated_us = self._horizon_us
+
+
+def completed(change: Change, earlier: Mapping[str, Any], lacking: Iterable[str]) -> Change:
+    """Fill the unavailable fields from the earlier row, in which `lacking` were unavailable too."""
+    known = (earlier.keys() & change.unavailable).difference(lacking)
+    return msgspec.structs.replace(
+        change,
+        row=change.row | {name: earlier[name] for name in known},
+        unavailable=tuple(name for name in change.unavailable if name not in known),
+    )
+
+
+def unavailable_warning(place: str) -> str:
+    return (
+        f"{place}: some rows lack a large value that an update has left out, and that no earlier "
+        "row had; it is null, and _unavailable names its column. A snapshot fills it, and "
+        "REPLICA IDENTITY FULL in the source prevents this"
+    )
+
+
+def split_key_warning(place: str, key: str) -> str:
+    return (
+        f"{place}: the key {key[:100]!r} is in more than one partition, and has a row for each; "
+        "the producers use different partitioners, or partitions were added"
+    )

@@ -1,0 +1,129 @@
+"""The columns of a table of changes, and how they grow.
+
+A column is never dropped. If the source changes a type, the column takes a kind that holds the old
+and the new values. A kind that was only guessed from a value widens nothing but whole numbers.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from raftlog.client.errors import InvalidArgument
+from raftlog.records.formats.problems import Mismatch
+
+from ..columns import KEY, OF_RECORD, distinct
+from ..declared import Wanted
+from .change import Change, Form
+from .kinds import BIGINT, JSONB, NUMBER, TEXT, common_kind, declared_kind
+
+UNAVAILABLE: Final = "_unavailable"
+EVENT_US: Final = "_event_us"
+OP: Final = "_op"
+COLUMNS_MAX: Final = 1500  # PostgreSQL allows 1,600.
+HASH_BYTES: Final = 16  # The end of a shortened name is for a hash, and for underscores.
+
+
+class Column(NamedTuple):
+    field: str  # Its name in the records.
+    name: str
+    kind: str
+    is_declared: bool = False
+
+
+class Naming(NamedTuple):
+    """The limits of a destination for the names of columns."""
+
+    bytes_max: int | None = None
+    reserved: tuple[str, ...] = ()
+
+    def shortened(self, name: str) -> str:
+        data = name.encode()
+        if self.bytes_max is None or len(data) <= self.bytes_max:
+            return name
+        start = data[: self.bytes_max - HASH_BYTES].decode(errors="ignore")
+        return f"{start}_{zlib.crc32(data):08x}"
+
+    def name_for(self, field: str, columns: Iterable[Column]) -> str:
+        used = [*OF_RECORD, UNAVAILABLE, EVENT_US, OP, *self.reserved]
+        used += [column.name.lower() for column in columns]
+        name = field
+        while (free := distinct([name], reserved=used)[0]) != self.shortened(free):
+            name = self.shortened(free)
+            if name.lower() in used:
+                name = self.shortened(f"{free}{len(used)}")
+        return free
+
+
+class ChangeLayout(NamedTuple):
+    """What a table of changes stores about itself."""
+
+    is_upsert: bool
+    columns: tuple[Column, ...] = ()
+    horizon_us: int = 0  # See `NetChanges`.
+
+    @classmethod
+    def parse(cls, found: Sequence[Any]) -> ChangeLayout:
+        is_upsert, columns, horizon_us = found
+        return cls(is_upsert, tuple(Column(*column) for column in columns), horizon_us)
+
+    @property
+    def declared(self) -> dict[str, str]:
+        return {column.field: column.kind for column in self.columns if column.is_declared}
+
+    def declaring(self, kinds: Mapping[str, str], naming: Naming) -> ChangeLayout:
+        columns = {column.field: column for column in self.columns}
+        for field, kind in kinds.items():
+            old = columns.get(field)
+            name = old.name if old else naming.name_for(field, columns.values())
+            columns[field] = Column(field, name, kind, is_declared=True)
+        return self._replace(columns=tuple(columns.values()))
+
+    def grown(self, changes: Sequence[Change], naming: Naming) -> ChangeLayout:
+        """Return the layout that these changes need. Set the error of those that none can hold."""
+        layout = self
+        problems = {}
+        for form in dict.fromkeys([change.form for change in changes]):
+            try:
+                layout = layout._with_form(form, naming)
+            except Mismatch as problem:
+                problems[form] = f"the value does not fit the columns: {problem}"
+        for change in changes if problems else ():
+            change.error = change.error or problems.get(change.form)
+        return layout
+
+    def _with_form(self, form: Form, naming: Naming) -> ChangeLayout:
+        columns = {column.field: column for column in self.columns}
+        for field, kind in form.kinds.items():
+            old = columns.get(field)
+            if old is None:
+                if "\0" in field:
+                    raise Mismatch(f"the name {field!r} has a NUL")
+                if len(columns) >= COLUMNS_MAX:
+                    raise Mismatch(f"a table has at most {COLUMNS_MAX:,} columns")
+                columns[field] = Column(field, naming.name_for(field, columns.values()), kind)
+            elif field in form.guessed and (old.kind, kind) == (JSONB, TEXT):
+                raise Mismatch(f"{field} is a string, but its column has objects or lists")
+            elif field not in form.guessed or (old.kind, kind) == (BIGINT, NUMBER):
+                columns[field] = old._replace(kind=common_kind(old.kind, kind))
+        return self._replace(columns=tuple(columns.values()))
+
+    def retyped_since(self, before: ChangeLayout) -> list[tuple[Column, Column]]:
+        """Return the old and the new version of each column whose kind has changed."""
+        pairs = zip(before.columns, self.columns, strict=False)  # New columns come last.
+        return [(old, new) for old, new in pairs if old.kind != new.kind]
+
+
+def declared_kinds(wanted: Wanted) -> dict[str, str]:
+    """Return the declared kinds, by field. Raises InvalidArgument."""
+    refusal = InvalidArgument(
+        "for changed rows, types are declared as COLUMN=TYPE; "
+        f"schemas, nested fields and {KEY} can't be declared"
+    )
+    if wanted.declaration.schema_file or wanted.declaration.subject:
+        raise refusal
+    columns = wanted.resolve(lambda: None).columns
+    if any(len(place) > 1 or place[0] == KEY for place in columns):
+        raise refusal
+    return {field: declared_kind(kind) for (field,), kind in columns.items()}

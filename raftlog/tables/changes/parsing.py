@@ -1,0 +1,362 @@
+"""Turns records into changes.
+
+The kinds of a row come from the first of these that it has: the user's declaration, the header of
+`raftlog capture`, an Avro schema or an embedded one of Kafka Connect, and else the values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from typing import Annotated, Any, Final, Literal, NamedTuple
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from msgspec import Raw
+
+from raftlog.client.errors import ClientError
+from raftlog.records.formats.problems import Mismatch
+from raftlog.records.schemas.codec import Frame, Part, Unconvertible, frame_of, header_of
+from raftlog.records.schemas.conversion import subject_of
+from raftlog.records.schemas.registry import SchemaRegistry
+from raftlog.text import exact_json
+
+from ..client import NO_REGISTRY, TableClient
+from ..formats.types import VALUE
+from ..origin import kind_of
+from ..table import NO_TIME, TIMES_MS
+from .change import DELETE, TOMBSTONE, TRUNCATE, Change, Form
+from .encodings import (
+    GUESSED,
+    PLACEHOLDER_SIGNS,
+    PLACEHOLDERS,
+    UNREADABLE,
+    ConnectReader,
+    Convert,
+    Encoding,
+    connect_schema,
+    declared_conversion,
+    encoding_of,
+    text_of,
+)
+from .kinds import JSONB, TEXT, known
+
+COLUMNS_HEADER: Final = "raftlog.columns"
+PLANS_KEPT_MAX: Final = 1000
+HEX_PREFIX: Final = "\\x"
+
+
+class Envelope(msgspec.Struct, gc=False):
+    op: Literal["r", "c", "u", "d", "t"]
+    source: Raw
+    before: dict[str, Any] | None = None
+    after: dict[str, Any] | None = None
+    ts_us: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] | None = None
+
+
+class Embedded(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """What Connect's JSON converter writes by default."""
+
+    schema: Raw
+    payload: Raw
+
+
+class Plan(NamedTuple):
+    """The form of some rows, and the conversions that their fields need, in order."""
+
+    form: Form
+    conversions: tuple[tuple[str, Convert], ...]
+
+
+def _as_written(digits: str) -> Raw:
+    return Raw(digits.encode())
+
+
+ENVELOPES: Final = msgspec.json.Decoder(Envelope, float_hook=_as_written)
+EMBEDDED: Final = msgspec.json.Decoder(Embedded)
+ANY_JSON: Final = msgspec.json.Decoder(float_hook=_as_written)
+
+
+class ChangeParser:
+    """Parses the records of one topic. A bad record becomes a change with an error."""
+
+    def __init__(self, client: TableClient, topic: str, registry_url: str | None) -> None:
+        self._client = client
+        self._topic = topic
+        self._registry_url = registry_url
+        self._registry: SchemaRegistry | None = None
+        self._has_looked = False  # True once this batch has looked for the registry.
+        self._declared: Mapping[str, str] = {}
+        self._takes_whole = True
+        self._plan = lru_cache(PLANS_KEPT_MAX)(self._make_plan)
+
+    def use(self, declared: Mapping[str, str], *, has_fields: bool) -> None:
+        """Set the declared kinds. If the table `has_fields`, a value without fields is bad."""
+        self._takes_whole = not has_fields
+        if declared != self._declared:
+            self._declared = declared
+            self._plan.cache_clear()
+
+    def parse(self, raw: pa.RecordBatch) -> list[Change]:
+        """Return one change for each record of a Scanner. Raises ClientError."""
+        self._has_looked = False
+        numbers = (raw[name].to_numpy().tolist() for name in ("partition", "offset"))
+        times_ms = raw["timestamp_ms"].to_numpy()
+        changes = list(map(Change, *numbers, times_ms.tolist(), self._keys(raw)))
+        may_lack = pc.match_substring_regex(raw["value"], PLACEHOLDER_SIGNS).fill_null(False)
+        for change, value, header, schema_header, is_suspect in zip(
+            changes,
+            raw["value"].to_pylist(),
+            _last_headers(raw, COLUMNS_HEADER),
+            _last_headers(raw, header_of("value")),
+            may_lack.to_numpy(zero_copy_only=False).tolist(),
+            strict=True,
+        ):
+            try:
+                if value is None:
+                    change.op = TOMBSTONE
+                elif schema_header is None and value[:1] > b"\1":
+                    self._read_json(change, value, header, is_suspect)
+                else:
+                    self._read_framed(change, value, header, schema_header)
+            except Unconvertible as problem:
+                change.error = f"the value {problem}"
+            except UNREADABLE as problem:
+                change.error = f"the value can't be read: {problem}"
+
+        is_odd = (times_ms < TIMES_MS.start) | (times_ms >= TIMES_MS.stop)
+        for index in np.flatnonzero(is_odd).tolist():
+            change = changes[index]
+            change.error = f"the timestamp {change.timestamp_ms} is not within the years 1 to 9999"
+            change.timestamp_ms = NO_TIME
+        return changes
+
+    def _keys(self, raw: pa.RecordBatch) -> list[str | None]:
+        """Return each key as a text that does not depend on the version of its schema."""
+        keys = raw["key"]
+        headers = _last_headers(raw, header_of("key"))
+        is_special = pc.match_substring_regex(keys, r'\x00|^\x01|^\\x|"payload"')
+        if not is_special.true_count and not any(headers):
+            with suppress(pa.ArrowInvalid):
+                return list(keys.cast(pa.string()).to_pylist())
+        return [
+            None if key is None else self._key(key, header)
+            for key, header in zip(keys.to_pylist(), headers, strict=True)
+        ]
+
+    def _key(self, key: bytes, header: bytes | None) -> str:
+        with suppress(Unconvertible, *UNREADABLE):
+            frame = self._frame(key, "key", header)
+            if frame is not None and (registry := self._find_registry()) is not None:
+                text = registry.codec.decode_frame(frame)
+                with suppress(ValueError):
+                    text = msgspec.json.format(text, indent=-1)
+                key = text
+            elif b'"payload"' in key:
+                key = msgspec.json.format(EMBEDDED.decode(key).payload, indent=-1)
+        with suppress(UnicodeError):
+            if b"\0" not in key and not key.startswith(HEX_PREFIX.encode()):
+                return key.decode()
+        return HEX_PREFIX + key.hex()
+
+    def _frame(self, data: bytes, part: Part, header: bytes | None) -> Frame | None:
+        # No schema has the id 0, but small binary numbers begin like this.
+        if self._registry_url == NO_REGISTRY or (header is None and data.startswith(bytes(5))):
+            return None
+        headers = [] if header is None else [(header_of(part), header)]
+        return frame_of(data, part, headers, subject_of(self._topic, part))
+
+    def _find_registry(self) -> SchemaRegistry | None:
+        if self._registry is None and not self._has_looked:
+            self._registry = self._client.registry(self._registry_url)
+            self._has_looked = True
+        return self._registry
+
+    def _read_framed(
+        self, change: Change, data: bytes, header: bytes | None, schema_header: bytes | None
+    ) -> None:
+        frame = self._frame(data, "value", schema_header)
+        if frame is None:
+            self._read_json(change, data, header, True)
+            return
+        registry = self._find_registry()
+        if registry is None:
+            raise ClientError(
+                f"{self._topic}: the values seem to have a schema; name their registry with "
+                f"--registry, or do without schemas with --registry {NO_REGISTRY}"
+            )
+        schema: Any = registry.codec.format(frame.schema_id)
+        if kind_of(schema) != "Avro" or schema.root.kind != "record":
+            self._read_json(change, registry.codec.decode_frame(frame), header, True)
+            return
+        value = ConnectReader(schema.types, frame.payload).whole(schema.root)
+        if value.keys() >= {"op", "source", "before", "after"}:
+            envelope = msgspec.convert(value | {"source": Raw()}, Envelope)
+            self._take_envelope(change, envelope, header, schema.root, True)
+        else:
+            self._take_row(change, value, None, schema.root, False)
+
+    def _read_json(self, change: Change, data: Any, header: bytes | None, is_suspect: bool) -> None:
+        schema = None
+        if header is None and data.find(b'"payload"') >= 0:
+            with suppress(ValueError):
+                embedded = EMBEDDED.decode(data)
+                if (text := bytes(embedded.schema)).startswith(b"{") and b'"type"' in text:
+                    schema = text
+                    data = bytes(embedded.payload)
+        if header is not None or data.find(b'"op"') >= 0:
+            try:
+                envelope = ENVELOPES.decode(data)
+            except ValueError:
+                if header is not None:
+                    raise
+            else:
+                if envelope.op == TRUNCATE or envelope.after or envelope.before:
+                    self._take_envelope(change, envelope, header, schema, is_suspect)
+                    return
+                if envelope.op == DELETE and data.find(b'"before"') >= 0:
+                    change.op = DELETE
+                    return
+        try:
+            row = ANY_JSON.decode(data)
+        except ValueError:
+            row = _lenient_json(data)
+        if type(row) is not dict:
+            if not self._takes_whole:
+                raise Mismatch("it is not a JSON object")
+            row = {VALUE: data if self._declared.get(VALUE) == "bytea" else data.decode()}
+            schema = None
+        self._take_row(change, row, None, schema, False)
+
+    def _take_envelope(
+        self,
+        change: Change,
+        envelope: Envelope,
+        header: bytes | None,
+        schema: Any,
+        is_suspect: bool,
+    ) -> None:
+        op = change.op = envelope.op
+        change.event_us = envelope.ts_us
+        row = envelope.before if op == DELETE else envelope.after
+        if row is None:
+            if op not in (DELETE, TRUNCATE):
+                raise Mismatch("the envelope has no row in `after`")
+            row = {}
+        if is_suspect and op != "r":
+            change.unavailable = tuple(name for name, each in row.items() if each in PLACEHOLDERS)
+            row |= dict.fromkeys(change.unavailable)
+        self._take_row(change, row, header, schema, True)
+
+    def _take_row(
+        self,
+        change: Change,
+        row: dict[str, Any],
+        header: bytes | None,
+        schema: Any,
+        is_envelope: bool,
+    ) -> None:
+        if header is None and schema is None:
+            plan = self._plan(None, None, is_envelope, (*row,), (*map(type, row.values()),))
+        else:
+            plan = self._plan(header, schema, is_envelope, (*row,), ())
+        for name, convert in plan.conversions:
+            if (value := row.get(name)) is not None:
+                try:
+                    row[name] = convert(value)
+                except UNREADABLE as problem:
+                    raise Mismatch(f"{name}: {problem}") from None
+        change.row = row
+        change.form = plan.form
+
+    def _make_plan(
+        self,
+        header: bytes | None,
+        schema: Any,
+        is_envelope: bool,
+        names: tuple[str, ...],
+        classes: tuple[type, ...],
+    ) -> Plan:
+        """Return the plan for rows with these fields. `classes` are those of untyped values."""
+        if header is not None:
+            named = msgspec.json.decode(header, type=dict[str, Any])
+            encodings = {name: Encoding(known(kind)) for name, kind in named.items()}
+        elif schema is not None:
+            encodings = _encodings_in(schema, is_envelope=is_envelope)
+        else:
+            encodings = {
+                name: Encoding(GUESSED.get(each, JSONB))
+                for name, each in zip(names, classes, strict=True)
+                if each is not type(None)
+            }
+        guessed = set(encodings) if classes else set(names) - set(encodings)
+        encodings |= {name: Encoding(TEXT) for name in guessed - set(encodings)}
+
+        kinds = {name: each.kind for name, each in encodings.items()}
+        conversions = [(name, each.convert) for name, each in encodings.items() if each.convert]
+        for name in kinds.keys() & self._declared.keys():
+            kind = self._declared[name]
+            # Connect's schema calls a decimal in a string just a string, so that needs nothing.
+            is_untyped = name in guessed or kinds[name] in ("integer", "bigint")
+            convert: Callable[[Any], Any] | None = text_of if kind == TEXT else None
+            if is_untyped and kind != TEXT:
+                convert = declared_conversion(kind, is_envelope=is_envelope)
+            if convert is not None:
+                conversions.append((name, convert))
+            kinds[name] = kind
+        return Plan(Form(kinds, frozenset(guessed - self._declared.keys())), tuple(conversions))
+
+
+def _encodings_in(schema: Any, *, is_envelope: bool) -> dict[str, Encoding]:
+    """Return the encodings of a row, from the text of Connect's schema or from an Avro type."""
+    found = msgspec.json.decode(schema) if isinstance(schema, bytes) else connect_schema(schema)
+    if is_envelope:
+        found = {field["field"]: field for field in found["fields"]}["after"]
+    return {str(field["field"]): encoding_of(field) for field in found["fields"]}
+
+
+def _lenient_json(data: bytes) -> Any:
+    """Return an object that has NaN or Infinity, which many programs write, or else None."""
+    try:
+        value = exact_json.loads(data)
+        msgspec.json.encode(value)  # It refuses lone surrogates, which no table can hold.
+    except ValueError:
+        return None
+    return value
+
+
+def _last_headers(raw: pa.RecordBatch, name: str) -> list[bytes | None]:
+    """Return the last header with this name of each record. Equal ones are the same object."""
+    headers = raw["headers"]
+    pairs = headers.flatten()
+    is_named = pc.equal(pairs.field("key"), name)
+    if not is_named.true_count:
+        return [None] * len(raw)
+    values = pairs.field("value").filter(is_named).dictionary_encode(null_encoding="encode")
+    choices = [*values.dictionary.to_pylist(), None]
+    indexes = np.full(len(raw), -1)
+    indexes[pc.list_parent_indices(headers).filter(is_named).to_numpy()] = values.indices.to_numpy()
+    return [choices[index] for index in indexes.tolist()]
+
+
+def obstacle(change: Change, *, partition_count: int) -> str | None:
+    """Return why no table of rows by key can follow a topic with this change, or None."""
+    if change.key is not None or change.op in (None, TOMBSTONE) or change.error is not None:
+        return None
+    if change.op != TRUNCATE:
+        return "the change has no key; give the source table a primary key"
+    if partition_count > 1 and change.event_us is None:
+        return "the truncation has no ts_us, which tells the rows that it removes from the others"
+    return None
+
+
+def horizon_of(changes: list[Change], *, partition_count: int) -> int:
+    """Return the time of the last truncation of all partitions among these changes, or 0."""
+    keyless = [change for change in changes if change.key is None and partition_count > 1]
+    return max(
+        (each.event_us or 0 for each in keyless if each.truncates_all and each.error is None),
+        default=0,
+    )

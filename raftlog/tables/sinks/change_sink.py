@@ -1,0 +1,337 @@
+"""A sink that reads records as changes. lake_upserts.py and postgres_sink.py complete it.
+
+It keeps the invariant of sink.py: each record is either applied to the main table, or is in the
+table of bad records. With upserts, a bad record also removes the row of its key.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import cache
+from itertools import chain
+from typing import Any, ClassVar, Final
+
+import pyarrow as pa
+
+from raftlog.client.errors import ClientError
+
+from ..changes.change import PLAIN, TOMBSTONE, TRUNCATE, Change, RowId
+from ..changes.layout import ChangeLayout, Naming, declared_kinds
+from ..changes.parsing import ChangeParser, horizon_of, obstacle
+from ..client import TableClient
+from ..columns import ERROR, OFFSET, PARTITION
+from ..formats.types import VALUE
+from ..sampling import sample_of
+from ..scan import ROWS_MAX, Offsets, Scanner
+from ..table import undecoded
+from .bad_records import REASONS_MAX, bad_rows, reasons_of
+from .layout import Layout
+from .missed_deletes import MissedDeletes
+from .repair import Repair
+from .sink import Committed, Options, Sink
+from .store import RowsRefused, State, Store, wall_ms
+
+FIRST_SAMPLE: Final = 100  # These records only order the first columns. Later ones can add more.
+# The memory of a buffered change, in addition to the bytes of its record.
+CHANGE_BYTES: Final = 400
+FIELD_BYTES: Final = 80
+
+
+class ChangeSink(Sink, ABC):
+    NAMING: ClassVar[Naming] = Naming()
+
+    def __init__(
+        self,
+        client: TableClient,
+        topic: str,
+        store: Store,
+        options: Options,
+        *,
+        report: Callable[[Committed], None],
+        warn: Callable[[str], None],
+    ) -> None:
+        super().__init__(client, topic, store, options, report=report, warn=warn)
+        self._declared = declared_kinds(options.types)
+        self._parser = ChangeParser(client, topic, options.registry)
+        self._current = Layout(changes=ChangeLayout(options.upserts))
+        self._warn_once = cache(warn)
+        self._missed = MissedDeletes(client, topic, self._warn_once)
+        self._is_upsert = options.upserts
+        self._is_repairing = False
+        self._has_split_keys = False
+        # The records that the table has refused, by partition and offset, and the ends of their
+        # commit. That commit is repeated without newer records, which could be refused in turn.
+        self._refused: dict[tuple[int, int], str] = {}
+        self._repeated_ends: dict[int, int] | None = None
+
+    @abstractmethod
+    def _commit_layout(self, before: ChangeLayout | None) -> None:
+        """Create the table, or give it the columns of `_changes_layout`. Raises Overtaken."""
+
+    @abstractmethod
+    def _commit_changes(self, changes: list[Change]) -> None:
+        """Apply changes, and commit them with `_state()`. Raises Overtaken."""
+
+    def _prepare(self, changes: list[Change]) -> None:
+        """Convert the values for the table, and set the error of the changes that do not fit."""
+
+    # --- columns ---
+
+    @property
+    def _layout(self) -> Layout:
+        return self._current
+
+    @property
+    def _changes_layout(self) -> ChangeLayout:
+        assert self._current.changes is not None
+        return self._current.changes
+
+    @property
+    def _chunk_limits(self) -> tuple[int, int | None]:
+        return ROWS_MAX, None
+
+    def _use(self, layout: Layout) -> None:
+        self._current = layout
+        columns = self._changes_layout.columns
+        has_fields = bool(columns) and all(column.field != VALUE for column in columns)
+        self._parser.use(self._changes_layout.declared, has_fields=has_fields)
+
+    def _create(self, scanner: Scanner) -> bool:
+        self._parser.use(self._declared, has_fields=False)
+        sample = sample_of(scanner, self._topic.offsets, FIRST_SAMPLE)
+        changes = [change for raw in sample for change in self._parser.parse(raw)]
+        if not changes:
+            return False
+        if (problem := self._obstacle(changes[0])) is not None:
+            raise self._stop_at(changes[0], problem)
+        # A few values without fields among objects are bad records, and get no column.
+        with_fields = [each for each in changes if each.form.kinds.keys() - {VALUE}]
+        layout = ChangeLayout(self._is_upsert).grown(with_fields or changes, self.NAMING)
+        self._warn_of_new_names(layout)
+        self._offsets = self._starts()
+        self._missed.complete_ms = wall_ms()
+        self._adopt(layout.declaring(self._declared, self.NAMING))
+        self._is_declared = True
+        return True
+
+    def _declare(self) -> None:
+        if not self._is_declared:
+            self._warn_of_new_names(self._changes_layout)
+            self._adopt(self._changes_layout.declaring(self._declared, self.NAMING))
+            self._is_declared = True
+
+    def _warn_of_new_names(self, layout: ChangeLayout) -> None:
+        for field in sorted(self._declared.keys() - {column.field for column in layout.columns}):
+            self._warn_once(
+                f"{self._store.place}: a type is declared for {field}, "
+                "which becomes a new column; check the spelling"
+            )
+
+    def _adopt(self, layout: ChangeLayout) -> None:
+        """Commit a layout, unless the table has it already. Raises Overtaken."""
+        before = None if self._store.state is None else self._changes_layout
+        if layout == before:
+            return
+        self._commit()  # The changes in memory have the old layout.
+        self._is_loaded = False
+        for old, new in layout.retyped_since(before or layout):
+            self._events.warn(
+                f"{self._store.place}: the column {new.name} changes from {old.kind} to {new.kind}"
+            )
+        self._use(self._current._replace(changes=layout))
+        self._commit_layout(before)
+        self._is_loaded = True
+
+    # --- reading ---
+
+    def _continue_from(self, state: State) -> None:
+        super()._continue_from(state)
+        self._missed.complete_ms = state.complete_ms
+        if state.topic_id is None:  # The topic is new, so its offsets are other records.
+            self._refused = {}
+
+    def _unread(self) -> Offsets:
+        unread = super()._unread()
+        if (ends := self._repeated_ends) is None:
+            return unread
+        return {
+            partition: range(each.start, min(each.stop, ends.get(partition, 0)))
+            for partition, each in unread.items()
+        }
+
+    def _scan(self, scanner: Scanner) -> bool:
+        if not super()._scan(scanner):
+            return False
+        if self._repeated_ends is not None:
+            self._commit()
+            self._repeated_ends = None
+            self._refused = {}
+            return False
+        if self._is_upsert:
+            self._missed.complete_ms = self._found_ms
+        return True
+
+    def _check_chunk(self, raw: pa.RecordBatch, covered: Offsets) -> None:
+        if self._is_upsert and (problem := self._missed.problem(raw, covered)) is not None:
+            self._report_loss(problem)
+            self._missed.complete_ms = wall_ms()
+
+    def _fitted(self, raw: pa.RecordBatch) -> list[Change]:
+        """Return the changes of records, after the table has got the columns that they need."""
+        changes = self._parser.parse(raw)
+        layout = self._changes_layout.grown(changes, self.NAMING)
+        if self._is_upsert:
+            horizon_us = horizon_of(changes, partition_count=len(self._topic.offsets))
+            layout = layout._replace(horizon_us=max(layout.horizon_us, horizon_us))
+            for change in changes:
+                if change.key is None and change.op in (PLAIN, TOMBSTONE):
+                    change.error = change.error or "the record has no key, which --upsert needs"
+        self._adopt(layout)
+        self._prepare(changes)
+        for change in changes if self._refused else ():
+            change.error = change.error or self._refused.get((change.partition, change.offset))
+        return changes
+
+    def _add(self, raw: pa.RecordBatch) -> bool:
+        changes = self._fitted(raw)
+        ahead = {
+            (partition, offset)
+            for partition, offsets in self._bad_ahead.items()
+            for offset in offsets.tolist()
+        }
+        # The table of bad records has these already, but they must still remove their rows.
+        for change in changes if ahead else ():
+            if (change.partition, change.offset) in ahead:
+                change.error = change.error or "it is in the table of bad records"
+
+        odd = [index for index, each in enumerate(changes) if each.error or each.key is None]
+        bad = []
+        for index in odd:
+            change = changes[index]
+            problem = self._obstacle(change)
+            if change.error is not None and (change.partition, change.offset) not in ahead:
+                if self._options.stops_at_bad:
+                    problem = f"it is a bad record: {change.error}"
+                else:
+                    bad.append(index)
+            if problem is not None:
+                self._buffer(raw[:index], changes[:index], bad)
+                self._offsets |= {each.partition: each.offset + 1 for each in changes[:index]}
+                self._commit()
+                raise self._stop_at(change, problem)
+        self._buffer(raw, changes, bad)
+        return True
+
+    def _obstacle(self, change: Change) -> str | None:
+        problem = obstacle(change, partition_count=len(self._topic.offsets))
+        return f"{problem}, or copy without --upsert" if problem and self._is_upsert else None
+
+    def _stop_at(self, change: Change, problem: str) -> ClientError:
+        return ClientError(
+            f"stopped before {self._topic.name}-{change.partition}, offset {change.offset}, "
+            f"because {problem}"
+        )
+
+    def _buffer(self, raw: pa.RecordBatch, changes: list[Change], bad: Sequence[int] = ()) -> None:
+        if bad:
+            self._bad.append(self._bad_rows(raw.take(bad), [changes[index] for index in bad]))
+            self._size_bytes += self._bad[-1].nbytes
+        self._rows.append(changes)
+        field_count = sum([len(change.row) for change in changes])
+        self._size_bytes += raw["value"].nbytes + raw["key"].nbytes
+        self._size_bytes += CHANGE_BYTES * len(changes) + FIELD_BYTES * field_count
+
+    def _bad_rows(self, raw: pa.RecordBatch, changes: Sequence[Change]) -> pa.RecordBatch:
+        texts = [(change.error or "").encode(errors="backslashreplace") for change in changes]
+        rows = pa.record_batch(undecoded(raw) | {ERROR: pa.array(texts, pa.string())})
+        return bad_rows(rows, raw, self._topic_id)
+
+    # --- committing ---
+
+    def _state(self) -> State:
+        return super()._state()._replace(complete_ms=self._missed.complete_ms * self._is_upsert)
+
+    def _has_changes_since(self, committed: State) -> bool:
+        is_old = self._is_upsert and self._missed.is_worth_storing(committed.complete_ms)
+        return is_old or super()._has_changes_since(committed)
+
+    def _commit_rows(self, parts: list[Any]) -> int:
+        changes: list[Change] = list(chain.from_iterable(parts))
+        try:
+            self._commit_changes(changes)
+        except RowsRefused as refusal:
+            self._refused |= refusal.reasons
+            self._repeated_ends = None if self._is_repairing else dict(self._offsets)
+            raise
+        return len([change for change in changes if change.error is None])
+
+    # --- repairs ---
+
+    def _repair(self) -> None:
+        """Apply the bad records that fit the current columns. Raises Overtaken."""
+        self._is_repairing = True
+        repair = Repair(self._store, self.errors, self._topic_id)
+        repair.finish_earlier()
+        self.repaired.left = 0
+        self.repaired.reasons = []
+        is_newest = self._newest_of(repair) if self._is_upsert else None
+        settled = []
+        for raw in repair.records():
+            self._events.polling()
+            changes = self._fitted(raw)
+            applied = []
+            left = []
+            for index, change in enumerate(changes):
+                verdict = True if is_newest is None else is_newest.get(_place_of(change))
+                if verdict is None:
+                    change.error = change.error or "the topic no longer has it, so it may be old"
+                if verdict is not False:
+                    (left if change.error else applied).append(index)
+            self._buffer(raw.take(pa.array(applied, pa.int64())), [changes[n] for n in applied])
+            done = raw.take(pa.array(sorted({*range(len(raw))} - {*left}), pa.int64()))
+            settled.append(pa.table({PARTITION: done["partition"], OFFSET: done["offset"]}))
+            self._repaired_count += len(done)
+            self._commit_if_full()
+            if left:
+                still_bad = self._bad_rows(raw.take(left), [changes[index] for index in left])
+                self.repaired.left += len(left)
+                self.repaired.reasons += reasons_of(pa.table(still_bad))
+                del self.repaired.reasons[REASONS_MAX:]
+        self._commit()
+        repair.remove(settled)
+
+    def _newest_of(self, repair: Repair) -> dict[tuple[int, int], bool]:
+        """Tell for each bad record with a key whether nothing has replaced it, by its place.
+
+        The table has no trace of a later delete, so this reads the topic again. The result lacks
+        the records that the topic no longer has.
+        """
+        places = set()
+        for raw in repair.records():
+            places |= {*zip(raw["partition"].to_pylist(), raw["offset"].to_pylist(), strict=True)}
+        starts = {partition: offset for partition, offset in sorted(places, reverse=True)}
+        wanted = {
+            partition: range(max(start, self._starts()[partition]), self._offsets[partition])
+            for partition, start in starts.items()
+        }
+        is_newest = {}
+        newest: dict[RowId, tuple[int, int]] = {}
+        with closing(Scanner(self._client.session(), self._topic, self._events)) as scanner:
+            for raw, _ in scanner.chunks(wanted):
+                for change in self._parser.parse(raw):
+                    replaced = [(change.partition, change.key or "")] * (change.key is not None)
+                    if change.op == TRUNCATE:
+                        replaced = [each for each in newest if each[0] == change.partition]
+                    for row_id in newest.keys() & replaced:
+                        is_newest[newest.pop(row_id)] = False
+                    if _place_of(change) in places and change.key is not None:
+                        if change.op != TRUNCATE:
+                            newest[change.partition, change.key] = _place_of(change)
+                            is_newest[_place_of(change)] = True
+        return is_newest
+
+
+def _place_of(change: Change) -> tuple[int, int]:
+    return change.partition, change.offset

@@ -1,0 +1,205 @@
+"""Keeps the newest row of each key in a Delta or Iceberg table.
+
+Neither library can mark single rows as deleted, so a commit writes again each file that has a
+changed row. To keep that cheap, files are small and sorted by key, and the sink remembers the range
+of each file's keys. It reads the keys of a file only if a changed key is in that range.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from functools import cached_property, partial
+from typing import Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from ..changes.arrow_rows import arrow_type, convert_rows, retyped, table_of
+from ..changes.change import (
+    DELETE,
+    Change,
+    NetChanges,
+    completed,
+    split_key_warning,
+    unavailable_warning,
+)
+from ..changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
+from ..columns import KEY, PARTITION
+from .change_sink import ChangeSink
+from .store import DataFile, LakeStore, Replacement
+
+FILE_ROWS_MAX: Final = 100_000
+LENGTH_DIGITS: Final = 10
+
+
+class KeyRange(NamedTuple):
+    """The first and the last key of a file, as ranks."""
+
+    first: str
+    last: str
+
+
+def _ranks(keys: pa.Array) -> pa.Array:
+    """Return texts that sort short keys first, so that increasing numbers stay together."""
+    lengths = pc.utf8_lpad(pc.binary_length(keys).cast(pa.string()), LENGTH_DIGITS, "0")
+    return pc.binary_join_element_wise(lengths, keys, "")
+
+
+class LakeUpsertSink(ChangeSink):
+    _store: LakeStore
+
+    @cached_property
+    def _ranges(self) -> dict[str, KeyRange]:
+        """By the path of a file. A file never changes."""
+        return {}
+
+    def _prepare(self, changes: list[Change]) -> None:
+        with_rows = [each for each in changes if each.error is None and each.op != DELETE]
+        for change, reason in convert_rows(with_rows, self._changes_layout):
+            change.error = reason
+
+    def _commit_layout(self, before: ChangeLayout | None) -> None:
+        layout = self._changes_layout
+        columns = [
+            new
+            for old, new in layout.retyped_since(before or layout)
+            if arrow_type(old.kind) != arrow_type(new.kind)
+        ]
+        if columns:
+            self._use(self._layout._replace(rewrite_count=self._layout.rewrite_count + 1))
+            self._store.rewrite(self._state(), partial(self._retyped, columns))
+        else:
+            self._store.commit(self._state(), table_of([], layout))
+
+    def _retyped(self, columns: Sequence[Column], rows: pa.Table) -> pa.Table:
+        for column in columns:
+            name = self._store.column_name(column.name)
+            if name in rows.schema.names:
+                index = rows.schema.get_field_index(name)
+                rows = rows.set_column(index, name, retyped(rows[name], column))
+        return rows
+
+    def _commit_changes(self, changes: list[Change]) -> None:
+        net = NetChanges(changes, horizon_us=self._changes_layout.horizon_us)
+        schema = table_of([], self._changes_layout).schema
+        self._store.replace_files(self._state(), schema, partial(self._replacement, net))
+
+    def _replacement(self, net: NetChanges, files: Sequence[DataFile]) -> Replacement:
+        """Find the files that have rows which these changes remove or replace."""
+        for path in self._ranges.keys() - {file.path for file in files}:
+            del self._ranges[path]
+        changed = _Changed(net)
+        removed = []
+        for file in files:
+            known = self._ranges.get(file.path)
+            if not changed.may_touch(known):
+                continue
+            ids = self._ids_of(file.read([self._partition_name, KEY, EVENT_US]))
+            if len(ids):
+                extremes = pc.min_max(_ranks(ids[KEY])).as_py()
+                self._ranges[file.path] = KeyRange(extremes["min"], extremes["max"])
+            is_gone = changed.gone_among(ids)
+            changed.note_staying(ids.filter(~is_gone))
+            if is_gone.any():
+                removed.append((file, is_gone.all()))
+        if changed.split_key is not None and not self._has_split_keys:
+            self._has_split_keys = True
+            self._events.warn(split_key_warning(self._store.place, changed.split_key))
+        return Replacement([file for file, _ in removed], self._new_files(changed, removed))
+
+    @property
+    def _partition_name(self) -> str:
+        return self._store.column_name(PARTITION)
+
+    def _ids_of(self, rows: pa.Table) -> pa.Table:
+        ids = rows.select([self._partition_name, KEY, EVENT_US])
+        return ids.rename_columns([PARTITION, KEY, EVENT_US])
+
+    def _new_files(
+        self, changed: _Changed, removed: Sequence[tuple[DataFile, bool]]
+    ) -> Iterator[pa.Table]:
+        """Yield the rows that stay of each file, and then the new rows."""
+        rows = dict(changed.net.rows)
+        lacking = [key for (_, key), change in rows.items() if change.unavailable]
+        for file, is_all_gone in removed:
+            if is_all_gone and not lacking:
+                continue
+            old = file.read(None)
+            if lacking:
+                is_kept = ~changed.truncated_among(self._ids_of(old))
+                earlier = old.filter(is_kept & np.asarray(pc.is_in(old[KEY], pa.array(lacking))))
+                self._complete(rows, changed.net, earlier)
+            staying = old.filter(~changed.gone_among(self._ids_of(old)))
+            yield from _in_files(staying)
+
+        if any(change.unavailable for change in rows.values()):
+            self._warn_once(unavailable_warning(self._store.place))
+        new = table_of(list(rows.values()), self._changes_layout)
+        yield from _in_files(
+            new.rename_columns(list(map(self._store.column_name, new.column_names)))
+        )
+
+    def _complete(
+        self, rows: dict[tuple[int, str], Change], net: NetChanges, earlier: pa.Table
+    ) -> None:
+        """Give new rows the values that they lack, from the rows that they replace."""
+        columns = self._changes_layout.columns
+        for old in earlier.to_pylist():
+            row_id = (old[self._partition_name], old[KEY])
+            if row_id in rows and row_id not in net.deleted:
+                values = {
+                    each.field: old.get(self._store.column_name(each.name)) for each in columns
+                }
+                lacking = [each.field for each in columns if each.name in (old[UNAVAILABLE] or ())]
+                rows[row_id] = completed(rows[row_id], values, lacking)
+
+
+def _in_files(rows: pa.Table) -> Iterator[pa.Table]:
+    if len(rows):
+        rows = rows.take(pc.sort_indices(_ranks(rows[KEY])))
+    for start in range(0, len(rows), FILE_ROWS_MAX):
+        yield rows.slice(start, FILE_ROWS_MAX)
+
+
+class _Changed:
+    """Finds the rows that net changes remove or replace, by their partitions and keys."""
+
+    def __init__(self, net: NetChanges) -> None:
+        self.net = net
+        row_ids = [*net.deleted, *net.rows]
+        keys = pa.array([key for _, key in row_ids], pa.string())
+        self._ranks = _ranks(keys).sort().to_pylist()
+        self._ids = _joined(pa.array([partition for partition, _ in row_ids], pa.int32()), keys)
+        self._new_keys = pa.array([key for _, key in net.rows], pa.string())
+        counts = self._new_keys.value_counts()
+        repeated = counts.field("values").filter(pc.greater(counts.field("counts"), 1))
+        self.split_key: str | None = repeated[0].as_py() if len(repeated) else None
+
+    def may_touch(self, keys: KeyRange | None) -> bool:
+        if self.net.truncated:
+            return True
+        index = 0 if keys is None else bisect_left(self._ranks, keys.first)
+        return index < len(self._ranks) and (keys is None or self._ranks[index] <= keys.last)
+
+    def truncated_among(self, ids: pa.Table) -> np.ndarray:
+        is_truncated = np.isin(ids[PARTITION].to_numpy(), list(self.net.truncated))
+        if self.net.truncated_us:
+            is_older = pc.less(ids[EVENT_US], self.net.truncated_us).fill_null(False)
+            is_truncated |= np.asarray(is_older)
+        return is_truncated
+
+    def gone_among(self, ids: pa.Table) -> np.ndarray:
+        is_changed = pc.is_in(_joined(ids[PARTITION], ids[KEY]), self._ids)
+        return np.asarray(self.truncated_among(ids) | np.asarray(is_changed))
+
+    def note_staying(self, ids: pa.Table) -> None:
+        """Look for a row that stays although another partition has a new row with its key."""
+        if self.split_key is None:
+            split = ids[KEY].filter(pc.is_in(ids[KEY], self._new_keys))
+            self.split_key = split[0].as_py() if len(split) else None
+
+
+def _joined(partitions: pa.Array, keys: pa.Array) -> pa.Array:
+    return pc.binary_join_element_wise(partitions.cast(pa.string()), keys, ":")

@@ -1,0 +1,68 @@
+"""Notices that compaction may have removed deletes before a sink with upserts has read them.
+
+An unread delete was written after the moment at which the sink last had all records. It stays in
+the topic for the compaction lag, and then for `delete.retention.ms`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property
+from typing import Final
+
+import pyarrow as pa
+
+from raftlog.client.errors import NotAuthorized
+
+from ..client import TableClient
+from ..scan import Offsets, count_of
+from .store import wall_ms
+
+# The table's copy of `complete_ms` may be older by this fraction of the time that a delete stays.
+STORED_AGE_SHARE: Final = 0.1
+STORED_AGE_MS_MIN: Final = 60_000
+
+
+class MissedDeletes:
+    """The methods raise ClientError."""
+
+    def __init__(self, client: TableClient, topic: str, warn: Callable[[str], None]) -> None:
+        self._client = client
+        self._topic = topic
+        self._warn = warn
+        self.complete_ms = 0  # The sink has read all that the topic had at this time.
+
+    @cached_property
+    def _kept_ms(self) -> int | None:
+        """How long a delete stays at least, or None if the topic is not compacted."""
+        try:
+            configs = self._client.topic_configs(self._topic)
+        except NotAuthorized:
+            self._warn(
+                f"{self._topic}: without DESCRIBE_CONFIGS on it, "
+                "the sink can't notice deletes that compaction removes during a long pause"
+            )
+            return None
+        if "compact" not in configs.get("cleanup.policy", ""):
+            return None
+        names = ("min.compaction.lag.ms", "delete.retention.ms")
+        return sum(int(configs.get(name, 0)) for name in names)
+
+    def problem(self, raw: pa.RecordBatch, covered: Offsets) -> str | None:
+        """Return why deletes may be missing between these records, or None."""
+        if len(raw) == count_of(covered) or self._kept_ms is None:
+            return None
+        if wall_ms() - self.complete_ms <= self._kept_ms:
+            return None
+        return (
+            f"{self._topic}: the table is further behind than the topic keeps deletes "
+            "(delete.retention.ms), and compaction may have removed some, "
+            "so deleted rows could stay in the table"
+        )
+
+    def is_worth_storing(self, stored_ms: int) -> bool:
+        """True if an idle sink should commit, so that its next start does not seem late."""
+        age_ms = self.complete_ms - stored_ms
+        if age_ms < STORED_AGE_MS_MIN or self._kept_ms is None:
+            return False
+        return age_ms > STORED_AGE_SHARE * self._kept_ms

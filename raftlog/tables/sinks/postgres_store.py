@@ -1,0 +1,358 @@
+"""A table in PostgreSQL.
+
+The table `raftlog_sinks` in the same schema has the state of each table, as JSON with a version.
+Rows, bad records and both states are written in one transaction. That transaction first takes a
+lock for the table, so the state that it then reads stays current until it commits.
+
+Names are always quoted, and values are parameters or the data of COPY.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import zlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+import psycopg
+import pyarrow as pa
+from psycopg.sql import Identifier
+
+from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.postgres.connections import Connection, connect, database_errors, parse_url
+
+from ..changes.layout import Naming
+from ..columns import (
+    ERROR,
+    HEADERS,
+    OFFSET,
+    PARTITION,
+    RAW_KEY,
+    RAW_VALUE,
+    TIMESTAMP,
+    TOMBSTONE,
+)
+from .bad_records import ERRORS
+from .layout import Layout
+from .store import ERRORS_SUFFIX, TOPIC_ID, State, Store
+
+VERSION: Final = 1
+STATES: Final = "raftlog_sinks"
+NAMING: Final = Naming(63, ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"))
+LOCK_CLASS: Final = 0x72616674  # It keeps the sinks' advisory locks apart from those of others.
+# The database ends the transaction of a frozen sink after this long, so that another can continue.
+FROZEN_TIMEOUT: Final = "120s"
+PART_ROWS: Final = 2000
+ERROR_COLUMNS: Final = {
+    PARTITION: "integer",
+    OFFSET: "bigint",
+    TIMESTAMP: "timestamp with time zone",
+    HEADERS: "json",
+    TOMBSTONE: "boolean",
+    ERROR: "text",
+    RAW_KEY: "bytea",
+    RAW_VALUE: "bytea",
+    TOPIC_ID: "text",
+}
+
+
+def quote(*names: str) -> str:
+    return Identifier(*names).as_string()
+
+
+class Database:
+    """The connection of one sink. It is opened when it is needed, also after an outage."""
+
+    def __init__(self, url: str) -> None:
+        parse_url(url)
+        self._url = url
+        self._connection: Connection | None = None
+        self.is_in_transaction = False
+
+    @property
+    def connection(self) -> Connection:
+        if self._connection is None:
+            self._connection = connect(self._url, application="raftlog sink")
+            self._connection.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
+        return self._connection
+
+    def run(self, statement: str, *parameters: Any) -> list[tuple[Any, ...]]:
+        """Run a statement with the parameters $1, $2 …, so that a % in a name means nothing."""
+        with psycopg.RawCursor(self.connection) as cursor:
+            cursor.execute(statement, parameters or None)
+            return cursor.fetchall() if cursor.description else []
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+
+class PostgresStore(Store):
+    """Its own methods handle the table of bad records. postgres_sink.py writes the main table."""
+
+    FORMAT = "postgres"
+    CONFLICTS = ()
+
+    def __init__(self, database: Database, table: str, main: PostgresStore | None = None) -> None:
+        """`table` is NAME or SCHEMA.NAME, without quotes. Raises InvalidArgument."""
+        schema, dot, name = table.partition(".")
+        self._schema_name = schema if dot else None
+        name = name if dot else table
+        names = [schema, name]
+        if not all(names) or "\0" in table or name == STATES:
+            raise InvalidArgument(f"{table!r} can't be the name of a sink's table")
+        if any(NAMING.shortened(each) != each for each in names):
+            raise InvalidArgument(f"{table}: a name has at most 63 bytes; choose one with --table")
+        super().__init__(table, name, None)
+        self.database = database
+        self._main = main or self
+        self._other_topics: dict[str, Any] = {}
+
+    def for_errors(self) -> Store:
+        name = NAMING.shortened(self.name + ERRORS_SUFFIX)
+        return PostgresStore(self.database, self.place.removesuffix(self.name) + name, self)
+
+    def close(self) -> None:
+        self.database.close()
+
+    @property
+    def schema_name(self) -> str:
+        if self._schema_name is None:
+            ((self._schema_name,),) = self.database.run("SELECT current_schema()")
+        if self._schema_name is None:
+            raise ClientError("the user may use no schema; name one with --table SCHEMA.NAME")
+        return self._schema_name
+
+    @property
+    def sql_name(self) -> str:
+        return quote(self.schema_name, self.name)
+
+    @property
+    def _states(self) -> str:
+        return quote(self.schema_name, STATES)
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            with database_errors():
+                yield
+        except Unreachable:
+            if not self.database.is_in_transaction:
+                self.database.close()
+            raise
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        if self.database.is_in_transaction:
+            yield
+            return
+        with self._errors(), self.database.connection.transaction():
+            self.database.run(
+                f"SET LOCAL idle_in_transaction_session_timeout = '{FROZEN_TIMEOUT}'; "
+                "SET CONSTRAINTS ALL IMMEDIATE"
+            )
+            self._lock(self._main.sql_name)
+            self.database.is_in_transaction = True
+            try:
+                yield
+            finally:
+                self.database.is_in_transaction = False
+
+    def _lock(self, name: str) -> None:
+        number = zlib.crc32(name.encode()) >> 1
+        self.database.run("SELECT pg_advisory_xact_lock($1::int, $2::int)", LOCK_CLASS, number)
+
+    def _attempt(self, state: State, write: Callable[[State], None]) -> None:
+        with self.transaction():
+            super()._attempt(state, write)
+
+    def write(self, state: State, change: Callable[[], None]) -> None:
+        """Change the table and replace the state in one step. Raises Overtaken."""
+
+        def with_state(state: State) -> None:
+            change()
+            self._store_state(state)
+
+        self._attempt(state, with_state)
+
+    def column_types(self, name: str | None = None) -> dict[str, str]:
+        """Return the types of the table's columns, or nothing if it does not exist."""
+        return dict(
+            self.database.run(
+                "SELECT attname::text, format_type(atttypid, atttypmod) FROM pg_attribute "
+                "WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped",
+                name or self.sql_name,
+            )
+        )
+
+    def _load(self, topic_id: str) -> State | None:
+        columns = self.column_types()
+        stored = []
+        # Without this column, the table was dropped, and perhaps created again by the user.
+        if OFFSET in columns and self.column_types(self._states):
+            query = f"SELECT state::text FROM {self._states} WHERE table_name = $1"
+            stored = self.database.run(query, self.name)
+        if not stored:
+            if columns and self.database.run(f"SELECT 1 FROM {self.sql_name} LIMIT 1"):
+                raise ClientError(
+                    f"{self.place} has rows, but no offsets of raftlog sink; "
+                    "choose a table that is empty or does not exist yet"
+                )
+            self._other_topics = {}
+            return None
+        try:
+            return self._parse_state(json.loads(stored[0][0]), topic_id)
+        except (ValueError, LookupError, TypeError) as error:
+            raise ClientError(f"{self.place}: its row in {STATES} can't be read: {error}") from None
+
+    def _parse_state(self, found: Mapping[str, Any], topic_id: str) -> State:
+        if found["version"] != VERSION:
+            raise ValueError("a newer version of raftlog has written it")
+        self._other_topics = found["other_topics"] | {found["topic_id"]: found["offsets"]}
+        is_last = found["topic_id"] == topic_id
+        return State(
+            topic_id if is_last else None,
+            _by_partition(self._other_topics.pop(topic_id, {})),
+            Layout.parse(found["layout"]),
+            found["topic_name"],
+            found["bad_count"],
+            found["repaired_count"],
+            _by_partition(found["epochs"] if is_last else {}),
+            found["complete_ms"],
+        )
+
+    def _store_state(self, state: State) -> None:
+        if self.state is None:
+            self._lock(self._states)  # The sink of another table may create it at the same time.
+            if not self.column_types(self._states):
+                self.database.run(_states_definition(self._states))
+        found = {"version": VERSION, **state._asdict(), "other_topics": self._other_topics}
+        self.database.run(
+            f"INSERT INTO {self._states} VALUES ($1, $2::json) "
+            "ON CONFLICT (table_name) DO UPDATE SET state = excluded.state",
+            self.name,
+            json.dumps(found | {"layout": state.layout.text()}),
+        )
+
+    def ensure_columns(self, wanted: Mapping[str, str]) -> bool:
+        """Add the columns that are missing. Return True if the table had to be created."""
+        found = self.column_types()
+        missing = [f"{quote(name)} {kind}" for name, kind in wanted.items() if name not in found]
+        if not found:
+            self.database.run(f"CREATE TABLE {self.sql_name} ({', '.join(missing)})")
+        elif missing:
+            self.database.run(f"ALTER TABLE {self.sql_name} ADD {', ADD '.join(missing)}")
+        return not found
+
+    def problems(self) -> list[str]:
+        with self._errors():
+            schema = quote(self.schema_name)
+            ((user, has_schema, may_stage, database),) = self.database.run(
+                "SELECT current_user::text, to_regnamespace($1) IS NOT NULL, "
+                "has_database_privilege(current_database(), 'TEMP'), current_database()::text",
+                schema,
+            )
+            user = quote(user)
+            if not has_schema:
+                return [f"the schema is missing: CREATE SCHEMA {schema} AUTHORIZATION {user};"]
+            fixes = (
+                [] if may_stage else [f"GRANT TEMPORARY ON DATABASE {quote(database)} TO {user}"]
+            )
+            if self._lacks("has_schema_privilege", self.schema_name, ["USAGE", "CREATE"]):
+                fixes.append(f"GRANT USAGE, CREATE ON SCHEMA {schema} TO {user}")
+            if not self._lacks("has_schema_privilege", self.schema_name, ["USAGE"]):
+                fixes += self._table_fixes(user)
+        return [f"a right is missing: {fix};" for fix in fixes]
+
+    def _table_fixes(self, user: str) -> Iterator[str]:
+        rights = ["SELECT", "INSERT", "UPDATE"]
+        if self.column_types(self._states) and self._lacks(
+            "has_table_privilege", self._states, rights
+        ):
+            yield f"GRANT {', '.join(rights)} ON {self._states} TO {user}"
+        errors = quote(self.schema_name, self.for_errors().name)
+        for table in (self.sql_name, errors):  # Only its owner can add columns to a table.
+            if self.database.run(
+                "SELECT 1 FROM pg_class WHERE oid = to_regclass($1) "
+                "AND NOT pg_has_role(relowner, 'USAGE')",
+                table,
+            ):
+                yield f"ALTER TABLE {table} OWNER TO {user}"
+
+    def _lacks(self, function: str, name: str, rights: Sequence[str]) -> bool:
+        query = f"SELECT {function}($1::text, $2::text)"
+        return not all(self.database.run(query, name, right)[0][0] for right in rights)
+
+    def _schema(self) -> pa.Schema:
+        """Return the columns that a repair can ask for."""
+        return ERRORS
+
+    def _check(self, schema: pa.Schema) -> None:
+        """Do nothing, because PostgreSQL checks the values."""
+
+    def _create(self, state: State, schema: pa.Schema) -> None:
+        self.ensure_columns(ERROR_COLUMNS)
+        self._store_state(state)
+
+    def _commit(self, state: State, rows: pa.Table) -> None:
+        self._add_bad(rows)
+        self._store_state(state)
+
+    def _add_bad(self, rows: pa.Table) -> None:
+        statement = f"COPY {self.sql_name} ({', '.join(ERROR_COLUMNS)}) FROM STDIN"
+        with self.database.connection.cursor() as cursor, cursor.copy(statement) as copy:
+            for row in rows.to_pylist():
+                headers = [
+                    [key, value if value is None else base64.b64encode(value).decode()]
+                    for key, value in map(dict.values, row[HEADERS])
+                ]
+                row |= {HEADERS: json.dumps(headers), ERROR: row[ERROR].replace("\0", "\\0")}
+                copy.write_row([row[name] for name in ERROR_COLUMNS])
+
+    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+        # The cursor of `_tables` sees the rows as they were when it was opened.
+        for index, rows in enumerate(self._tables(ERRORS)):
+            if index == 0:
+                self.database.run(f"DELETE FROM {self.sql_name}")
+            self._add_bad(convert(rows))
+        self._store_state(state)
+
+    def _tables(self, schema: pa.Schema) -> Iterator[pa.Table]:
+        # With `withhold`, the caller can commit while it reads.
+        with self.database.connection.cursor(f"rows{id(schema)}", withhold=True) as cursor:
+            cursor.execute(f"SELECT {', '.join(schema.names)} FROM {self.sql_name}")
+            while found := cursor.fetchmany(PART_ROWS):
+                rows = [dict(zip(schema.names, each, strict=True)) for each in found]
+                for row in rows if HEADERS in schema.names else ():
+                    row[HEADERS] = [
+                        {"key": key, "value": value if value is None else base64.b64decode(value)}
+                        for key, value in row[HEADERS]
+                    ]
+                yield pa.Table.from_pylist(rows, schema)
+
+    def _row_count(self) -> int:
+        return int(self.database.run(f"SELECT count(*) FROM {self.sql_name}")[0][0])
+
+    def _tidy(self) -> None:
+        """Do nothing, because PostgreSQL vacuums by itself."""
+
+    def _offsets_from(self, topic_id: str, partition: int, start: int) -> pa.ChunkedArray:
+        found = self.database.run(
+            f"SELECT {OFFSET} FROM {self.sql_name} "
+            f"WHERE {TOPIC_ID} = $1 AND {PARTITION} = $2 AND {OFFSET} >= $3",
+            topic_id,
+            partition,
+            start,
+        )
+        return pa.chunked_array([[offset for (offset,) in found]], pa.int64())
+
+
+def _states_definition(name: str) -> str:
+    return f"CREATE TABLE {name} (table_name text PRIMARY KEY, state json NOT NULL)"
+
+
+def _by_partition(found: Mapping[str, int]) -> dict[int, int]:
+    return {int(partition): number for partition, number in found.items()}

@@ -1,0 +1,373 @@
+"""The rules that all tables of changes share: Delta, Iceberg, PostgreSQL and the latest rows."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import warnings
+from collections.abc import Iterator
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pytest
+from psycopg.rows import dict_row
+
+import raftlog
+from raftlog import Admin, Record
+from raftlog.tables.sinks import missed_deletes
+from raftlog.tables.sinks.change_sink import ChangeSink
+from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone
+from tests.tables.lakes import FORMATS, Lake
+
+from .databases import Database
+
+NUMBERS = itertools.count()
+SINKS = (*FORMATS, "postgres")
+long = pytest.mark.long
+only_sinks = pytest.mark.parametrize("table", SINKS, indirect=True)
+
+
+class Table:
+    """A topic with two partitions, and a table that follows it."""
+
+    def __init__(self, form: str, admin: Admin, place: Lake | Database) -> None:
+        self.form = form
+        self.admin = admin
+        self.place = place
+        self.topic = f"shop{next(NUMBERS)}.public.orders"
+        self.notes = ""
+        self._latest: list[dict[str, Any]] = []
+
+    def produce(self, *records: Record) -> None:
+        self.admin.produce(self.topic, records)
+
+    def follow(self, *records: Record, options: str = "", status: int = 0) -> Table:
+        if records:
+            self.produce(*records)
+        if self.form == "latest":
+            with warnings.catch_warnings(record=True) as caught:
+                warnings.simplefilter("always")
+                rows = raftlog.read(self.topic, latest="rows", types=options.split()[1::2])
+                self._latest = rows.read_all().to_pylist()
+            self.notes = "\n".join(str(each.message) for each in caught)
+            return self
+        place = self.place
+        where = place.option if isinstance(place, Lake) else ("--postgres", place.url)
+        arguments = ("sink", self.topic, *where, "--upsert", "--until-end", *options.split())
+        self.notes = run_here(*arguments, status=status)[1]
+        return self
+
+    def rows(self, suffix: str = "") -> list[dict[str, Any]]:
+        if self.form == "latest":
+            return self._latest
+        if isinstance(self.place, Lake):
+            return list((self.place.errors if suffix else self.place).read().to_pylist())
+        with self.place.server.connect(self.place.name) as connection:
+            cursor = connection.cursor(row_factory=dict_row)
+            return cursor.execute(f"SELECT * FROM orders{suffix} ORDER BY _offset").fetchall()
+
+    def values(self, name: str = "n") -> dict[int, Any]:
+        found = {row["id"]: row[name] for row in self.rows()}
+        assert len(found) == len(self.rows())
+        return found
+
+
+@pytest.fixture(scope="module")
+def admin(cluster: Cluster) -> Iterator[Admin]:
+    with Admin(cluster.bootstrap_servers) as opened, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
+        patch.delenv("RAFTLOG_CLIENT_CONFIG", raising=False)
+        yield opened
+
+
+@pytest.fixture(params=[*SINKS, "latest"])
+def table(request: pytest.FixtureRequest, cluster: Cluster, admin: Admin, tmp_path: Path) -> Table:
+    form = request.param
+    place = Lake(form, tmp_path / "orders")
+    found = Table(form, admin, request.getfixturevalue("database") if form == "postgres" else place)
+    cluster.create_topic(found.topic, partitions=2, config={"cleanup.policy": "delete"})
+    return found
+
+
+def test_a_table_has_the_newest_row_of_each_key(table: Table) -> None:
+    table.follow(*(change("r", key, n=0, partition=key % 2) for key in range(4)))
+    assert table.values() == dict.fromkeys(range(4), 0)
+    table.follow(change("u", 0, n=1), change("u", 0, n=2), change("d", 2), tombstone(2))
+    assert table.values() == {0: 2, 1: 0, 3: 0}
+    table.follow(change("c", 4, n=1), change("t"), change("c", 6, n=1))
+    assert table.values() == {1: 0, 3: 0, 6: 1}
+    assert table.follow(change("t"), change("t", partition=1)).rows() == []
+    assert table.follow(change("c", 8, n=1)).values() == {8: 1}
+
+
+@long
+def test_a_repeated_snapshot_may_move_a_key_to_a_partition_that_is_read_first(table: Table) -> None:
+    table.follow(change("r", 1, n=1))
+    table.follow(change("t", partition=1), change("r", 1, n=3, partition=1))
+    assert "in more than one partition" in table.notes
+    assert table.follow(change("u", 1, n=2), change("t")).values() == {1: 3}
+
+
+@long
+def test_a_truncation_of_debezium_removes_the_older_rows_of_all_partitions(table: Table) -> None:
+    def create(key: int, ts_us: int) -> Record:
+        return change("c", key, n=0, partition=1, columns=None, ts_us=ts_us)
+
+    table.follow(create(1, 10))
+    assert table.follow(change("t", columns=None, ts_us=20)).rows() == []
+    assert table.follow(create(2, 15), create(3, 25)).values() == {3: 0}
+
+
+@long
+def test_a_placeholder_keeps_the_earlier_value_or_is_named(table: Table) -> None:
+    table.follow(change("r", 1, big="a"), change("r", 2, big="b"), change("r", 4, big="d"))
+    table.follow(
+        *(change("u", key, n=n, big=UNCHANGED) for key in (1, 3) for n in (1, 2)),
+        change("u", 2, big="B"),
+        change("u", 2, big=UNCHANGED),
+        change("d", 4),
+        change("c", 4, big=UNCHANGED),
+    )
+    assert "_unavailable names its column" in table.notes
+    table.follow(change("u", 3, big=UNCHANGED))
+    assert table.values("big") == {1: "a", 2: "B", 3: None, 4: None}
+    assert table.values("_unavailable") == {1: None, 2: None, 3: ["big"], 4: ["big"]}
+    assert table.follow(change("r", 3, big="c")).values("_unavailable")[3] is None
+
+
+@long
+def test_columns_are_added_dropped_and_retyped(table: Table) -> None:
+    table.follow(change("r", 1, n=1, big="a"))
+    columns = {"id": "bigint", "n": "numeric(8,2)", "at": "timestamp without time zone"}
+    table.follow(change("c", 2**40, n="2.50", at="2026-02-01T03:04:05.12Z", columns=columns))
+    assert table.values() == {1: 1, 2**40: Decimal("2.5")}
+    assert table.values("big") == {1: "a", 2**40: None}
+    assert table.values("at") == {1: None, 2**40: datetime(2026, 2, 1, 3, 4, 5, 120_000)}
+    table.follow(change("c", 3, n="many", columns=COLUMNS | {"n": "text"}))
+    assert table.values()[3] == "many"
+    assert Decimal(table.values()[1]) == 1
+
+
+@long
+def test_plain_records_with_tombstones(table: Table) -> None:
+    def row(key: int, **values: Any) -> Record:
+        return Record({"id": key, **values}, key=json.dumps({"id": key}), partition=0)
+
+    table.follow(row(1, n=1), row(2, n=1, none=None), row(3, n=1))
+    table.follow(row(1, n=2.5, tags=["a"]), tombstone(2))
+    assert table.values() == {1: 2.5, 3: 1}
+    assert table.values("tags")[1] in (["a"], '["a"]')
+
+
+@long
+def test_the_default_encodings_of_debezium(table: Table) -> None:
+    found = json.loads((Path(__file__).parents[1] / "tables/debezium_default.json").read_bytes())
+    table.follow(
+        Record(found["value"], key=json.dumps(found["key"])), options="--types a_numeric=string"
+    )
+    (row,) = table.rows()
+    expected = {
+        "_key": '{"id":1}',
+        "a_numeric": "1234567890123456789012345678901234567890.000000000001",
+        "a_decimal": Decimal("12.50"),
+        "a_money": Decimal("-1234.56"),
+        "a_date": date(2026, 2, 1),
+        "a_timestamp": datetime(2026, 2, 1, 3, 4, 5),
+        "a_timestamp3": datetime(2026, 2, 1, 3, 4, 5, 120_000),
+        "a_timestamptz": datetime(2026, 1, 31, 21, 34, 5, 678_000, UTC),
+        "a_bytea": b"\0\xff\\",
+        "a_bits": "1000000011",
+        "decimals": [Decimal("1.50"), None],
+        "dates": [date(2026, 2, 1)],
+    }
+    assert {name: row[name] for name in expected} == expected
+    assert str(row["a_time"]) == "12:30:00"
+
+
+@long
+def test_declared_types_decode_debezium_without_a_schema(table: Table) -> None:
+    record = change("c", 1, total="BOI=", day=20485, at=1769915045120, columns=None)
+    types = "--types total=decimal(12,2) --types day=date --types at=timestamp(ms)"
+    (row,) = table.follow(record, options=types).rows()
+    at = datetime(2026, 2, 1, 3, 4, 5, 120_000, UTC)
+    assert (row["total"], row["day"], row["at"]) == (Decimal("12.50"), date(2026, 2, 1), at)
+
+
+@long
+def test_avro_envelopes_of_debezium(table: Table, tmp_path: Path) -> None:
+    decimal = {"type": "bytes", "logicalType": "decimal", "precision": 8, "scale": 2}
+    micros = {"type": "long", "connect.name": "io.debezium.time.MicroTimestamp"}
+    types = {"id": "int", "total": ["null", decimal], "at": micros}
+
+    def record(name: str, fields: dict[str, Any]) -> dict[str, Any]:
+        listed = [{"name": field, "type": kind} for field, kind in fields.items()]
+        return {"type": "record", "name": name, "fields": listed}
+
+    rows = {"before": ["null", record("Value", types)], "after": ["null", "Value"]}
+    schema = tmp_path / "envelope.avsc"
+    schema.write_text(json.dumps(record("E", rows | {"source": record("S", {}), "op": "string"})))
+    after = {"id": 1, "total": "12.50", "at": 1769915045000001}
+    value = json.dumps({"before": None, "after": after, "source": {}, "op": "c"})
+    run_here(
+        "produce",
+        table.topic,
+        "--registry",
+        "local",
+        "--schema",
+        str(schema),
+        "--key",
+        "1",
+        stdin=value,
+    )
+    (row,) = table.follow().rows()
+    assert (row["total"], row["at"]) == (Decimal("12.50"), datetime(2026, 2, 1, 3, 4, 5, 1))
+
+
+@long
+@only_sinks
+def test_a_bad_record_removes_its_row_and_a_repair_revives_no_old_one(table: Table) -> None:
+    table.follow(*(change("r", key, n=0) for key in range(5)))
+    table.follow(*(change("u", key, n="many") for key in range(4)), Record(b"{", partition=0))
+    assert "has no row in" in table.notes
+    assert table.values() == {4: 0}
+    table.follow(change("u", 1, n=1), change("d", 2), change("d", 3), change("c", 3, n=3))
+    table.follow(options="--types n=string --repair")
+    assert table.values() == {0: "many", 1: "1", 3: "3", 4: "0"}
+    assert [bytes(row["_raw_value"]) for row in table.rows("_errors")] == [b"{"]
+
+
+@long
+@pytest.mark.parametrize("table", [*FORMATS, "latest"], indirect=True)
+def test_a_value_that_arrow_lacks_is_refused_or_kept_as_text(table: Table) -> None:
+    columns = {"id": "integer", "n": "numeric(8,2)", "day": "date", "ints": "integer[]"}
+    values = {"n": "NAN", "day": "infinity", "ints": [[1], [2]]}
+    table.follow(
+        *(
+            change("c", key, columns=columns, **{name: values[name]})
+            for key, name in enumerate(values)
+        )
+    )
+    assert "--types n=string would keep it" in table.notes
+    assert all(row["_error"] for row in table.rows())
+    repair = "" if table.form == "latest" else " --repair"
+    table.follow(options=f"--types n=string,day=string,ints=string{repair}")
+    found = [table.values(name)[key] for key, name in enumerate(values)]
+    assert found == ["NAN", "infinity", "[[1], [2]]"]
+
+
+@long
+@only_sinks
+def test_stop_at_bad_commits_the_changes_before(table: Table) -> None:
+    records = [change("c", 1, n=1), change("u", 1, n="many"), change("c", 2, n=1)]
+    table.follow(*records, options="--stop-at-bad", status=1)
+    assert "offset 1, because it is a bad record" in table.notes
+    assert table.values() == {1: 1}
+
+
+@long
+@only_sinks
+def test_a_table_without_a_key_is_refused(table: Table) -> None:
+    assert "give the source table a primary key" in table.follow(change("c", n=1), status=1).notes
+
+
+@long
+@only_sinks
+def test_a_table_remembers_that_it_has_upserts(table: Table) -> None:
+    place = table.follow(change("c", 1)).place
+    where = place.option if isinstance(place, Lake) else ("--postgres", place.url)
+    assert "was created with --upsert" in run_here("sink", table.topic, *where, status=2)[1]
+
+
+@long
+@only_sinks
+def test_a_slow_second_sink_does_not_write_older_rows(
+    table: Table, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table.follow(change("c", 1, n=1))
+    # For a lake, the other sink commits between the last check and the write.
+    is_lake = isinstance(table.place, Lake)
+    owner = type(table.place.store()) if isinstance(table.place, Lake) else ChangeSink
+    name = "_replace" if is_lake else "_commit"
+    original = getattr(owner, name)
+
+    def late(*arguments: Any) -> None:
+        monkeypatch.setattr(owner, name, original)
+        table.follow(change("u", 2, n=3))
+        original(*arguments)
+
+    monkeypatch.setattr(owner, name, late)
+    assert table.follow(change("c", 2, n=2)).values() == {1: 1, 2: 3}
+    assert "another sink has written to it" in table.notes
+
+
+@long
+@pytest.mark.parametrize("table", FORMATS, indirect=True)
+def test_a_crash_after_the_bad_records_still_removes_the_row(
+    table: Table, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table.follow(change("c", 1, n=1), change("c", 2, n=1))
+    with monkeypatch.context() as patch:
+        patch.setattr(ChangeSink, "_commit_rows", _crash)
+        table.follow(change("u", 1, n="many"), status=1)
+    assert table.follow().values() == {2: 1}
+    assert len(table.rows("_errors")) == 1
+
+
+def _crash(*_: object) -> None:
+    raise raftlog.ClientError("crashed")
+
+
+@long
+@pytest.mark.parametrize("table", FORMATS, indirect=True)
+def test_a_commit_writes_only_the_files_with_changed_keys(table: Table) -> None:
+    assert isinstance(table.place, Lake)
+    store = table.place.store()
+    paths = []
+    for records in ([change("c", 1), change("c", 2)], [change("c", 3)], [change("u", 3, n=1)]):
+        table.follow(*records)
+        store.load("any")
+        paths.append({file.path for file in store._files()})
+    assert paths[0] == paths[1] & paths[2]
+    assert len(paths[2]) == 2
+
+
+@long
+@only_sinks
+def test_a_recreated_topic_needs_accept_loss(table: Table, cluster: Cluster) -> None:
+    table.follow(change("c", 1, n=1), change("c", 2, n=1))
+    run_here("topics", "delete", table.topic, "--yes")
+    cluster.create_topic(table.topic, partitions=2)
+    assert "created again" in table.follow(change("u", 2, n=2), status=1).notes
+    assert table.follow(options="--accept-loss").values() == {1: 1, 2: 2}
+
+
+@long
+@only_sinks
+def test_a_pause_longer_than_deletes_are_kept_stops_the_sink(
+    table: Table, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table.topic = f"compacted-{table.topic}"
+    cluster.create_topic(table.topic, config={"cleanup.policy": "compact"})
+    table.follow(change("c", 1, n=1))
+    # The marker of a transaction leaves an offset without a record, as compaction does.
+    table.admin.produce(table.topic, [change("u", 1, n=2)], transactional_id=table.topic)
+    table.follow(change("u", 1, n=3))
+    table.admin.produce(table.topic, [change("u", 1, n=4)], transactional_id=table.topic)
+    later_ms = missed_deletes.wall_ms() + 2 * 86_400_000
+    monkeypatch.setattr(missed_deletes, "wall_ms", lambda: later_ms)
+    assert "delete.retention.ms" in table.follow(change("u", 1, n=5), status=1).notes
+    assert table.follow(options="--accept-loss").values() == {1: 5}
+
+
+@pytest.mark.parametrize("table", ["latest"], indirect=True)
+def test_sql_has_the_latest_rows_and_latest_keeps_the_envelopes(table: Table) -> None:
+    columns = {"id": "integer", "n": "numeric(8,2)"}
+    table.produce(*(change("c", key % 2, n=f"{key}.50", columns=columns) for key in range(4)))
+    query = f'select sum(n) as n from "{table.topic}" where _offset > 0'
+    printed = run_here("sql", query, "--latest-rows", table.topic, "--format", "csv")[0]
+    assert printed.split() == ['"n"', '"6.00"']
+    assert "after" in raftlog.read(table.topic, latest=True).read_all().column_names

@@ -1,0 +1,184 @@
+"""What is special about `raftlog sink --postgres`. test_following.py has the shared rules."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import closing
+from decimal import Decimal
+from pathlib import Path
+
+import pytest
+
+from raftlog import Admin, Record
+from raftlog.tables.client import TableClient
+from raftlog.tables.sinks.postgres_sink import PostgresSink
+from raftlog.tables.sinks.postgres_store import Database as Connection
+from raftlog.tables.sinks.postgres_store import PostgresStore
+from raftlog.tables.sinks.sink import Options
+from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.tables.envelopes import change, tombstone
+
+from .databases import Database
+
+long = pytest.mark.long
+
+
+class Target:
+    """A topic, and the table `orders` that it is copied to."""
+
+    def __init__(self, admin: Admin, database: Database) -> None:
+        self.admin = admin
+        self.database = database
+        self.topic = f"{database.name}.orders"
+
+    def sink(self, *records: Record | str, options: str = "", status: int = 0) -> str:
+        if records:
+            self.admin.produce(self.topic, records)
+        where = ("--postgres", self.database.url, "--until-end")
+        return run_here("sink", self.topic, *where, *options.split(), status=status)[1]
+
+
+@pytest.fixture
+def target(
+    cluster: Cluster, database: Database, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Target]:
+    monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
+    with Admin(cluster.bootstrap_servers) as admin:
+        found = Target(admin, database)
+        cluster.create_topic(found.topic)
+        yield found
+
+
+def test_each_record_is_appended_once(target: Target, database: Database) -> None:
+    target.sink('{"n": 1, "text": ""}', '{"n": 12345678901234567.25, "text": "a\\n\\\\.\\n"}', "{")
+    target.sink('{"n": 3, "more": {"a": 1}}', '{"n": "many"}')
+    assert database.run("SELECT n, text, more FROM orders ORDER BY _offset") == [
+        (1, "", None),
+        (Decimal("12345678901234567.25"), "a\n\\.\n", None),
+        (3, None, {"a": 1}),
+    ]
+    assert database.run("SELECT _offset FROM orders_errors ORDER BY 1") == [(2,), (4,)]
+    assert "repaired 1 bad record" in target.sink(options="--types n=string --repair")
+    assert database.value("SELECT count(*) FROM orders") == 4
+
+
+@long
+def test_appended_envelopes_are_a_history(target: Target, database: Database) -> None:
+    target.sink(change("c", 1, n=1), change("d", 1), tombstone(1), change("t"), change("c", n=2))
+    assert database.run("SELECT _op, id, n FROM orders ORDER BY _offset") == [
+        ("c", 1, 1),
+        ("d", 1, None),
+        ("tombstone", None, None),
+        ("t", None, None),
+        ("c", None, 2),
+    ]
+
+
+@long
+@pytest.mark.parametrize("options", ["", "--upsert"])
+def test_names_and_values_stay_data(target: Target, database: Database, options: str) -> None:
+    names = [
+        'a"; DROP TABLE orders; --',
+        "100%s $1",
+        "é" * 40,
+        "é" * 41,
+        "xmin",
+        "_key",
+        "",
+        "N",
+        "n",
+    ]
+    row = {name: f"'{name}\\" for name in names}
+    lying = {"id": "integer); DROP TABLE orders; --"}
+    target.sink(
+        Record(row, key=b"\0\xff"),
+        Record({"nul\0": 1}, key="2"),
+        Record({"n": "\0"}, key="3", headers={"h": b"\0"}),
+        change("c", 4, columns=lying),
+        options=f'{options} --table public.a"%b',
+    )
+    first, _ = database.run('SELECT * FROM "a""%b" ORDER BY _offset')
+    assert first[: len(names)] == tuple(row.values())
+    assert database.run('SELECT _offset FROM "a""%b_errors" ORDER BY 1') == [(1,), (2,)]
+
+
+@long
+def test_a_table_of_the_user_keeps_its_constraints_and_rounds_nothing(
+    target: Target, database: Database
+) -> None:
+    database.run("CREATE TABLE orders (id int PRIMARY KEY, n numeric(4, 1) UNIQUE CHECK (n >= 0))")
+    target.sink(change("c", 1, n=1), change("c", 2, n=2), options="--upsert")
+    swap = [change("u", 1, n=0), change("u", 2, n=1), change("u", 1, n=2)]
+    notes = target.sink(*swap, change("c", 3, n=-1), change("c", 4, n=4.25), options="--upsert")
+    assert "violates check constraint" in notes
+    assert "would round it" in notes
+    assert database.run("SELECT id, n FROM orders ORDER BY 1") == [(1, 2), (2, 1)]
+    assert database.run("SELECT _offset FROM orders_errors ORDER BY 1") == [(5,), (6,)]
+
+
+@long
+def test_a_refused_delete_stops_the_sink(target: Target, database: Database) -> None:
+    database.run("CREATE TABLE orders (id int PRIMARY KEY)")
+    target.sink(change("c", 1), options="--upsert")
+    database.run("CREATE TABLE items (id int REFERENCES orders)", "INSERT INTO items VALUES (1)")
+    assert "can't remove the row" in target.sink(change("d", 1), options="--upsert", status=1)
+
+
+@long
+def test_a_table_with_other_rows_is_refused_and_a_dropped_one_starts_again(
+    target: Target, database: Database
+) -> None:
+    database.run("CREATE TABLE orders AS SELECT 1 AS n")
+    assert "has rows, but no offsets" in target.sink('{"n": 1}', status=1)
+    for _ in range(2):
+        database.run("DROP TABLE orders")
+        target.sink()
+        assert database.value("SELECT count(*) FROM orders") == 1
+
+
+@long
+def test_the_sink_continues_after_a_crash_of_the_database(
+    target: Target, database: Database, cluster: Cluster
+) -> None:
+    target.admin.produce(target.topic, ['{"n": 1}'])
+    counts = []
+    notes: list[str] = []
+
+    def crash_once(commit: object) -> None:
+        counts.append(database.value("SELECT count(*) FROM orders"))
+        if len(counts) == 1:
+            database.server.kill()
+            target.admin.produce(target.topic, ['{"n": 2}'])
+
+    def restart(problem: str) -> None:
+        notes.append(problem)
+        database.server.start()
+
+    store = PostgresStore(Connection(database.url), "orders")
+    with closing(store), TableClient(cluster.bootstrap_servers) as client:
+        options = Options(interval_s=0.01)
+        sink = PostgresSink(client, target.topic, store, options, report=crash_once, warn=restart)
+        sink.run(lambda: len(counts) == 2)
+    assert counts == [1, 2]
+    assert len(notes) == 1
+
+
+@long
+def test_a_check_prints_the_missing_rights_and_no_password(
+    target: Target, database: Database, cluster: Cluster, tmp_path: Path
+) -> None:
+    user = f"{database.name}_user"
+    database.run(f"CREATE ROLE {user} LOGIN")
+    url = database.server.url(database.name, f"{user}:hidden-word")
+    jobs = tmp_path / "jobs.toml"
+    jobs.write_text(f'[back]\nsink = "{target.topic}"\npostgres = {json.dumps(url)}\nupsert = true')
+    printed = "".join(run_here("jobs", "check", str(jobs), status=1))
+    grant = f'GRANT USAGE, CREATE ON SCHEMA "public" TO "{user}";'
+    assert grant in " ".join(printed.split())
+    database.run(grant)
+    printed += "".join(run_here("jobs", "check", str(jobs)))
+    for wrong, status in ((f"{url}-missing", 1), (url.replace("-word", "-word%zz"), 2)):
+        printed += "".join(run_here("sink", target.topic, "--postgres", wrong, status=status))
+    assert "hidden-word" not in printed
