@@ -46,6 +46,10 @@ class Change(msgspec.Struct, gc=False):
     error: str | None = None  # Why the record is bad.
 
     @property
+    def record_id(self) -> tuple[int, int]:
+        return self.partition, self.offset
+
+    @property
     def truncates_all(self) -> bool:
         """True for Debezium's own truncation, which is in only one of the partitions."""
         return self.op == TRUNCATE and self.key is None

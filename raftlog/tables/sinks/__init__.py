@@ -12,6 +12,7 @@ truncations.py    detects records that a restore or an unclean election has repl
 Changes (see ../changes)
 change_sink.py    the sink that reads records as changes, for upserts and for PostgreSQL
 missed_deletes.py notices that compaction may have removed unread deletes
+replaced_records.py  finds the bad records that a repair must not apply
 lake_upserts.py   applies changes to the files of Delta or Iceberg
 postgres_sink.py  applies changes to a table in PostgreSQL
 postgres_text.py  converts values to PostgreSQL's text

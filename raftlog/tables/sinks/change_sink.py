@@ -10,14 +10,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import cache
-from itertools import chain
+from itertools import chain, compress
 from typing import Any, ClassVar, Final
 
+import numpy as np
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError
 
-from ..changes.change import PLAIN, TOMBSTONE, TRUNCATE, Change, RowId
+from ..changes.change import PLAIN, TOMBSTONE, Change
 from ..changes.layout import ChangeLayout, Naming, declared_kinds
 from ..changes.parsing import ChangeParser, horizon_of, obstacle
 from ..client import TableClient
@@ -30,7 +31,8 @@ from .bad_records import REASONS_MAX, bad_rows, reasons_of
 from .layout import Layout
 from .missed_deletes import MissedDeletes
 from .repair import Repair
-from .sink import Committed, Options, Sink
+from .replaced_records import RecordId, are_newest
+from .sink import Committed, Options, Repaired, Sink
 from .store import RowsRefused, State, Store, wall_ms
 
 FIRST_SAMPLE: Final = 100  # These records only order the first columns. Later ones can add more.
@@ -63,7 +65,7 @@ class ChangeSink(Sink, ABC):
         self._has_split_keys = False
         # The records that the table has refused, by partition and offset, and the ends of their
         # commit. That commit is repeated without newer records, which could be refused in turn.
-        self._refused: dict[tuple[int, int], str] = {}
+        self._refused: dict[RecordId, str] = {}
         self._repeated_ends: dict[int, int] | None = None
 
     @abstractmethod
@@ -191,7 +193,7 @@ class ChangeSink(Sink, ABC):
         self._adopt(layout)
         self._prepare(changes)
         for change in changes if self._refused else ():
-            change.error = change.error or self._refused.get((change.partition, change.offset))
+            change.error = change.error or self._refused.get(change.record_id)
         return changes
 
     def _add(self, raw: pa.RecordBatch) -> bool:
@@ -203,7 +205,7 @@ class ChangeSink(Sink, ABC):
         }
         # The table of bad records has these already, but they must still remove their rows.
         for change in changes if ahead else ():
-            if (change.partition, change.offset) in ahead:
+            if change.record_id in ahead:
                 change.error = change.error or "it is in the table of bad records"
 
         odd = [index for index, each in enumerate(changes) if each.error or each.key is None]
@@ -211,7 +213,7 @@ class ChangeSink(Sink, ABC):
         for index in odd:
             change = changes[index]
             problem = self._obstacle(change)
-            if change.error is not None and (change.partition, change.offset) not in ahead:
+            if change.error is not None and change.record_id not in ahead:
                 if self._options.stops_at_bad:
                     problem = f"it is a bad record: {change.error}"
                 else:
@@ -274,64 +276,45 @@ class ChangeSink(Sink, ABC):
         self._is_repairing = True
         repair = Repair(self._store, self.errors, self._topic_id)
         repair.finish_earlier()
-        self.repaired.left = 0
-        self.repaired.reasons = []
-        is_newest = self._newest_of(repair) if self._is_upsert else None
-        settled = []
-        for raw in repair.records():
-            self._events.polling()
-            changes = self._fitted(raw)
-            applied = []
-            left = []
-            for index, change in enumerate(changes):
-                verdict = True if is_newest is None else is_newest.get(_place_of(change))
-                if verdict is None:
-                    change.error = change.error or "the topic no longer has it, so it may be old"
-                if verdict is not False:
-                    (left if change.error else applied).append(index)
-            self._buffer(raw.take(pa.array(applied, pa.int64())), [changes[n] for n in applied])
-            done = raw.take(pa.array(sorted({*range(len(raw))} - {*left}), pa.int64()))
-            settled.append(pa.table({PARTITION: done["partition"], OFFSET: done["offset"]}))
-            self._repaired_count += len(done)
-            self._commit_if_full()
-            if left:
-                still_bad = self._bad_rows(raw.take(left), [changes[index] for index in left])
-                self.repaired.left += len(left)
-                self.repaired.reasons += reasons_of(pa.table(still_bad))
-                del self.repaired.reasons[REASONS_MAX:]
+        self.repaired = Repaired(added=self.repaired.added)
+        newest = self._newest_of(repair) if self._is_upsert else None
+        settled = [self._repair_part(raw, newest) for raw in repair.records()]
         self._commit()
         repair.remove(settled)
 
-    def _newest_of(self, repair: Repair) -> dict[tuple[int, int], bool]:
-        """Tell for each bad record with a key whether nothing has replaced it, by its place.
+    def _repair_part(self, raw: pa.RecordBatch, newest: dict[RecordId, bool] | None) -> pa.Table:
+        """Buffer the changes that fit. Return the records that are bad no longer."""
+        self._events.polling()
+        changes = self._fitted(raw)
+        is_left = np.zeros(len(raw), bool)
+        is_applied = np.zeros(len(raw), bool)
+        for index, change in enumerate(changes):
+            is_newest = True if newest is None else newest.get(change.record_id)
+            if is_newest is None:
+                change.error = change.error or "the topic no longer has it, so it may be outdated"
+            if is_newest is not False:
+                (is_left if change.error else is_applied)[index] = True
+        self._buffer(raw.filter(is_applied), list(compress(changes, is_applied)))
+        settled = raw.filter(~is_left)
+        self._repaired_count += len(settled)
+        self._commit_if_full()
 
-        The table has no trace of a later delete, so this reads the topic again. The result lacks
-        the records that the topic no longer has.
-        """
-        places = set()
+        left = self._bad_rows(raw.filter(is_left), list(compress(changes, is_left)))
+        self.repaired.left += len(left)
+        self.repaired.reasons += reasons_of(pa.table(left))
+        del self.repaired.reasons[REASONS_MAX:]
+        return pa.table({PARTITION: settled["partition"], OFFSET: settled["offset"]})
+
+    def _newest_of(self, repair: Repair) -> dict[RecordId, bool]:
+        """Read the topic again from the first bad records, for `are_newest`."""
+        bad: set[RecordId] = set()
         for raw in repair.records():
-            places |= {*zip(raw["partition"].to_pylist(), raw["offset"].to_pylist(), strict=True)}
-        starts = {partition: offset for partition, offset in sorted(places, reverse=True)}
+            bad.update(zip(raw["partition"].to_pylist(), raw["offset"].to_pylist(), strict=True))
+        firsts = dict(sorted(bad, reverse=True))
         wanted = {
-            partition: range(max(start, self._starts()[partition]), self._offsets[partition])
-            for partition, start in starts.items()
+            partition: range(max(first, self._starts()[partition]), self._offsets[partition])
+            for partition, first in firsts.items()
         }
-        is_newest = {}
-        newest: dict[RowId, tuple[int, int]] = {}
         with closing(Scanner(self._client.session(), self._topic, self._events)) as scanner:
-            for raw, _ in scanner.chunks(wanted):
-                for change in self._parser.parse(raw):
-                    replaced = [(change.partition, change.key or "")] * (change.key is not None)
-                    if change.op == TRUNCATE:
-                        replaced = [each for each in newest if each[0] == change.partition]
-                    for row_id in newest.keys() & replaced:
-                        is_newest[newest.pop(row_id)] = False
-                    if _place_of(change) in places and change.key is not None:
-                        if change.op != TRUNCATE:
-                            newest[change.partition, change.key] = _place_of(change)
-                            is_newest[_place_of(change)] = True
-        return is_newest
-
-
-def _place_of(change: Change) -> tuple[int, int]:
-    return change.partition, change.offset
+            parts = (self._parser.parse(raw) for raw, _ in scanner.chunks(wanted))
+            return are_newest(bad, chain.from_iterable(parts))

@@ -65,7 +65,8 @@ EPOCH_FACTOR: Final = 2**31
 # This prefix keeps the layout from being JSON, which engines may parse and store in another form.
 LAYOUT_MARK: Final = "layout "
 FILE_BYTES: Final = 16 * 2**20  # Small files are merged up to this size.
-SMALL_FILE_BYTES: Final = FILE_BYTES // 4
+UPSERT_FILE_BYTES: Final = 2 * 2**20  # An upsert writes a whole file again to change one row.
+SMALL_FILE_SHARE: Final = 0.25
 WRITER: Final = WriterProperties(compression="ZSTD", compression_level=1, max_row_group_size=2**17)
 # Keep statistics only for these columns. The library rounds the minimum and maximum of decimals, so
 # readers would skip files that they need.
@@ -357,9 +358,11 @@ class DeltaStore(LakeStore):
 
     def _tidy(self) -> None:
         sizes = pa.table(self._table.get_add_actions())["size_bytes"].to_numpy()
-        if (sizes < SMALL_FILE_BYTES).sum() >= SMALL_FILES_MIN and not self._maps_columns:
+        file_bytes = UPSERT_FILE_BYTES if self.state and self.state.layout.changes else FILE_BYTES
+        small_count = (sizes < SMALL_FILE_SHARE * file_bytes).sum()
+        if small_count >= SMALL_FILES_MIN and not self._maps_columns:
             self._table.optimize.compact(
-                target_size=FILE_BYTES, max_concurrent_tasks=1, writer_properties=WRITER
+                target_size=file_bytes, max_concurrent_tasks=1, writer_properties=WRITER
             )
         # A full vacuum would also delete files that never were part of the table.
         self._table.vacuum(dry_run=False)

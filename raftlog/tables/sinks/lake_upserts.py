@@ -132,7 +132,8 @@ class LakeUpsertSink(ChangeSink):
                 earlier = old.filter(is_kept & np.asarray(pc.is_in(old[KEY], pa.array(lacking))))
                 self._complete(rows, changed.net, earlier)
             staying = old.filter(~changed.gone_among(self._ids_of(old)))
-            yield from _in_files(staying)
+            if len(staying):
+                yield staying
 
         if any(change.unavailable for change in rows.values()):
             self._warn_once(unavailable_warning(self._store.place))

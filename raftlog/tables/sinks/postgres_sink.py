@@ -73,9 +73,8 @@ class PostgresSink(ChangeSink):
         table = self._store.sql_name
         is_new = self._store.ensure_columns(_wanted_columns(layout))
         if before is None and layout.is_upsert:
-            run(
-                f"ALTER TABLE {table} ADD {'PRIMARY KEY' if is_new else 'UNIQUE'} ({KEY}, {PARTITION})"
-            )
+            constraint = "PRIMARY KEY" if is_new else "UNIQUE"
+            run(f"ALTER TABLE {table} ADD {constraint} ({KEY}, {PARTITION})")
         actual = self._store.column_types()
         for old, new in layout.retyped_since(before or layout):
             # A type that the user has given the column stays, unless another one is declared.
@@ -164,7 +163,7 @@ class _Writer:
                 f"{self._place}: can't remove the row for partition {change.partition}, "
                 f"offset {change.offset}: {reason}"
             )
-        self.refused[change.partition, change.offset] = reason
+        self.refused[change.record_id] = reason
         self.apply_in_order([msgspec.structs.replace(change, error=reason)])
 
     def _refusal_of(self, changes: Sequence[Change]) -> str | None:

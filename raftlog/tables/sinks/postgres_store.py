@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import base64
 import json
+import uuid
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -322,7 +323,7 @@ class PostgresStore(Store):
 
     def _tables(self, schema: pa.Schema) -> Iterator[pa.Table]:
         # With `withhold`, the caller can commit while it reads.
-        with self.database.connection.cursor(f"rows{id(schema)}", withhold=True) as cursor:
+        with self.database.connection.cursor(uuid.uuid4().hex, withhold=True) as cursor:
             cursor.execute(f"SELECT {', '.join(schema.names)} FROM {self.sql_name}")
             while found := cursor.fetchmany(PART_ROWS):
                 rows = [dict(zip(schema.names, each, strict=True)) for each in found]
