@@ -115,7 +115,7 @@ def _all_at_once(batches: Sequence[Packed]) -> pa.RecordBatch | None:
     offsets = base_offsets + cursor.numbers()
     keys = _nullable_bytes(cursor)
     values = _nullable_bytes(cursor)
-    headers = _headers(content, cursor)
+    headers = _headers(cursor)
     if not (cursor.is_complete() & (base_offsets <= offsets) & (offsets < end_offsets)).all():
         return None
 
@@ -165,18 +165,16 @@ def _nullable_bytes(cursor: Cursor) -> pa.BinaryArray:
     return cursor.take(np.maximum(sizes, 0), sizes < 0)
 
 
-def _headers(content: bytes, cursor: Cursor) -> pa.ListArray:
-    """Read the headers, in Python for the records that have any.
+def _headers(cursor: Cursor) -> pa.ListArray:
+    """Read the headers, which end each record. Equal ones are parsed only once.
 
     Raises IndexError, RaftlogError.
     """
-    rows = np.flatnonzero(cursor.data.take(cursor.at, mode="clip"))
-    found = [headers_at(content, at) for at in cursor.at[rows].tolist()]
-    cursor.at += 1
-    cursor.at[rows] = [at for _, at in found]
-    counts = np.zeros(len(cursor) + 1, np.int32)
-    counts[rows + 1] = [len(headers) for headers, _ in found]
-    items = pa.array(
-        [header for headers, _ in found for header in headers], HEADERS_TYPE.value_type
-    )
-    return pa.ListArray.from_arrays(pa.array(np.cumsum(counts, dtype=np.int32)), items)
+    rests = cursor.take(cursor.ends - cursor.at).dictionary_encode()
+    found = []
+    for rest in rests.dictionary.to_pylist():
+        headers, end = headers_at(rest, 0)
+        if end != len(rest):
+            raise IndexError
+        found.append(headers)
+    return pa.array(found, HEADERS_TYPE).take(rests.indices)

@@ -63,8 +63,6 @@ PLACEHOLDERS: Final = (
     {PLACEHOLDER: PLACEHOLDER},
     f'{{"{PLACEHOLDER}":"{PLACEHOLDER}"}}',
 )
-# JSON without a match has no placeholder.
-PLACEHOLDER_SIGNS: Final = rf"{PLACEHOLDER}|{_BASE64}|{_UUID}|95,\s*95,\s*100"
 # Debezium's numbers for infinite times. The second of each pair is that of PostgreSQL's driver.
 INFINITE_COUNTS: Final = {
     **dict.fromkeys((2**63 - 1, 9223372036825200000), "infinity"),

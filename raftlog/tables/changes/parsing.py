@@ -6,7 +6,7 @@ The kinds of a row come from the first of these that it has: the user's declarat
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from typing import Annotated, Any, Final, Literal, NamedTuple
@@ -31,7 +31,7 @@ from ..table import NO_TIME, TIMES_MS
 from .change import DELETE, TOMBSTONE, TRUNCATE, Change, Form
 from .encodings import (
     GUESSED,
-    PLACEHOLDER_SIGNS,
+    PLACEHOLDER,
     PLACEHOLDERS,
     UNREADABLE,
     ConnectReader,
@@ -69,6 +69,7 @@ class Plan(NamedTuple):
 
     form: Form
     conversions: tuple[tuple[str, Convert], ...]
+    suspects: tuple[str, ...]  # The fields whose placeholder may be more than the plain string.
 
 
 def _as_written(digits: str) -> Raw:
@@ -106,20 +107,18 @@ class ChangeParser:
         numbers = (raw[name].to_numpy().tolist() for name in ("partition", "offset"))
         times_ms = raw["timestamp_ms"].to_numpy()
         changes = list(map(Change, *numbers, times_ms.tolist(), self._keys(raw)))
-        may_lack = pc.match_substring_regex(raw["value"], PLACEHOLDER_SIGNS).fill_null(False)
-        for change, value, header, schema_header, is_suspect in zip(
+        for change, value, header, schema_header in zip(
             changes,
             raw["value"].to_pylist(),
             _last_headers(raw, COLUMNS_HEADER),
             _last_headers(raw, header_of("value")),
-            may_lack.to_numpy(zero_copy_only=False).tolist(),
             strict=True,
         ):
             try:
                 if value is None:
                     change.op = TOMBSTONE
                 elif schema_header is None and value[:1] > b"\1":
-                    self._read_json(change, value, header, is_suspect)
+                    self._read_json(change, value, header)
                 else:
                     self._read_framed(change, value, header, schema_header)
             except Unconvertible as problem:
@@ -180,7 +179,7 @@ class ChangeParser:
     ) -> None:
         frame = self._frame(data, "value", schema_header)
         if frame is None:
-            self._read_json(change, data, header, True)
+            self._read_json(change, data, header)
             return
         registry = self._find_registry()
         if registry is None:
@@ -190,16 +189,16 @@ class ChangeParser:
             )
         schema: Any = registry.codec.format(frame.schema_id)
         if kind_of(schema) != "Avro" or schema.root.kind != "record":
-            self._read_json(change, registry.codec.decode_frame(frame), header, True)
+            self._read_json(change, registry.codec.decode_frame(frame), header)
             return
         value = ConnectReader(schema.types, frame.payload).whole(schema.root)
         if value.keys() >= {"op", "source", "before", "after"}:
             envelope = msgspec.convert(value | {"source": Raw()}, Envelope)
-            self._take_envelope(change, envelope, header, schema.root, True)
+            self._take_envelope(change, envelope, header, schema.root)
         else:
-            self._take_row(change, value, None, schema.root, False)
+            self._take_plain(change, value, schema.root)
 
-    def _read_json(self, change: Change, data: Any, header: bytes | None, is_suspect: bool) -> None:
+    def _read_json(self, change: Change, data: Any, header: bytes | None) -> None:
         schema = None
         if header is None and data.find(b'"payload"') >= 0:
             with suppress(ValueError):
@@ -215,7 +214,7 @@ class ChangeParser:
                     raise
             else:
                 if envelope.op == TRUNCATE or envelope.after or envelope.before:
-                    self._take_envelope(change, envelope, header, schema, is_suspect)
+                    self._take_envelope(change, envelope, header, schema)
                     return
                 if envelope.op == DELETE and data.find(b'"before"') >= 0:
                     change.op = DELETE
@@ -229,15 +228,10 @@ class ChangeParser:
                 raise Mismatch("it is not a JSON object")
             row = {VALUE: data if self._declared.get(VALUE) == "bytea" else data.decode()}
             schema = None
-        self._take_row(change, row, None, schema, False)
+        self._take_plain(change, row, schema)
 
     def _take_envelope(
-        self,
-        change: Change,
-        envelope: Envelope,
-        header: bytes | None,
-        schema: Any,
-        is_suspect: bool,
+        self, change: Change, envelope: Envelope, header: bytes | None, schema: Any
     ) -> None:
         op = change.op = envelope.op
         change.event_us = envelope.ts_us
@@ -246,31 +240,25 @@ class ChangeParser:
             if op not in (DELETE, TRUNCATE):
                 raise Mismatch("the envelope has no row in `after`")
             row = {}
-        if is_suspect and op != "r":
-            change.unavailable = tuple(name for name, each in row.items() if each in PLACEHOLDERS)
-            row |= dict.fromkeys(change.unavailable)
-        self._take_row(change, row, header, schema, True)
+        is_typed = header is not None or schema is not None
+        plan = self._plan(header, schema, True, (*row,), ()) if is_typed else None
+        if op != "r":
+            suspects = row if plan is None or PLACEHOLDER in row.values() else plan.suspects
+            if suspects:
+                change.unavailable = tuple(
+                    name for name in suspects if row.get(name) in PLACEHOLDERS
+                )
+                row |= dict.fromkeys(change.unavailable)
+        _take_row(change, row, plan or self._guessed_plan(row, True))
 
-    def _take_row(
-        self,
-        change: Change,
-        row: dict[str, Any],
-        header: bytes | None,
-        schema: Any,
-        is_envelope: bool,
-    ) -> None:
-        if header is None and schema is None:
-            plan = self._plan(None, None, is_envelope, (*row,), (*map(type, row.values()),))
+    def _take_plain(self, change: Change, row: dict[str, Any], schema: Any) -> None:
+        if schema is None:
+            _take_row(change, row, self._guessed_plan(row, False))
         else:
-            plan = self._plan(header, schema, is_envelope, (*row,), ())
-        for name, convert in plan.conversions:
-            if (value := row.get(name)) is not None:
-                try:
-                    row[name] = convert(value)
-                except UNREADABLE as problem:
-                    raise Mismatch(f"{name}: {problem}") from None
-        change.row = row
-        change.form = plan.form
+            _take_row(change, row, self._plan(None, schema, False, (*row,), ()))
+
+    def _guessed_plan(self, row: dict[str, Any], is_envelope: bool) -> Plan:
+        return self._plan(None, None, is_envelope, (*row,), (*map(type, row.values()),))
 
     def _make_plan(
         self,
@@ -297,17 +285,34 @@ class ChangeParser:
 
         kinds = {name: each.kind for name, each in encodings.items()}
         conversions = [(name, each.convert) for name, each in encodings.items() if each.convert]
+        suspects = tuple(
+            name
+            for name, kind in kinds.items()
+            if kind in ("bytea", "json", JSONB) or kind.endswith("[]")
+        )
         for name in kinds.keys() & self._declared.keys():
             kind = self._declared[name]
-            # Connect's schema calls a decimal in a string just a string, so that needs nothing.
+            # A whole number may be a count of days or milliseconds, whatever its schema says.
             is_untyped = name in guessed or kinds[name] in ("integer", "bigint")
-            convert: Callable[[Any], Any] | None = text_of if kind == TEXT else None
+            convert: Convert | None = text_of if kind == TEXT else None
             if is_untyped and kind != TEXT:
                 convert = declared_conversion(kind, is_envelope=is_envelope)
             if convert is not None:
                 conversions.append((name, convert))
             kinds[name] = kind
-        return Plan(Form(kinds, frozenset(guessed - self._declared.keys())), tuple(conversions))
+        form = Form(kinds, frozenset(guessed - self._declared.keys()))
+        return Plan(form, tuple(conversions), suspects)
+
+
+def _take_row(change: Change, row: dict[str, Any], plan: Plan) -> None:
+    for name, convert in plan.conversions:
+        if (value := row.get(name)) is not None:
+            try:
+                row[name] = convert(value)
+            except UNREADABLE as problem:
+                raise Mismatch(f"{name}: {problem}") from None
+    change.row = row
+    change.form = plan.form
 
 
 def _encodings_in(schema: Any, *, is_envelope: bool) -> dict[str, Encoding]:

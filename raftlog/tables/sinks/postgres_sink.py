@@ -44,7 +44,7 @@ ROW_STATES: Final = ("22", "23", "44", "54", "P0")
 # The input functions of some types, such as tsvector, report a syntax error.
 SYNTAX_ERROR: Final = "42601"
 STAGE: Final = "pg_temp.raftlog_stage"
-COPY_ROWS: Final = 8192
+COPY_ROWS: Final = 4096
 OWN_COLUMNS: Final = {
     PARTITION: "integer",
     OFFSET: "bigint",
