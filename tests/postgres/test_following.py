@@ -371,3 +371,20 @@ def test_sql_has_the_latest_rows_and_latest_keeps_the_envelopes(table: Table) ->
     printed = run_here("sql", query, "--latest-rows", table.topic, "--format", "csv")[0]
     assert printed.split() == ['"n"', '"6.00"']
     assert "after" in raftlog.read(table.topic, latest=True).read_all().column_names
+
+
+@long
+@pytest.mark.parametrize("table", FORMATS, indirect=True)
+def test_upserts_continue_after_files_were_merged(table: Table) -> None:
+    assert isinstance(table.place, Lake)
+    odd = {"a b": 1, "a.b": 2, "_file": 3, "N": 4, "é%": 5}
+    table.follow(change("c", 0, n=0, columns=None, **odd))
+    if table.form == "delta":
+        table.place.open().alter.set_table_properties({"delta.checkpointInterval": "3"})
+    for key in range(1, 11):
+        table.follow(change("c", key, n=0))
+    assert table.place.file_count() < 10
+    assert table.follow(change("d", 1), change("u", 2, n=1)).values() == dict.fromkeys(
+        [0, *range(3, 11)], 0
+    ) | {2: 1}
+    assert [table.values(name)[0] for name in ("a b", "a.b", "N_", "é%")] == [1, 2, 4, 5]

@@ -3,6 +3,8 @@
 `sink-1` has the log of a Delta table, and the properties of an Iceberg table, of version 1.
 
 `sink-2` has them of version 2, after a column has changed its type and bad records were repaired.
+
+`sink-3` has them of version 3, for a table with upserts, and its row of `raftlog_sinks`.
 """
 
 from __future__ import annotations
@@ -16,10 +18,12 @@ import pytest
 from pyiceberg.catalog.sql import SqlCatalog
 
 from raftlog.records.schemas.codec import Schema
+from raftlog.tables.changes.layout import ChangeLayout, Column
 from raftlog.tables.sinks.delta import DeltaStore
 from raftlog.tables.sinks.iceberg import IcebergStore
 from raftlog.tables.sinks.layout import Fields, Layout
 from raftlog.tables.sinks.partitions import PartitionField
+from raftlog.tables.sinks.postgres_store import Database, PostgresStore
 from raftlog.tables.sinks.store import State
 
 TOPIC_ID = "7e010297-3d74-ad0e-ff38-e1ee4892caaa"
@@ -44,7 +48,24 @@ SECOND_FIELDS = Fields(
 SECOND_LAYOUT = Layout(
     Fields(), SECOND_FIELDS, True, (PartitionField("_timestamp", is_by_day=True),), rewrite_count=1
 )
-STATES = {"sink-1": STATE, "sink-2": STATE._replace(layout=SECOND_LAYOUT, repaired_count=1)}
+COLUMNS = (Column("n", "n", "bigint"), Column("_key", "_key_", "numeric(8,2)", is_declared=True))
+THIRD_LAYOUT = Layout(changes=ChangeLayout(is_upsert=True, columns=COLUMNS, horizon_us=5))
+STATES = {
+    "sink-1": STATE,
+    "sink-2": STATE._replace(layout=SECOND_LAYOUT, repaired_count=1),
+    "sink-3": STATE._replace(layout=THIRD_LAYOUT, complete_ms=1_798_000_000_000),
+}
+
+
+def test_releases_that_would_append_refuse_a_table_with_upserts() -> None:
+    assert json.loads(THIRD_LAYOUT.text())["version"] == 3
+
+
+def test_a_sink_finds_its_state_in_postgresql() -> None:
+    stored = json.loads((Path(__file__).with_name("sink-3") / "postgres.json").read_bytes())
+    store = PostgresStore(Database("postgresql://127.0.0.1:1/unused"), "orders")
+    assert store._parse_state(stored, TOPIC_ID) == STATES["sink-3"]
+    assert store._parse_state(stored, "an earlier topic").offsets == {0: 3}
 
 
 def test_a_table_keeps_its_version_until_it_needs_a_later_one() -> None:

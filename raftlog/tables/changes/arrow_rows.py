@@ -6,6 +6,7 @@ No value is rounded. One that its type can't hold, such as an infinite date, is 
 from __future__ import annotations
 
 import base64
+import re
 from collections.abc import Sequence
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -15,15 +16,15 @@ from typing import Any, Final
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.records.formats.problems import Mismatch, is_not
-from raftlog.records.formats.values import decimal_of
+from raftlog.records.formats.problems import Mismatch
+from raftlog.records.formats.values import Cell, boolean_of, decimal_of, integer_of
 from raftlog.records.schemas.declared_types import text_of_place
 from raftlog.text import exact_json
 from raftlog.text.times import fraction_of
 
 from ..columns import KEY, OFFSET, PARTITION, TIMESTAMP, TIMESTAMP_TYPE
 from ..declared import as_option
-from ..formats.simple_values import exact_double, fitting, lenient_parser
+from ..formats.simple_values import INT64, exact_double, fitting
 from ..formats.types import DECIMAL_DIGITS_MAX, Type
 from ..table import NO_TIME
 from . import kinds
@@ -32,6 +33,7 @@ from .encodings import UNREADABLE, Convert, declared_conversion, text_of
 from .layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
 
 OPEN_SCALE: Final = 18  # The scale for a numeric that has none.
+MICROSECOND_CHARS: Final = len("2026-01-31T12:00:00.123456Z")
 OWN_COLUMNS: Final = pa.schema(
     {
         PARTITION: pa.int32(),
@@ -72,24 +74,38 @@ def converter(kind: str) -> Convert:
     if types.is_list(wanted):
         return partial(_list_of, converter(kinds.item_of(kind)))
     if types.is_decimal(wanted):
-        return lambda value: fitting(decimal_of(text_of(value), "decimal"), wanted)
+        whole = wanted.precision - wanted.scale
+        plain = re.compile(rf"-?[0-9]{{0,{whole}}}\.[0-9]{{{wanted.scale}}}(?<!\.)")
+        return partial(_decimal_of, wanted, plain)
+    if types.is_integer(wanted):
+        return _integer_of
+    if types.is_boolean(wanted):
+        return _boolean_of
     if types.is_timestamp(wanted):
         return partial(_timestamp_of, wanted)
     if types.is_floating(wanted):
         return _double_of
-    if kind.startswith("time") and kinds.parts_of(kind).base == kinds.TIME:
+    if kinds.parts_of(kind).base == kinds.TIME:
         return lambda value: text_of(value).removesuffix("Z")
     return {
         pa.string(): text_of,
         pa.binary(): lambda value: base64.b64decode(value, validate=True),
         pa.date32(): lambda value: date.fromisoformat(value.removesuffix("Z")),
-    }.get(wanted) or partial(_not_empty, lenient_parser(wanted))
+    }[wanted]
 
 
-def _not_empty(parse: Convert, value: Any) -> Any:
-    if value == "":
-        raise is_not(value, "number or boolean")
-    return parse(value)
+def _decimal_of(kind: Type, plain: re.Pattern[str], value: Any) -> Decimal:
+    """`plain` matches the usual texts that fit, because the general check is slow."""
+    text = text_of(value)
+    return Decimal(text) if plain.fullmatch(text) else fitting(decimal_of(text, "decimal"), kind)
+
+
+def _integer_of(value: Any) -> int:
+    return value if type(value) is int and value in INT64 else integer_of(value, INT64, "long")
+
+
+def _boolean_of(value: Any) -> bool:
+    return value if type(value) is bool else boolean_of(Cell(text_of(value)), "bool")
 
 
 def _double_of(value: Any) -> float:
@@ -106,7 +122,7 @@ def _list_of(convert: Convert, value: Any) -> list[Any]:
 
 def _timestamp_of(kind: Type, value: Any) -> datetime:
     moment = datetime.fromisoformat(value)
-    if len(value) > len("2026-01-31T12:00:00.123456Z") and len(fraction_of(value)) > 6:
+    if len(value) > MICROSECOND_CHARS and len(fraction_of(value)) > 6:
         raise Mismatch("it has nanoseconds")
     if moment.tzinfo is None:
         raise Mismatch("it has no time zone")

@@ -86,6 +86,8 @@ class Encoding(NamedTuple):
 
 def text_of(value: Any) -> str:
     """Return a string as it is, and anything else as JSON."""
+    if type(value) is str:
+        return value
     return repr(value) if type(value) is float else exact_json.text_of(value)
 
 

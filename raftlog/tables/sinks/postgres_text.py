@@ -26,6 +26,7 @@ INFINITE: Final = {"POSITIVE_INFINITY": "Infinity", "NEGATIVE_INFINITY": "-Infin
 ISO_YEAR: Final = re.compile(r"([+-][0-9]{4,9}|0000)(-.*)")
 # PostgreSQL would also take words such as `now`, and dates in other orders.
 MOMENT: Final = r"^([+-]?[0-9]{4,9}-[0-9]{2}-[0-9]{2}|-?infinity$)"
+ZONED: Final = r"(:[0-9.]+ ?([Zz]|[+-][0-9:]+)|infinity)$"
 TIME_DIGITS_MAX: Final = 6
 
 
@@ -116,6 +117,8 @@ def _check_exact(texts: pa.Array, actual: str) -> None:
     base, sizes, _ = kinds.parts_of(actual)
     if base in MOMENTS and pc.match_substring_regex(texts, MOMENT).false_count:
         raise Unfit("it is not a date or time in ISO 8601")
+    if base == kinds.TIMESTAMPTZ and pc.match_substring_regex(texts, ZONED).false_count:
+        raise Unfit("it has no time zone")
     rounded = None
     if base == "date":
         rounded = "[T ].*[1-9]"
