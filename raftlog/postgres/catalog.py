@@ -27,18 +27,22 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname !~ '^(pg_|information_schema$)'
 """
 # Each table with all its partitions. A deferrable key is left out: it allows duplicates for a
-# moment, and PostgreSQL does not use it as a replica identity.
+# moment, and PostgreSQL does not use it as a replica identity. ATTACH PARTITION updates each
+# column, so a column that is as old as the table's row type shows CREATE TABLE … PARTITION OF.
 PARTS_QUERY: Final = """
-WITH RECURSIVE tree (root, oid, attached_xid) AS (
-    SELECT oid, oid, xmin FROM pg_class WHERE oid = ANY(%(oids)s::oid[])
+WITH RECURSIVE tree (root, oid, link_xid, was_attached) AS (
+    SELECT oid, oid, NULL::xid, false FROM pg_class WHERE oid = ANY(%(oids)s::oid[])
     UNION ALL
-    SELECT root, c.oid, i.xmin
+    SELECT root, c.oid, i.xmin, was_attached OR NOT EXISTS (
+        SELECT FROM pg_attribute a JOIN pg_type t ON t.oid = c.reltype
+        WHERE attrelid = c.oid AND attnum > 0 AND a.xmin = t.xmin AND a.cmin = t.cmin
+    )
     FROM tree JOIN pg_inherits i ON inhparent = tree.oid
     JOIN pg_class c ON c.oid = inhrelid AND relispartition
 )
 SELECT root, c.oid, nspname, relname, format('%%I.%%I', nspname, relname) AS quoted, relkind,
     quote_ident(nspname) AS quoted_schema, relpersistence, relreplident, relfilenode,
-    attached_xid::text,
+    link_xid::text, was_attached,
     ARRAY(
         SELECT attname::text FROM unnest(indkey::int2[]) WITH ORDINALITY AS k (number, place)
         JOIN pg_attribute ON attrelid = c.oid AND attnum = number
@@ -67,7 +71,15 @@ SELECT attrelid, attnum, attname, atttypid, atttypmod, attgenerated, a.xmin::tex
     (
         SELECT json_object_agg(e.oid, enumlabel) FROM pg_enum e
         WHERE enumtypid IN (t.oid, typelem, typbasetype)
-    ) AS labels
+    ) AS labels,
+    (
+        WITH RECURSIVE base AS (
+            SELECT t.oid, t.typbasetype
+            UNION ALL
+            SELECT b.oid, b.typbasetype FROM base JOIN pg_type b ON b.oid = base.typbasetype
+        )
+        SELECT format_type(oid, -1) FROM base WHERE typbasetype = 0
+    ) AS base_type
 FROM pg_attribute a JOIN pg_type t ON t.oid = atttypid
 WHERE attrelid = ANY(%s::oid[]) AND attnum > 0 AND NOT attisdropped
 ORDER BY attnum
@@ -89,7 +101,7 @@ class Part(NamedTuple):
     is_logged: bool
     identity: str  # `relreplident`: d for the primary key, i for an index, f for FULL, n for none.
     key: tuple[str, ...]
-    attached_xid: str
+    was_attached: bool  # True if this partition, or one above it, was a table of its own before.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -107,6 +119,7 @@ class Table:
     unreadable: tuple[str, ...]
     filled: frozenset[str]  # The columns that were added with a value for the existing rows.
     shape: Shape
+    base_types: dict[str, str]  # The type of each column for SQL, without domains.
     operator_schemas: tuple[str, ...]  # Where the operators are that compare its keys.
     is_owned: bool
     may_use_schema: bool
@@ -152,6 +165,7 @@ def _table_of(parts: list[Any], columns: list[Any], streamed: tuple[str, ...]) -
         {each.attnum: ColumnShape(each.attname, each.atttypid, int(each.xmin)) for each in sent},
         {part.oid: part.relfilenode for part in with_rows},
         {int(oid): label for each in sent for oid, label in (each.labels or {}).items()},
+        {part.oid: int(part.link_xid) for part in parts if part is not root},
     )
     return Table(
         schema=root.nspname,
@@ -165,6 +179,7 @@ def _table_of(parts: list[Any], columns: list[Any], streamed: tuple[str, ...]) -
         unreadable=tuple(each.attname for each in sent if not each.may_read),
         filled=frozenset(name for part in parts for name in part.filled),
         shape=shape,
+        base_types={each.attname: each.base_type for each in sent},
         operator_schemas=tuple(root.operator_schemas),
         is_owned=root.is_owned,
         may_use_schema=root.may_use_schema,
@@ -178,7 +193,7 @@ def _part_of(row: Any) -> Part:
     is_logged = row.relpersistence == "p"
     key = tuple(row.key)
     return Part(
-        row.oid, row.quoted, row.relkind, is_logged, row.relreplident, key, row.attached_xid
+        row.oid, row.quoted, row.relkind, is_logged, row.relreplident, key, row.was_attached
     )
 
 

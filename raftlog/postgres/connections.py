@@ -35,6 +35,7 @@ SETTINGS: Final = {
     "idle_in_transaction_session_timeout": "0",
     "idle_session_timeout": "0",
 }
+TRANSACTION_TIMEOUT_VERSION: Final = 170000
 ADDRESS_PARTS: Final = ("service", "host", "hostaddr", "port", "dbname", "user")
 # The classes of SQLSTATE for errors that go away by themselves: connections, conflicts between
 # transactions, exhausted resources, objects in use, and shutdowns.
@@ -85,6 +86,8 @@ def connect(url: str, *, application: str, **parameters: str) -> Connection:
     try:
         with database_errors():
             connection.execute("; ".join(f"SET {k} = '{v}'" for k, v in SETTINGS.items()))
+            if connection.info.server_version >= TRANSACTION_TIMEOUT_VERSION:
+                connection.execute("SET transaction_timeout = 0")
     except BaseException:
         connection.close()
         raise

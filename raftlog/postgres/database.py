@@ -46,7 +46,8 @@ FROM pg_replication_slots slot WHERE slot_name = %s
 PUBLICATION_QUERY: Final = """
 SELECT oid, pg_has_role(pubowner, 'USAGE'), puballtables,
     pubinsert AND pubupdate AND pubdelete AND pubtruncate AND pubviaroot
-        AND coalesce(to_jsonb(p) ->> 'pubgencols', 's') = 's'
+        AND coalesce(to_jsonb(p) ->> 'pubgencols', 's') = 's',
+    xmin::text::int8, pubowner
 FROM pg_publication p WHERE pubname = %s
 """
 # Only a superuser may end the sessions of other users.
@@ -96,6 +97,8 @@ class Publication(NamedTuple):
     is_owned: bool
     has_all_tables: bool
     has_all_changes: bool
+    xmin: int  # The transaction that last changed its options or its owner.
+    owner_oid: int
 
 
 class Survey(NamedTuple):
@@ -126,7 +129,11 @@ class Database:
         return connection
 
     def open_replication(self) -> Connection:
-        return connect(self._options.url, application=self._application, replication="database")
+        url = self._options.url
+        connection = connect(url, application=self._application, replication="database")
+        # The text of a `regclass` depends on this, and must be the same as in a snapshot.
+        connection.execute("SET search_path = pg_catalog")
+        return connection
 
     def mark_sessions(self, capture_id: str) -> None:
         """Give the sessions of this capture a name by which its successor finds them."""
@@ -256,12 +263,9 @@ class Database:
         ]
         return read_tables(session, oids, self._options.slot), frozenset(names)
 
-    def has_rows_before(self, quoted: str, xid: str) -> bool:
-        """False if it is certain that a table has no row as old as a transaction."""
-        old_row = f"SELECT FROM {quoted.replace('%', '%%')} WHERE age(xmin) >= age(%s::xid)"
-        with suppress(psycopg.errors.InsufficientPrivilege):
-            return bool(self._row(f"SELECT EXISTS ({old_row})", xid)[0])
-        return bool(self._row("SELECT pg_relation_size(%s::regclass) > 0", quoted)[0])
+    def is_empty(self, oid: int) -> bool:
+        """True if a table has never had a row, or has none after a VACUUM."""
+        return bool(self._row("SELECT pg_relation_size(%s::oid) = 0", oid)[0])
 
     def _row(self, query: str, *parameters: object) -> Any:
         return self.connection.execute(query, parameters or None).fetchone()

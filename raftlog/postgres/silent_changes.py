@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 
-from .catalog import Part, Table
+from .catalog import Table
 from .state import Shape
 
 
@@ -14,15 +14,16 @@ def silent_changes(
     *,
     hidden: Collection[str],
     was_truncated: bool,
-    has_old_rows: Callable[[Part], bool],
+    is_empty: Callable[[int], bool],
 ) -> Iterator[str]:
     """Yield what has happened since a table had the shape `old`.
 
-    `was_truncated` means that a TRUNCATE with an event explains new files. `has_old_rows` tells if
-    a partition had rows when it was attached.
+    `was_truncated` means that a TRUNCATE with an event explains new files. `is_empty` gets the OID
+    of a partition.
     """
     new = table.shape
-    rewritten = {oid for oid, file in new.files.items() if old.files.get(oid, file) != file}
+    # The first file of a new partition has the number of its OID.
+    rewritten = {oid for oid, file in new.files.items() if old.files.get(oid, oid) != file}
     if was_truncated:
         rewritten = set()
     yield from _column_changes(old, table, hidden, is_rewritten=bool(rewritten))
@@ -30,14 +31,15 @@ def silent_changes(
     for oid, label in old.labels.items():
         if new.labels.get(oid, label) != label:
             yield f"the enum value {label} was renamed"
-    if old.files.keys() - new.files.keys():
+    is_attached_again = any(new.links.get(oid, xid) != xid for oid, xid in old.links.items())
+    if is_attached_again or old.files.keys() - new.files.keys():
         yield "a partition was detached or dropped"
     for part in table.partitions:
         if part.oid in rewritten:
             # The catalog does not tell TRUNCATE from VACUUM FULL.
             yield f"the partition {part.quoted} was truncated or rewritten"
-        elif part.oid not in old.files and has_old_rows(part):
-            yield f"the partition {part.quoted} was attached with rows"
+        elif part.oid not in old.files and part.was_attached and not is_empty(part.oid):
+            yield f"the partition {part.quoted} was attached and has rows"
 
 
 def _column_changes(

@@ -8,7 +8,7 @@ and the last key is committed with them. The next step continues there, as of a 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from psycopg import errors, sql
@@ -142,7 +142,7 @@ class Step:
         # `>` must be the operator of the key's index, which may belong to an extension.
         schemas = ", ".join(("pg_catalog", *table.operator_schemas))
         self._session.execute(f"SET LOCAL search_path = {schemas}; SET LOCAL enable_sort = off")
-        query = _select(table, known) + _after_last_key(known)
+        query = _select(table, known) + _after_last_key(table, known)
         copy = CopyStream(self._session)
         copy.run(f"COPY ({query.as_string(self._session)}) TO STDOUT", self._while_waiting)
         while not copy.has_ended:
@@ -170,13 +170,21 @@ def _select(table: Table, known: TableState) -> sql.Composed:
     return sql.SQL("SELECT {} FROM {}{}").format(sql.SQL(", ").join(columns), only, name)
 
 
-def _after_last_key(known: TableState) -> sql.Composable:
+def _after_last_key(table: Table, known: TableState) -> sql.Composable:
     """PostgreSQL compares the keys, because only it knows their collations."""
     if not known.key:
         return sql.SQL("")
-    key = sql.SQL(", ").join(map(sql.Identifier, known.key))
-    order = sql.SQL(" ORDER BY {}").format(key)
+    columns = [sql.Identifier(name) for name in known.key]
+    order = sql.SQL(" ORDER BY {}").format(sql.SQL(", ").join(columns))
     if known.last_key is None:
         return order
-    last = sql.SQL(", ").join(map(sql.Literal, known.last_key))
-    return sql.SQL(" WHERE ({}) > ({})").format(key, last) + order
+
+    # Without the casts, there is no `>` for a composite type, or for a domain over an enum.
+    def typed(values: Iterable[sql.Composable]) -> sql.Composed:
+        return sql.SQL(", ").join(
+            value + sql.SQL(f"::{table.base_types[name]}")
+            for name, value in zip(known.key, values, strict=True)
+        )
+
+    last = typed(map(sql.Literal, known.last_key))
+    return sql.SQL(" WHERE ({}) > ({})").format(typed(columns), last) + order

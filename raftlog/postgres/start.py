@@ -157,6 +157,8 @@ class Starter:
             system_id=history.system_id,
             timelines=history.timelines,
             publication_oid=publication.oid if publication else 0,
+            publication_xmin=publication.xmin if publication else 0,
+            publication_owner_oid=publication.owner_oid if publication else 0,
         )
         writer.commit()
         self._claimed = state.identity

@@ -37,6 +37,8 @@ class Identity(Struct, frozen=True):
     system_id: str = ""
     timelines: tuple[tuple[int, Lsn], ...] = ()  # Each timeline that has ended, and where.
     publication_oid: int = 0
+    publication_xmin: int = 0
+    publication_owner_oid: int = 0
 
 
 class Position(Struct, frozen=True):
@@ -62,6 +64,7 @@ class Shape(Struct, frozen=True):
     columns: dict[int, ColumnShape] = {}  # By `attnum`.
     files: dict[int, int] = {}  # The `relfilenode` of the table or of each partition, by OID.
     labels: dict[int, str] = {}  # The labels of its enums, by OID.
+    links: dict[int, int] = {}  # The transaction that attached each partition, by OID.
 
 
 class TableState(Struct, frozen=True):

@@ -84,7 +84,7 @@ class FollowedTables:
             self._give_up(name, "it was dropped or renamed")
         elif table.membership_oid != known.membership_oid or table.is_filtered:
             self._give_up(name, "its entry in the publication was changed")
-        elif table.root.key != known.key:
+        elif table.root.key != known.key or _may_have_new_order(known, table):
             self._give_up(name, KEY_CHANGED)
         elif table.shape != known.shape or known.truncated_lsn:
             self._compare(name, known, table, survey)
@@ -96,11 +96,9 @@ class FollowedTables:
             table,
             hidden=hidden,
             was_truncated=bool(known.truncated_lsn),
-            has_old_rows=lambda part: self._database.has_rows_before(
-                part.quoted, part.attached_xid
-            ),
+            is_empty=self._database.is_empty,
         ):
-            self._state.warn(name, f"{change}, which changed rows without events")
+            self._state.warn(name, f"{change}, which can change rows without events")
         is_truncation_seen = known.truncated_lsn < survey.start_lsn
         truncated_lsn = 0 if is_truncation_seen else known.truncated_lsn
         self._state.change_table(name, shape=table.shape, truncated_lsn=truncated_lsn)
@@ -216,5 +214,13 @@ class FollowedTables:
             self._advised.add(name)
             self._say(
                 f"{name}: updates have a placeholder for large values that they do not change; "
-                "with REPLICA IDENTITY FULL, they have the values"
+                "they have the values if it, and each partition, has REPLICA IDENTITY FULL"
             )
+
+
+def _may_have_new_order(known: TableState, table: Table) -> bool:
+    """True if a column of the key was altered during a snapshot, for example its collation."""
+    return known.snapshot == "running" and any(
+        column.name in known.key and table.shape.columns.get(number) != column
+        for number, column in known.shape.columns.items()
+    )

@@ -94,6 +94,14 @@ def ping() -> bytes:
             "the slot was created again",
         ),
         (["DROP PUBLICATION SLOT", UPDATE], "was dropped"),
+        (
+            [
+                "ALTER PUBLICATION SLOT SET (publish = 'insert')",
+                UPDATE,
+                "ALTER PUBLICATION SLOT SET (publish = 'insert, update, delete, truncate')",
+            ],
+            "were changed",
+        ),
     ],
 )
 def test_a_lost_slot_or_publication(pipeline: Pipeline, statements: list[str], reason: str) -> None:

@@ -7,6 +7,8 @@ from collections import Counter
 import pytest
 
 from raftlog.postgres import events, snapshot
+from raftlog.postgres.attempt import Attempt
+from raftlog.postgres.connections import connect
 from raftlog.postgres.database import Database as CapturedDatabase
 from raftlog.postgres.snapshot import Step
 from raftlog.postgres.writer import Writer
@@ -57,6 +59,42 @@ def test_a_snapshot_continues_in_steps_while_the_table_changes(
     for event in found:
         assert event.after["n"] == versions.get(str(event.key), 0) + (event.op == "u")
         versions[str(event.key)] = event.after["n"]
+    assert pipeline.is_equal("t")
+
+
+@pytest.mark.long
+def test_a_snapshot_continues_after_keys_of_unusual_types(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pipeline.database.run(
+        "CREATE TYPE pair AS (a int, b int); CREATE TYPE mood AS ENUM ('sad', 'happy')",
+        "CREATE DOMAIN feeling AS mood",
+        "CREATE TABLE t (p pair, f feeling, c char(3), PRIMARY KEY (p, f, c))",
+        "INSERT INTO t VALUES ('(1,2)', 'sad', 'ab'), ('(1,2)', 'happy', 'ab')",
+    )
+    monkeypatch.setattr(events, "BATCH_BYTES_MAX", 1)
+    monkeypatch.setattr(snapshot, "STEP_S", 0)
+    pipeline.capture("t")
+    assert [each.key["f"] for each in pipeline.events("t")] == ["sad", "happy"]
+
+
+@pytest.mark.long
+def test_a_snapshot_begins_again_if_its_key_gets_another_order(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pipeline.database.run("CREATE TABLE t (id text PRIMARY KEY); INSERT INTO t VALUES ('B'), ('a')")
+    monkeypatch.setattr(events, "BATCH_BYTES_MAX", 1)
+    monkeypatch.setattr(snapshot, "STEP_S", 0)
+    statements = ['ALTER TABLE t ALTER id TYPE text COLLATE "und-x-icu"']
+    copy = Attempt._copy
+
+    def copy_and_alter(attempt: Attempt, pending: list) -> None:
+        copy(attempt, pending)
+        if statements:
+            pipeline.database.run(statements.pop())
+
+    monkeypatch.setattr(Attempt, "_copy", copy_and_alter)
+    pipeline.capture("t")
     assert pipeline.is_equal("t")
 
 
@@ -123,6 +161,19 @@ def test_tables_are_added_and_copied_again_while_it_runs(pipeline: Pipeline) -> 
     assert "does not follow" in pipeline.command("jobs", "snapshot", database.name, "x", status=2)
 
 
+def test_the_defaults_of_a_database_do_not_reach_the_sessions(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run("CREATE TABLE t (id regclass PRIMARY KEY, n int); INSERT INTO t VALUES ('t', 0)")
+    if database.server.version >= 17:
+        database.run(f"ALTER DATABASE {database.name} SET transaction_timeout = '1h'")
+        with connect(database.url, application="test") as connection:
+            assert connection.execute("SHOW transaction_timeout").fetchone() == ("0",)
+    pipeline.capture("t")
+    database.run("UPDATE t SET n = 1")
+    pipeline.capture("t")
+    assert [each.key for each in pipeline.events("t")] == [{"id": "public.t"}] * 2
+
+
 def test_a_command_that_omits_a_table_is_refused(pipeline: Pipeline) -> None:
     pipeline.database.run(ORDERS, "CREATE TABLE other (id int PRIMARY KEY)")
     pipeline.capture("orders")
@@ -167,9 +218,28 @@ def long(*values: object) -> object:
         long(PARTITIONED, "ALTER TABLE orders DETACH PARTITION low", "detached or dropped"),
         long(
             PARTITIONED,
+            "ALTER TABLE orders DETACH PARTITION low; UPDATE low SET n = 5; "
+            "ALTER TABLE orders ATTACH PARTITION low FOR VALUES FROM (0) TO (10)",
+            "detached or dropped",
+        ),
+        long(
+            f"{PARTITIONED}; CREATE TABLE mid (LIKE orders) PARTITION BY RANGE (id); "
+            "CREATE TABLE leaf PARTITION OF mid DEFAULT",
+            "INSERT INTO mid VALUES (21, 0); "
+            "ALTER TABLE orders ATTACH PARTITION mid FOR VALUES FROM (20) TO (30)",
+            "public.leaf was attached and has rows",
+        ),
+        long(
+            PARTITIONED,
+            "CREATE UNLOGGED TABLE top PARTITION OF orders FOR VALUES FROM (20) TO (30); "
+            "INSERT INTO orders VALUES (21, 0); ALTER TABLE top SET LOGGED",
+            "public.top was truncated or rewritten",
+        ),
+        long(
+            PARTITIONED,
             "CREATE TABLE top (LIKE orders); INSERT INTO top VALUES (21, 0); "
             "ALTER TABLE orders ATTACH PARTITION top FOR VALUES FROM (20) TO (30)",
-            "public.top was attached with rows",
+            "public.top was attached and has rows",
         ),
     ],
 )
