@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from deltalake import DeltaTable
 from psycopg.rows import dict_row
 
 import raftlog
@@ -388,3 +389,18 @@ def test_upserts_continue_after_files_were_merged(table: Table) -> None:
         [0, *range(3, 11)], 0
     ) | {2: 1}
     assert [table.values(name)[0] for name in ("a b", "a.b", "N_", "é%")] == [1, 2, 4, 5]
+
+
+@long
+def test_a_placeholder_in_a_renamed_column_is_named(table: Table) -> None:
+    table.follow(change("r", 1, big="a"))
+    table.follow(change("u", 1, body=UNCHANGED, columns={"id": "integer", "body": "text"}))
+    assert table.values("_unavailable") == {1: ["body"]}
+
+
+@long
+@pytest.mark.parametrize("table", ["delta"], indirect=True)
+def test_a_constraint_of_delta_stops_the_sink(table: Table, tmp_path: Path) -> None:
+    table.follow(change("r", 1, n=1))
+    DeltaTable(tmp_path / "orders").alter.add_constraint({"positive": "n > 0"})
+    assert "constraints" in table.follow(change("u", 1, n=-1), status=1).notes

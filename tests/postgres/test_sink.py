@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from raftlog import Admin, Record
 from raftlog.tables.client import TableClient
+from raftlog.tables.sinks import postgres_sink, postgres_store
 from raftlog.tables.sinks.postgres_sink import PostgresSink
 from raftlog.tables.sinks.postgres_store import Database as Connection
 from raftlog.tables.sinks.postgres_store import PostgresStore
+from raftlog.tables.sinks.postgres_text import as_csv
 from raftlog.tables.sinks.sink import Options
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -182,3 +186,53 @@ def test_a_check_prints_the_missing_rights_and_no_password(
     for wrong, status in ((f"{url}-missing", 1), (url.replace("-word", "-word%zz"), 2)):
         printed += "".join(run_here("sink", target.topic, "--postgres", wrong, status=status))
     assert "hidden-word" not in printed
+
+
+@long
+def test_a_table_that_was_created_again_is_filled_again(target: Target, database: Database) -> None:
+    create = "CREATE TABLE orders (n int, _offset bigint PRIMARY KEY)"
+    database.run(create)
+    target.sink('{"n": 1}')
+    database.run("DROP TABLE orders", create)
+    target.sink('{"n": 2}')
+    # A restore also gives the table another id.
+    database.run("CREATE TABLE a AS TABLE orders", "DROP TABLE orders")
+    database.run("ALTER TABLE a RENAME TO orders")
+    target.sink('{"n": 3}')
+    assert database.run("SELECT n FROM orders ORDER BY 1") == [(1,), (2,), (3,)]
+
+
+@long
+def test_a_domain_rounds_nothing(target: Target, database: Database) -> None:
+    database.run("CREATE DOMAIN amount AS numeric(8,2)", "CREATE DOMAIN price AS amount")
+    database.run("CREATE TABLE orders (p price)")
+    target.sink('{"p": 1.005}', '{"p": 1.25}')
+    assert database.run("SELECT p FROM orders") == [(Decimal("1.25"),)]
+
+
+@long
+def test_a_frozen_sink_loses_its_lock_and_continues_later(
+    target: Target, database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lock_counts: list[int] = []
+
+    def frozen(columns: Any) -> memoryview:
+        if not lock_counts:
+            time.sleep(2)
+            lock_counts.append(database.value("SELECT count(*) FROM pg_locks WHERE objsubid = 2"))
+        return as_csv(columns)
+
+    monkeypatch.setattr(postgres_store, "FROZEN_TIMEOUT", "1s")
+    monkeypatch.setattr(postgres_sink, "as_csv", frozen)
+    target.sink('{"n": 1}')
+    assert lock_counts == [0]
+    assert database.run("SELECT n FROM orders") == [(1,)]
+
+
+@long
+def test_an_identity_column_gets_the_sql_that_fixes_it(target: Target, database: Database) -> None:
+    database.run("CREATE TABLE orders (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY)")
+    notes = target.sink(change("c", 7, n=1), options="--upsert", status=1)
+    database.run(notes[notes.index("ALTER TABLE") :])
+    target.sink(options="--upsert")
+    assert database.run("SELECT id, n FROM orders") == [(7, 1)]

@@ -92,8 +92,7 @@ class NetChanges:
                 rows.pop(row_id, None)
                 self.deleted.add(row_id)
             elif change.unavailable and row_id in rows:
-                earlier = rows[row_id]
-                rows[row_id] = completed(change, earlier.row, earlier.unavailable)
+                rows[row_id] = completed(change, rows[row_id].row)
             else:
                 rows[row_id] = change
 
@@ -105,9 +104,9 @@ class NetChanges:
             self.truncated_us = self._horizon_us
 
 
-def completed(change: Change, earlier: Mapping[str, Any], lacking: Iterable[str]) -> Change:
-    """Fill the unavailable fields from the earlier row, in which `lacking` were unavailable too."""
-    known = (earlier.keys() & change.unavailable).difference(lacking)
+def completed(change: Change, earlier: Mapping[str, Any]) -> Change:
+    """Fill the unavailable fields from the earlier row. A placeholder never stands for null."""
+    known = [name for name in change.unavailable if earlier.get(name) is not None]
     return msgspec.structs.replace(
         change,
         row=change.row | {name: earlier[name] for name in known},

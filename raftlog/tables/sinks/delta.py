@@ -276,6 +276,11 @@ class DeltaStore(LakeStore):
     def _files(self) -> list[DataFile]:
         if self._maps_columns or self._table.metadata().partition_columns:
             raise ValueError("--upsert can't change a table with column mapping or partitions")
+        # The library checks only the files that it writes itself.
+        if any(
+            key.startswith("delta.constraints.") for key in self._table.metadata().configuration
+        ):
+            raise ValueError("--upsert can't check the table's constraints; drop them")
         schema = self._schema()
 
         def read(fragment: Any, names: Sequence[str] | None) -> pa.Table:

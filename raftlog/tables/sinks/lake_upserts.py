@@ -25,7 +25,7 @@ from ..changes.change import (
     split_key_warning,
     unavailable_warning,
 )
-from ..changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
+from ..changes.layout import EVENT_US, ChangeLayout, Column
 from ..columns import KEY, PARTITION
 from .change_sink import ChangeSink
 from .store import DataFile, LakeStore, Replacement
@@ -153,8 +153,7 @@ class LakeUpsertSink(ChangeSink):
                 values = {
                     each.field: old.get(self._store.column_name(each.name)) for each in columns
                 }
-                lacking = [each.field for each in columns if each.name in (old[UNAVAILABLE] or ())]
-                rows[row_id] = completed(rows[row_id], values, lacking)
+                rows[row_id] = completed(rows[row_id], values)
 
 
 def _in_files(rows: pa.Table) -> Iterator[pa.Table]:

@@ -189,6 +189,20 @@ class PostgresStore(Store):
             )
         )
 
+    def base_types(self) -> dict[str, str]:
+        """Return `column_types`, with each domain replaced by the type that it is based on."""
+        found = self.database.run(
+            "WITH RECURSIVE found (name, type, modifier, suffix, depth) AS ("
+            "SELECT attname::text, atttypid, atttypmod, '', 0 FROM pg_attribute "
+            "WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped UNION ALL "
+            "SELECT name, typbasetype, typtypmod, "
+            "CASE WHEN type = typarray THEN '[]' ELSE suffix END, depth + 1 "
+            "FROM found JOIN pg_type ON typtype = 'd' AND type IN (oid, typarray)) "
+            "SELECT name, format_type(type, modifier) || suffix FROM found ORDER BY depth",
+            self.sql_name,
+        )
+        return dict(found)
+
     def _load(self, topic_id: str) -> State | None:
         columns = self.column_types()
         stored = []
@@ -196,8 +210,8 @@ class PostgresStore(Store):
         if OFFSET in columns and self.column_types(self._states):
             query = f"SELECT state::text FROM {self._states} WHERE table_name = $1"
             stored = self.database.run(query, self.name)
-        if not stored:
-            if columns and self.database.run(f"SELECT 1 FROM {self.sql_name} LIMIT 1"):
+        if not stored or self._was_replaced():
+            if columns and self._has_rows():
                 raise ClientError(
                     f"{self.place} has rows, but no offsets of raftlog sink; "
                     "choose a table that is empty or does not exist yet"
@@ -208,6 +222,15 @@ class PostgresStore(Store):
             return self._parse_state(json.loads(stored[0][0]), topic_id)
         except (ValueError, LookupError, TypeError) as error:
             raise ClientError(f"{self.place}: its row in {STATES} can't be read: {error}") from None
+
+    def _has_rows(self) -> bool:
+        return bool(self.database.run(f"SELECT 1 FROM {self.sql_name} LIMIT 1"))
+
+    def _was_replaced(self) -> bool:
+        """True if the state is that of a dropped table. A restored table has its rows."""
+        query = f"SELECT 1 FROM {self._states} WHERE table_name = $1 AND id = to_regclass($2)"
+        is_same = self._main is not self or self.database.run(query, self.name, self.sql_name)
+        return not is_same and not self._has_rows()
 
     def _parse_state(self, found: Mapping[str, Any], topic_id: str) -> State:
         if found["version"] != VERSION:
@@ -232,10 +255,11 @@ class PostgresStore(Store):
                 self.database.run(_states_definition(self._states))
         found = {"version": VERSION, **state._asdict(), "other_topics": self._other_topics}
         self.database.run(
-            f"INSERT INTO {self._states} VALUES ($1, $2::json) "
-            "ON CONFLICT (table_name) DO UPDATE SET state = excluded.state",
+            f"INSERT INTO {self._states} VALUES ($1, $2::json, to_regclass($3)) "
+            "ON CONFLICT (table_name) DO UPDATE SET state = excluded.state, id = excluded.id",
             self.name,
             json.dumps(found | {"layout": state.layout.text()}),
+            self.sql_name,
         )
 
     def ensure_columns(self, wanted: Mapping[str, str]) -> bool:
@@ -352,7 +376,7 @@ class PostgresStore(Store):
 
 
 def _states_definition(name: str) -> str:
-    return f"CREATE TABLE {name} (table_name text PRIMARY KEY, state json NOT NULL)"
+    return f"CREATE TABLE {name} (table_name text PRIMARY KEY, state json NOT NULL, id oid)"
 
 
 def _by_partition(found: Mapping[str, int]) -> dict[int, int]:
