@@ -404,3 +404,17 @@ def test_a_constraint_of_delta_stops_the_sink(table: Table, tmp_path: Path) -> N
     table.follow(change("r", 1, n=1))
     DeltaTable(tmp_path / "orders").alter.add_constraint({"positive": "n > 0"})
     assert "constraints" in table.follow(change("u", 1, n=-1), status=1).notes
+
+
+@long
+@pytest.mark.parametrize("table", ["delta"], indirect=True)
+def test_a_key_does_not_miss_its_row_without_the_registry(table: Table, tmp_path: Path) -> None:
+    (tmp_path / "key.avsc").write_text('"int"', encoding="utf-8")
+    schema = ("--registry", "local", "--schema", str(tmp_path / "key.avsc"))
+    run_here("produce", f"{table.topic}.keys", *schema, stdin="1")
+    (sample,) = table.admin.consume(f"{table.topic}.keys")
+    assert table.follow(Record({"id": 1}, key=sample.value, partition=0)).values("_key") == {1: "1"}
+
+    table.follow(Record(None, key=sample.value, partition=0), options="--registry none", status=1)
+    assert "name its registry" in table.notes
+    assert table.follow().rows() == []

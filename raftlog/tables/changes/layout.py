@@ -62,11 +62,12 @@ class ChangeLayout(NamedTuple):
     is_upsert: bool
     columns: tuple[Column, ...] = ()
     horizon_us: int = 0  # See `NetChanges`.
+    decodes_keys: bool | None = None  # See `ChangeParser`.
 
     @classmethod
     def parse(cls, found: Sequence[Any]) -> ChangeLayout:
-        is_upsert, columns, horizon_us = found
-        return cls(is_upsert, tuple(Column(*column) for column in columns), horizon_us)
+        is_upsert, columns, *others = found
+        return cls(is_upsert, tuple(Column(*column) for column in columns), *others)
 
     @property
     def declared(self) -> dict[str, str]:

@@ -85,6 +85,9 @@ class ChangeParser:
     """Parses the records of one topic. A bad record becomes a change with an error."""
 
     def __init__(self, client: TableClient, topic: str, registry_url: str | None) -> None:
+        # Whether keys that name a schema are decoded. The first such key decides, for good:
+        # otherwise a key would not find its row after a start with another registry.
+        self.decodes_keys: bool | None = None
         self._client = client
         self._topic = topic
         self._registry_url = registry_url
@@ -147,23 +150,45 @@ class ChangeParser:
         ]
 
     def _key(self, key: bytes, header: bytes | None) -> str:
-        with suppress(Unconvertible, *UNREADABLE):
-            frame = self._frame(key, "key", header)
-            if frame is not None and (registry := self._find_registry()) is not None:
-                text = registry.codec.decode_frame(frame)
-                with suppress(ValueError):
-                    text = msgspec.json.format(text, indent=-1)
-                key = text
-            elif b'"payload"' in key:
+        decoded = self._decoded_key(key, header)
+        if decoded is not None:
+            key = decoded
+        elif b'"payload"' in key:
+            with suppress(*UNREADABLE):
                 key = msgspec.json.format(EMBEDDED.decode(key).payload, indent=-1)
         with suppress(UnicodeError):
             if b"\0" not in key and not key.startswith(HEX_PREFIX.encode()):
                 return key.decode()
         return HEX_PREFIX + key.hex()
 
+    def _decoded_key(self, key: bytes, header: bytes | None) -> bytes | None:
+        """Return the JSON of a key with a schema, or None if the key stays as it is."""
+        frame = text = None
+        with suppress(Unconvertible, *UNREADABLE):
+            frame = self._frame(key, "key", header)
+            if frame is None or self.decodes_keys is False:
+                return None
+            if (registry := self._find_registry()) is not None:
+                text = registry.codec.decode_frame(frame)
+                with suppress(ValueError):
+                    text = msgspec.json.format(text, indent=-1)
+        if frame is not None and self.decodes_keys is None:
+            self.decodes_keys = text is not None
+        if frame is not None and text is None and self.decodes_keys and not self._knows(frame):
+            raise ClientError(
+                f"{self._topic}: the earlier keys were decoded with their schema, but that of the "
+                "next one is not found; name its registry with --registry"
+            )
+        return text
+
+    def _knows(self, frame: Frame) -> bool:
+        with suppress(Unconvertible):
+            return self._registry is not None and bool(self._registry.codec.format(frame.schema_id))
+        return False
+
     def _frame(self, data: bytes, part: Part, header: bytes | None) -> Frame | None:
         # No schema has the id 0, but small binary numbers begin like this.
-        if self._registry_url == NO_REGISTRY or (header is None and data.startswith(bytes(5))):
+        if header is None and data.startswith(bytes(5)):
             return None
         headers = [] if header is None else [(header_of(part), header)]
         return frame_of(data, part, headers, subject_of(self._topic, part))
@@ -177,7 +202,8 @@ class ChangeParser:
     def _read_framed(
         self, change: Change, data: bytes, header: bytes | None, schema_header: bytes | None
     ) -> None:
-        frame = self._frame(data, "value", schema_header)
+        has_schemas = self._registry_url != NO_REGISTRY
+        frame = self._frame(data, "value", schema_header) if has_schemas else None
         if frame is None:
             self._read_json(change, data, header)
             return

@@ -99,6 +99,7 @@ class ChangeSink(Sink, ABC):
         columns = self._changes_layout.columns
         has_fields = bool(columns) and all(column.field != VALUE for column in columns)
         self._parser.use(self._changes_layout.declared, has_fields=has_fields)
+        self._parser.decodes_keys = self._changes_layout.decodes_keys
 
     def _create(self, scanner: Scanner) -> bool:
         self._parser.use(self._declared, has_fields=False)
@@ -186,7 +187,10 @@ class ChangeSink(Sink, ABC):
         layout = self._changes_layout.grown(changes, self.NAMING)
         if self._is_upsert:
             horizon_us = horizon_of(changes, partition_count=len(self._topic.offsets))
-            layout = layout._replace(horizon_us=max(layout.horizon_us, horizon_us))
+            layout = layout._replace(
+                horizon_us=max(layout.horizon_us, horizon_us),
+                decodes_keys=self._parser.decodes_keys,
+            )
             for change in changes:
                 if change.key is None and change.op in (PLAIN, TOMBSTONE):
                     change.error = change.error or "the record has no key, which --upsert needs"
