@@ -20,7 +20,7 @@ from .progress import Progress
 from .requirements import server_warnings
 from .snapshot import Step
 from .start import Starter
-from .state import Position, request_partition
+from .state import Position
 from .stream import Stream
 from .tables import FollowedTables
 from .topics import read_requests
@@ -76,7 +76,7 @@ class Attempt:
         while True:
             survey = self._database.survey()
             self._follow_to(survey.lsn)
-            self._take_requests()
+            self._tables.take_requests(read_requests(self._brokers, self._options.name))
             pending = self._review(survey)
             if pending and time.monotonic() >= self._snapshot_due_s:
                 self._copy(pending)
@@ -107,12 +107,6 @@ class Attempt:
                 self._options.slot, self._database, self._tables, self._writer, self._progress
             )
         return self._stream
-
-    def _take_requests(self) -> None:
-        key = request_partition(self._options.name)
-        names, end = read_requests(self._brokers, key, self._state.request_offset)
-        self._tables.request_snapshots(names)
-        self._state.request_offset = end
 
     def _review(self, survey: Survey) -> list[Table]:
         """Compare the tables with a survey. Return those that need a snapshot."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import time
 from collections.abc import Sequence
 
@@ -35,6 +36,9 @@ def request_snapshots(brokers: Brokers, name: str, patterns: Sequence[str]) -> l
             )
         chosen |= dict.fromkeys(found)
     now_ms = int(time.time() * 1000)
-    records = [Record(index, now_ms, each.encode(), b"{}") for index, each in enumerate(chosen)]
+    request_id = secrets.token_hex(8).encode()
+    records = [
+        Record(place, now_ms, each.encode(), request_id) for place, each in enumerate(chosen)
+    ]
     PartitionClient(brokers, request_partition(name)).write(records, Compression.NONE)
     return list(chosen)

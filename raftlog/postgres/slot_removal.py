@@ -28,7 +28,10 @@ def drop_slot(name: str, identity: Identity, url: str) -> list[str]:
         if _is_running(connection, identity):
             raise ClientError(f"the capture {name} still runs; stop it first")
         notes = []
-        if read_slot(connection, slot) is not None:
+        if (found := read_slot(connection, slot)) is not None:
+            # Any database can drop the slot, but only its own has the publication.
+            if found.database != connection.info.dbname:
+                raise ClientError(f"the slot {slot} belongs to the database {found.database}")
             connection.execute("SELECT pg_catalog.pg_drop_replication_slot(%s)", [slot])
             notes.append(f"dropped the replication slot {slot}")
         try:

@@ -1,8 +1,10 @@
 """PURE: what a capture remembers, and its records in the topic `_capture.NAME`.
 
 Partition 0 has the state, as the last committed value of each key. It is written in the same
-transactions as the events. Partition 1 has the requests for snapshots. The values are JSON. Later
-releases may add fields and keys, and raise the version only if this one would misunderstand them.
+transactions as the events. The values are JSON. Later releases may add fields and keys, and raise
+the version only if this one would misunderstand them.
+
+Partition 1 has the requests for snapshots. Each has a table as its key, and a random id.
 """
 
 from __future__ import annotations
@@ -87,6 +89,7 @@ class TableState(Struct, frozen=True):
     shape: Shape = Shape()
     truncated_lsn: Lsn = 0  # A TRUNCATE with an event that `shape.files` may not show yet.
     warnings: tuple[str, ...] = ()  # They hold until the next snapshot.
+    request_id: str = ""  # The last request for a snapshot that was taken up.
 
 
 class LastRecord(Struct, frozen=True):
@@ -103,7 +106,6 @@ class State:
 
     identity: Identity | None = None
     position: Position = field(default_factory=Position)
-    request_offset: Offset = 0  # The requests before it have been taken up.
     tables: dict[str, TableState] = field(default_factory=dict)  # By SCHEMA.TABLE.
     last_records: dict[TopicName, dict[int, LastRecord]] = field(default_factory=dict)
 
@@ -111,7 +113,6 @@ class State:
         return {
             "identity": self.identity,
             "position": self.position,
-            "request_offset": self.request_offset,
             **{f"table/{name}": table for name, table in self.tables.items()},
             **{f"last/{topic}": last for topic, last in self.last_records.items()},
         }
@@ -163,8 +164,6 @@ def _decode_into(state: State, key: str, value: bytes) -> None:
         state.identity = msgspec.json.decode(value, type=Identity)
     elif kind == "position":
         state.position = msgspec.json.decode(value, type=Position)
-    elif kind == "request_offset":
-        state.request_offset = msgspec.json.decode(value, type=int)
     elif kind == "table":
         state.tables[name] = msgspec.json.decode(value, type=TableState)
     elif kind == "last":

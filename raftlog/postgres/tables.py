@@ -6,7 +6,7 @@ gets a new snapshot as soon as it can be captured. Any other change without even
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -117,10 +117,11 @@ class FollowedTables:
                 warnings.append(f"{name}: {'; '.join(known.warnings)}. To copy it again: {command}")
         return warnings
 
-    def request_snapshots(self, names: Sequence[str]) -> None:
-        for name in names:
-            if name in self._state.tables:
-                self._state.change_table(name, snapshot="requested")
+    def take_requests(self, request_ids: Mapping[str, str]) -> None:
+        for name, request_id in request_ids.items():
+            known = self._state.tables.get(name)
+            if known is not None and known.request_id != request_id:
+                self._state.change_table(name, snapshot="requested", request_id=request_id)
 
     def begin_snapshot(self, table: Table, *, partition_count: int) -> TableEvents:
         """Follow a table as it is now, and return the events for its rows."""
@@ -137,6 +138,7 @@ class FollowedTables:
             key=table.root.key,
             partition_count=partition_count,
             shape=table.shape,
+            request_id="" if known is None else known.request_id,
         )
         # A column that was left out comes back only with a snapshot that the user has asked for.
         if known is not None and known.snapshot != "requested":

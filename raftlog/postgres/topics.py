@@ -14,14 +14,15 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, Refused, Unreachable
 from raftlog.client.wire import check
 from raftlog.codes import Code
-from raftlog.ids import Offset, TopicName, TopicPartition
+from raftlog.ids import TopicName, TopicPartition
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
 
 from .options import CaptureOptions
-from .state import LastRecord, State, decode_state, state_partition
+from .state import LastRecord, State, decode_state, request_partition, state_partition
 
 STATE_PARTITION_COUNT: Final = 2
+REQUEST_BYTES_MAX: Final = 200
 RECORD_BYTES_MAX: Final = 64 * 1024 * 1024  # Rows are often larger than Kafka's default of 1 MiB.
 # Each transaction adds a position and a marker. These configs keep the topic quick to read.
 STATE_CONFIGS: Final = {
@@ -48,7 +49,14 @@ def partition_count_of(brokers: Brokers, topic: TopicName) -> int:
 
 def ensure_state_topic(brokers: Brokers, name: str, *, validate_only: bool = False) -> None:
     topic = state_partition(name).topic
-    _ensure(brokers, topic, STATE_PARTITION_COUNT, STATE_CONFIGS, validate_only=validate_only)
+    count = _ensure(
+        brokers, topic, STATE_PARTITION_COUNT, STATE_CONFIGS, validate_only=validate_only
+    )
+    if 0 < count < STATE_PARTITION_COUNT:
+        raise ClientError(
+            f"the topic {topic} needs {STATE_PARTITION_COUNT} partitions and compaction; "
+            "delete it, so that the capture creates it"
+        )
 
 
 def ensure_event_topic(
@@ -166,9 +174,12 @@ def _still_has(brokers: Brokers, key: TopicPartition, last: LastRecord) -> bool:
     return last.is_tombstone and not any(records_in(brokers, key, offsets, is_committed=False))
 
 
-def read_requests(brokers: Brokers, key: TopicPartition, start: Offset) -> tuple[list[str], Offset]:
-    """Return the tables for which a snapshot was requested from an offset on, and the end."""
-    offsets = offsets_of(brokers, key, is_committed=True)
-    unread = range(max(start, offsets.start), offsets.stop)
-    keys = [record.key or b"" for record in records_in(brokers, key, unread)]
-    return [each.decode(errors="replace") for each in keys], offsets.stop
+def read_requests(brokers: Brokers, name: str) -> dict[str, str]:
+    """Return the id of the last request for a snapshot of each table."""
+    key = request_partition(name)
+    records = records_in(brokers, key, offsets_of(brokers, key, is_committed=True))
+    return {_text_of(record.key): _text_of(record.value) for record in records}
+
+
+def _text_of(data: bytes | None) -> str:
+    return (data or b"")[:REQUEST_BYTES_MAX].decode(errors="replace")

@@ -164,3 +164,21 @@ def test_jobs_check_changes_nothing(pipeline: Pipeline, tmp_path: Path) -> None:
     assert "tables = " in pipeline.command("jobs", "check", str(file), status=1)
     assert pipeline.database.value(SLOTS) == 0
     assert "checked" not in pipeline.command("topics", "list")
+
+
+def test_a_wrong_state_topic_leaves_no_slot(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(ORDERS)
+    pipeline.command("topics", "create", f"_capture.{database.name}", "--partitions", "1")
+    assert "needs 2 partitions" in pipeline.capture("orders", status=1)
+    assert database.value(SLOTS) == 0
+
+
+def test_a_capture_is_not_removed_through_another_database(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(ORDERS)
+    pipeline.capture("orders")
+    other = ("--postgres", database.server.url("postgres"))
+    output = pipeline.command("jobs", "remove", database.name, "--yes", *other, status=1)
+    assert "belongs to the database" in output
+    assert database.value(SLOTS) == 1

@@ -418,3 +418,15 @@ def test_a_key_does_not_miss_its_row_without_the_registry(table: Table, tmp_path
     table.follow(Record(None, key=sample.value, partition=0), options="--registry none", status=1)
     assert "name its registry" in table.notes
     assert table.follow().rows() == []
+
+
+def test_a_plain_value_does_not_truncate(table: Table) -> None:
+    values = [{"id": key, "op": op, "source": "web"} for key, op in enumerate("wt")]
+    table.follow(*(Record(each, key=str(each["id"]), partition=0) for each in values))
+    assert table.values("op") == {0: "w", 1: "t"}
+
+
+def test_a_truncation_needs_no_columns(table: Table) -> None:
+    value = {"source": {}, "op": "t"}
+    truncation = Record(value, key="{}", headers={"raftlog.columns": "{"}, partition=0)
+    assert table.follow(change("c", 1, n=1), truncation, change("c", 2, n=2)).values() == {2: 2}

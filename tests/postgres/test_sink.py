@@ -18,7 +18,7 @@ from raftlog.tables.sinks import postgres_sink, postgres_store
 from raftlog.tables.sinks.postgres_sink import PostgresSink
 from raftlog.tables.sinks.postgres_store import Database as Connection
 from raftlog.tables.sinks.postgres_store import PostgresStore
-from raftlog.tables.sinks.postgres_text import as_csv
+from raftlog.tables.sinks.postgres_text import as_csv, sql_type
 from raftlog.tables.sinks.sink import Options
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -236,3 +236,8 @@ def test_an_identity_column_gets_the_sql_that_fixes_it(target: Target, database:
     database.run(notes[notes.index("ALTER TABLE") :])
     target.sink(options="--upsert")
     assert database.run("SELECT id, n FROM orders") == [(7, 1)]
+
+
+def test_a_stored_kind_is_never_sql() -> None:
+    assert sql_type("timestamp(9) DEFAULT now()") == "text"
+    assert sql_type("timestamp(9) with time zone[]") == "timestamp with time zone[]"

@@ -21,7 +21,7 @@ def test_the_state():
     assert (state.identity.generation, state.identity.timelines) == (3, ((1, 50331808),))
     last = Transaction(70709000, 736, 1798559873980267)
     assert state.position == Position(70707952, 26558080, last, 20000)
-    assert state.request_offset == 2
+    assert state.tables["public.orders"].request_id == "9f2c"
     table = state.tables["public.orders"]
     assert (table.snapshot, table.last_key, table.hidden) == ("running", ("41",), ("card",))
     assert (table.shape.columns[2].name, table.shape.files) == ("card", {16385: 16385})

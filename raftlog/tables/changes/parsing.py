@@ -47,6 +47,7 @@ from .kinds import JSONB, TEXT, known
 COLUMNS_HEADER: Final = "raftlog.columns"
 PLANS_KEPT_MAX: Final = 1000
 HEX_PREFIX: Final = "\\x"
+TRUNCATION_KEYS: Final = (None, "{}")
 
 
 class Envelope(msgspec.Struct, gc=False):
@@ -239,7 +240,9 @@ class ChangeParser:
                 if header is not None:
                     raise
             else:
-                if envelope.op == TRUNCATE or envelope.after or envelope.before:
+                # A plain value may have these fields too, but it has a key of its own.
+                is_truncation = envelope.op == TRUNCATE and change.key in TRUNCATION_KEYS
+                if is_truncation or envelope.after or envelope.before:
                     self._take_envelope(change, envelope, header, schema)
                     return
                 if envelope.op == DELETE and data.find(b'"before"') >= 0:
@@ -261,9 +264,11 @@ class ChangeParser:
     ) -> None:
         op = change.op = envelope.op
         change.event_us = envelope.ts_us
+        if op == TRUNCATE:  # It has no row, so no problem of its columns may hold it back.
+            return
         row = envelope.before if op == DELETE else envelope.after
         if row is None:
-            if op not in (DELETE, TRUNCATE):
+            if op != DELETE:
                 raise Mismatch("the envelope has no row in `after`")
             row = {}
         is_typed = header is not None or schema is not None

@@ -38,7 +38,7 @@ def sql_type(kind: str) -> str:
     """Return the type of the column for a kind."""
     base, sizes, is_array = kinds.parts_of(kind)
     if base == kinds.NUMBER or (base.startswith("time") and sizes > (TIME_DIGITS_MAX,)):
-        return (kinds.NUMERIC if base == kinds.NUMBER else base) + "[]" * is_array
+        kind = (kinds.NUMERIC if base == kinds.NUMBER else base) + "[]" * is_array
     # A layout is read from the database, where others may have changed it.
     return kinds.known(kind)
 
