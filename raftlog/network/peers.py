@@ -8,20 +8,21 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
-from raftlog.background import BackgroundTasks
+from raftlog.background import TIMER_PRECISION_S, Alarm, BackgroundTasks
 from raftlog.environment import Buffer, Network
 from raftlog.errors import ErrorCode, RaftlogError, UnsupportedVersion
 from raftlog.network.addresses import socket_problem
+from raftlog.network.connection import JOIN_BYTES_MAX
 from raftlog.network.frame_connection import FrameConnection, OnClose, OnFrame, Send
 from raftlog.network.peer_login import Login
 from raftlog.network.security.sasl_client import LoginFailed
 from raftlog.network.security.tls import tls_problem
 from raftlog.protocol.apis import API_VERSIONS, ApiKey, api_name
-from raftlog.protocol.frames import FRAME_LENGTH, MalformedFrame, frame_prefix
+from raftlog.protocol.frames import FRAME_LENGTH, MalformedFrame
 from raftlog.protocol.messages import (
     Fields,
     decode_response_body,
@@ -56,20 +57,12 @@ class PeerRefused(PeerUnreachable):
     """This node and the other one do not accept each other's certificate or password."""
 
 
-class _Request:
-    __slots__ = ("api_key", "api_version", "future", "timer")
+OnResponse: TypeAlias = Callable[[memoryview | PeerUnreachable], None]
+"""Gets the body of a response, which is only valid during the call, or why there is none."""
 
-    def __init__(
-        self,
-        api_key: int,
-        api_version: int,
-        future: asyncio.Future[memoryview],
-        timer: asyncio.TimerHandle,
-    ) -> None:
-        self.api_key = api_key
-        self.api_version = api_version
-        self.future = future
-        self.timer = timer
+# The API, its version, the deadline in the loop's time, the timeout in ms, and who gets the
+# response.
+_Request: TypeAlias = tuple[int, int, float, int, OnResponse | asyncio.Future[memoryview]]
 
 
 class PeerConnection:
@@ -178,9 +171,18 @@ class PeerConnection:
 
         Return the body of the response. Raises PeerUnreachable.
         """
-        return await self._protocol.ask(
-            api_key, api_version, body, client_id=self._client_id, timeout_ms=timeout_ms
-        )
+        future: asyncio.Future[memoryview] = asyncio.get_running_loop().create_future()
+        self._protocol.ask(api_key, api_version, body, self._client_id, timeout_ms, future)
+        return await future
+
+    def send(
+        self, api_key: int, api_version: int, body: Buffer, on_response: OnResponse, timeout_ms: int
+    ) -> None:
+        """Like `request_raw`, but call `on_response` as soon as the response has arrived.
+
+        If this raises PeerUnreachable, nothing was sent, and `on_response` is not called.
+        """
+        self._protocol.ask(api_key, api_version, (body,), self._client_id, timeout_ms, on_response)
 
     def on_close(self, callback: OnClose) -> None:
         """Call `callback` once when the connection is closed by either side or lost."""
@@ -277,17 +279,19 @@ class _PeerProtocol(FrameConnection):
         self._requests: dict[int, _Request] = {}
         self._next_correlation_id = 0
         self._awaits_upgrade = False
+        self._alarm = Alarm(self._time_out)  # Never later than the earliest deadline.
 
-    async def ask(
+    def ask(
         self,
         api_key: int,
         api_version: int,
         body: Sequence[Buffer],
-        *,
         client_id: str | None,
         timeout_ms: int,
-    ) -> memoryview:
-        if self.is_closed:
+        receiver: OnResponse | asyncio.Future[memoryview],
+    ) -> None:
+        transport = self._transport
+        if transport is None or transport.is_closing():
             raise PeerUnreachable(f"the connection to {self.peer} is closed")
         if len(self._requests) >= PEER_REQUESTS_IN_FLIGHT_MAX:
             raise PeerUnreachable(
@@ -295,12 +299,15 @@ class _PeerProtocol(FrameConnection):
             )
         correlation_id = self._next_correlation_id
         self._next_correlation_id = (correlation_id + 1) & 0x7FFFFFFF
-        future: asyncio.Future[memoryview] = self._loop.create_future()
-        timer = self._loop.call_later(timeout_ms / 1000, self._time_out, correlation_id, timeout_ms)
-        self._requests[correlation_id] = _Request(api_key, api_version, future, timer)
-        frame = [encode_request_header(api_key, api_version, correlation_id, client_id), *body]
-        self._write([frame_prefix(frame), *frame])
-        return await future
+        due_s = self._alarm.ring_within(timeout_ms)
+        self._requests[correlation_id] = (api_key, api_version, due_s, timeout_ms, receiver)
+        header = encode_request_header(api_key, api_version, correlation_id, client_id)
+        size_bytes = len(header) + sum(map(len, body))
+        frame = [FRAME_LENGTH.pack(size_bytes), header, *body]
+        if size_bytes <= JOIN_BYTES_MAX:
+            transport.write(b"".join(frame))
+        else:
+            transport.writelines(frame)
 
     def upgrade(self, on_frame: OnFrame, on_close: OnClose) -> Send:
         self._awaits_upgrade = False
@@ -341,23 +348,36 @@ class _PeerProtocol(FrameConnection):
             raise MalformedFrame(
                 f"a response has correlation id {correlation_id}, which no request has"
             )
-        request.timer.cancel()
-        content = self._frames.kept(frame)
-        body = content[response_body_offset(request.api_key, request.api_version, content) :]
-        if request.api_key == ApiKey.RAFTLOG_RAFT:
+        api_key, api_version, _, _, receiver = request
+        try:
+            body_offset = response_body_offset(api_key, api_version, frame)
+        except MalformedFrame:
+            self._requests[correlation_id] = request  # It fails when the connection is closed.
+            raise
+        if api_key == ApiKey.RAFTLOG_RAFT:
             # The next frames are raw. They stay in the buffer until `upgrade` is called.
             self._awaits_upgrade = True
-        if not request.future.done():
-            request.future.set_result(body)
+        if not isinstance(receiver, asyncio.Future):
+            receiver(frame[body_offset:])
+        elif not receiver.done():
+            receiver.set_result(self._frames.kept(frame)[body_offset:])
 
-    def _time_out(self, correlation_id: int, timeout_ms: int) -> None:
-        request = self._requests[correlation_id]
-        self.close(f"{api_name(request.api_key)} was not answered in {timeout_ms} ms")
+    def _time_out(self) -> None:
+        """Close the connection if a request is overdue. The alarm may be for an answered one."""
+        if not self._requests:
+            return
+        api_key, _, due_s, timeout_ms, _ = min(self._requests.values(), key=lambda each: each[2])
+        if due_s > self._loop.time() + TIMER_PRECISION_S:
+            self._alarm.ring_at(due_s)
+        else:
+            self.close(f"{api_name(api_key)} was not answered in {timeout_ms} ms")
 
     def _fail_all(self, reason: str, kind: type[PeerUnreachable] = PeerUnreachable) -> None:
         requests = self._requests
         self._requests = {}
-        for request in requests.values():
-            request.timer.cancel()
-            if not request.future.done():
-                request.future.set_exception(kind(reason))
+        self._alarm.close()
+        for _, _, _, _, receiver in requests.values():
+            if not isinstance(receiver, asyncio.Future):
+                receiver(kind(reason))
+            elif not receiver.done():
+                receiver.set_exception(kind(reason))

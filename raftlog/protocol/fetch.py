@@ -28,6 +28,7 @@ from raftlog.protocol.primitives import (
     read_string,
     read_tagged_fields,
     read_topic,
+    read_uvarint,
     skip_tagged_fields,
     uuid_of,
     write_size,
@@ -485,45 +486,40 @@ def parse_fetch_response(body: memoryview) -> FetchResponse:
 
 def _parse_response(body: memoryview) -> tuple[FetchResponse, int]:
     error_code, session_id = _RESPONSE.unpack_from(body, 4)  # After the throttle time.
-    count, offset = read_size(body, 4 + _RESPONSE.size, flexible=True)
+    # The compact sizes here are one more than the real ones, and 0 stands for null.
+    count, offset = read_uvarint(body, 4 + _RESPONSE.size)
     topics: list[tuple[Topic, list[FetchedPartition]]] = []
-    for _ in range(count):
-        topic, offset = read_topic(body, offset, by_id=True, flexible=True)
-        size, offset = read_size(body, offset, flexible=True)
+    for _ in range(count - 1):
+        topic = uuid_of(body[offset : offset + 16].tobytes())
+        size, offset = read_uvarint(body, offset + 16)
         partitions = []
-        for _ in range(size):
+        for _ in range(size - 1):
             fetched, offset = _parse_fetched(body, offset)
             partitions.append(fetched)
         topics.append((topic, partitions))
-        offset = skip_tagged_fields(body, offset)
-    return FetchResponse(error_code, session_id, topics), skip_tagged_fields(body, offset)
+        offset = skip_tagged_fields(body, offset) if body[offset] else offset + 1
+    end = skip_tagged_fields(body, offset) if body[offset] else offset + 1
+    return tuple.__new__(FetchResponse, (error_code, session_id, topics)), end
 
 
 def _parse_fetched(body: memoryview, offset: int) -> tuple[FetchedPartition, int]:
-    partition, error_code, high_watermark, last_stable_offset, log_start_offset = (
-        _FETCHED_V5.unpack_from(body, offset)
-    )
+    head = _FETCHED_V5.unpack_from(body, offset)
+    offset += _FETCHED_V5.size
     aborted: list[tuple[int, int]] | None = None
-    count, offset = read_size(body, offset + _FETCHED_V5.size, flexible=True)
-    if count >= 0:
+    if body[offset] == 0:  # Followers get no list of aborted transactions.
+        offset += 1
+    else:
         aborted = []
-        for _ in range(count):
+        count, offset = read_uvarint(body, offset)
+        for _ in range(count - 1):
             aborted.append(_ABORTED.unpack_from(body, offset))
             offset = skip_tagged_fields(body, offset + _ABORTED.size)
     preferred = INT32.unpack_from(body, offset)[0]
-    size, offset = read_size(body, offset + 4, flexible=True)
-    end = offset + max(size, 0)
-    if end > len(body):
-        raise IndexError
-    fetched = FetchedPartition(
-        partition,
-        error_code,
-        high_watermark,
-        last_stable_offset,
-        log_start_offset,
-        body[offset:end],
-        aborted,
-        preferred,
+    size, offset = read_uvarint(body, offset + 4)
+    end = offset + size - 1 if size else offset
+    # This is 0.3 µs faster than the constructor of a NamedTuple.
+    fetched: FetchedPartition = tuple.__new__(
+        FetchedPartition, (*head, body[offset:end], aborted, preferred, None, None, None)
     )
     if body[end] == 0:  # No tagged fields.
         return fetched, end + 1

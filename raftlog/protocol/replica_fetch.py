@@ -1,4 +1,4 @@
-"""The Fetch v17 request of a follower.
+"""The Fetch of a follower: its v17 request, and the leader's fast path for it.
 
 The request has many partitions, and few of them change from one request to the next. So the
 follower caches each encoded partition. Joining 333 of them takes 20 µs; encoding them takes 250 µs.
@@ -7,15 +7,20 @@ Source: https://kafka.apache.org/protocol#The_Messages_Fetch, KIP-516, KIP-595, 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from functools import lru_cache
 from struct import Struct
 from types import MappingProxyType
-from typing import Final
+from typing import Any, Final, TypeVar
 
 from raftlog.ids import BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId
-from raftlog.protocol.primitives import INT32, write_size
+from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.fetch import FetchRequest
+from raftlog.protocol.messages import encode_request_header
+from raftlog.protocol.primitives import INT32, UNREADABLE, read_uvarint, uuid_of, write_uvarint
 
 FETCH_VERSION: Final = 17
+TEMPLATE_VERSION_MIN: Final = 15  # Earlier requests have another layout.
 NO_SESSION: Final = (0, -1)  # Session id and epoch of a request without a session (KIP-227).
 
 # Max wait, min bytes, max bytes, isolation level, session id, session epoch.
@@ -27,6 +32,17 @@ _PARTITION: Final = Struct(">iiqiqib")
 # Its content follows: replica id, broker epoch, and a 0 for no tagged fields.
 _REPLICA_STATE: Final = Struct(">BBBiqB")
 _EMPTY_RACK: Final = b"\x01"
+_NOTHING_FORGOTTEN: Final = b"\x01"
+_NO_TAGS: Final = b"\0"
+_ONE_BYTE_MAX: Final = 0x7F  # The largest varint of one byte.
+# Length, correlation id, zeros for the tagged fields, the throttle time and the error code, and the
+# session id.
+_RESPONSE_HEAD: Final = Struct(">ii7xi")
+# Partition, error code, high watermark, last stable offset, log start offset, a 0 for no list of
+# aborted transactions, and the preferred read replica.
+_FETCHED: Final = Struct(">ihqqqxi")
+
+Target = TypeVar("Target", bound=tuple[Any, ...])
 
 
 def encode_partition(
@@ -50,7 +66,7 @@ def encode_partition(
 
 
 def encode_replica_fetch(
-    topics: Iterable[tuple[TopicId, Sequence[bytes]]],
+    topics: Collection[tuple[TopicId, Sequence[bytes]]],
     *,
     wait_ms_max: int,
     size_bytes_min: int,
@@ -67,25 +83,134 @@ def encode_replica_fetch(
     `session` is the session's id and epoch. The partitions in `forgotten` are removed from the
     session.
     """
+    removals = _NOTHING_FORGOTTEN
+    if forgotten:
+        removals = _join_topics(
+            [(topic, list(map(INT32.pack, removed))) for topic, removed in forgotten.items()]
+        )
+    head = _HEAD.pack(wait_ms_max, size_bytes_min, size_bytes_max, 0, *session)
+    return b"".join((head, _join_topics(topics), removals, _tail(replica_id, replica_epoch)))
+
+
+@lru_cache(maxsize=16)
+def _tail(replica_id: NodeId, replica_epoch: BrokerEpoch) -> bytes:
+    """Return the end of a request: its rack and its tagged fields."""
+    return _EMPTY_RACK + _REPLICA_STATE.pack(1, 1, 13, replica_id, replica_epoch, 0)
+
+
+class ReplicaFetchTemplate:
+    """The leader's fast path for the fetches of one session, from v15 on.
+
+    The template is made from one request. It recognizes later ones that differ only in the
+    correlation id, the session epoch and the named partitions. It leaves requests with anything
+    unusual, such as tagged fields of partitions, to fetch.py.
+    """
+
+    def __init__(self, version: int, client_id: str | None, request: FetchRequest) -> None:
+        header = encode_request_header(ApiKey.FETCH, version, 0, client_id)
+        head = _HEAD.pack(
+            request.wait_ms_max,
+            request.size_bytes_min,
+            request.size_bytes_max,
+            request.isolation_level,
+            request.session_id,
+            0,
+        )
+        self._api = header[:4]
+        self._constant = header[8:] + head[:-4]
+        # The API and its version, the correlation id, constant bytes, the session epoch, and the
+        # compact number of topics.
+        self._head = Struct(f">4si{len(self._constant)}siB")
+        self._tail = _NOTHING_FORGOTTEN + _tail(request.replica_id, request.replica_epoch)
+
+    def match(self, frame: bytes, kind: type[Target]) -> tuple[int, int, list[Target]] | None:
+        """Return a request's correlation id, session epoch and partitions, or None.
+
+        `kind` is a named tuple of: topic id, partition, fetch offset, size limit, leader epoch,
+        last fetched epoch, and log start offset.
+        """
+        targets: list[Target] = []
+        at = self._head.size
+        try:
+            api, correlation_id, constant, epoch, topics = self._head.unpack_from(frame)
+            if api != self._api or constant != self._constant or topics > _ONE_BYTE_MAX:
+                return None
+            for _ in range(topics - 1):
+                topic = uuid_of(frame[at : at + 16])
+                count = frame[at + 16]
+                at += 17
+                if count > _ONE_BYTE_MAX:
+                    count, at = read_uvarint(frame, at - 1)
+                for _ in range(count - 1):
+                    index, leader_epoch, offset, last_epoch, start, size_max, tags = (
+                        _PARTITION.unpack_from(frame, at)
+                    )
+                    if tags:
+                        return None
+                    fields = (topic, index, offset, size_max, leader_epoch, last_epoch, start)
+                    targets.append(tuple.__new__(kind, fields))
+                    at += _PARTITION.size
+                if frame[at]:
+                    return None
+                at += 1
+        except UNREADABLE:
+            return None
+        return (correlation_id, epoch, targets) if frame[at:] == self._tail else None
+
+
+class ReplicaResponses:
+    """Encodes responses that have only offsets and records, from v15 on.
+
+    The followers of a partition usually get the same, so the last encoding is used again.
+    """
+
+    def __init__(self) -> None:
+        self._items: Sequence[tuple[Any, Any]] | None = None
+        self._topics = b""
+
+    def encode(
+        self, correlation_id: int, session_id: int, items: Sequence[tuple[Any, Any]]
+    ) -> bytes:
+        """Return the frame of `encode_fetch_response`, with its length.
+
+        Each item has a tuple that begins with the topic id and the partition, and one that begins
+        with: error code, high watermark, last stable offset, log start offset, and records. The
+        caller must not change them afterwards.
+        """
+        if items != self._items:
+            self._topics = _encode_topics(items)
+            self._items = items
+        size_bytes = _RESPONSE_HEAD.size - 4 + len(self._topics)
+        return _RESPONSE_HEAD.pack(size_bytes, correlation_id, session_id) + self._topics
+
+
+def _encode_topics(items: Sequence[tuple[Any, Any]]) -> bytes:
+    """Encode a response from the number of its topics to its end."""
+    # Consecutive partitions of a topic share one entry.
+    topics: list[tuple[TopicId, list[bytes]]] = []
+    topic = None
+    partitions: list[bytes] = []
+    for target, fetched in items:
+        if target[0] is not topic and (topic is None or target[0] != topic):
+            topic = target[0]
+            partitions = []
+            topics.append((topic, partitions))
+        records = fetched[4]
+        head = _FETCHED.pack(target[1], fetched[0], fetched[1], fetched[2], fetched[3], -1)
+        partitions.append(b"".join((head, _compact_size(len(records)), records, _NO_TAGS)))
+    return _join_topics(topics) + _NO_TAGS
+
+
+def _join_topics(topics: Collection[tuple[TopicId, Sequence[bytes]]]) -> bytes:
+    """Encode the array of topics of a request or a response, from their encoded partitions."""
+    parts = [_compact_size(len(topics))]
+    for topic, partitions in topics:
+        parts += (topic.bytes, _compact_size(len(partitions)), *partitions, _NO_TAGS)
+    return b"".join(parts)
+
+
+@lru_cache(maxsize=1024)
+def _compact_size(size: int) -> bytes:
     out = bytearray()
-    count = 0
-    for topic_id, partitions in topics:
-        count += 1
-        out += topic_id.bytes
-        write_size(out, len(partitions), flexible=True)
-        out += b"".join(partitions)
-        out.append(0)
-
-    # The head ends with the number of topics, which is only known after the loop.
-    head = bytearray(_HEAD.pack(wait_ms_max, size_bytes_min, size_bytes_max, 0, *session))
-    write_size(head, count, flexible=True)
-
-    write_size(out, len(forgotten), flexible=True)
-    for topic_id, removed in forgotten.items():
-        out += topic_id.bytes
-        write_size(out, len(removed), flexible=True)
-        out += b"".join(INT32.pack(partition) for partition in removed)
-        out.append(0)
-
-    tagged_fields = _REPLICA_STATE.pack(1, 1, 13, replica_id, replica_epoch, 0)
-    return bytes(head) + out + _EMPTY_RACK + tagged_fields
+    write_uvarint(out, size + 1)
+    return bytes(out)

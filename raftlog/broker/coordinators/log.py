@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
+from raftlog.background import TIMER_PRECISION_S, Alarm
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.coordinators.shard import KeyValue
 from raftlog.core.log.producers import EndMarker
@@ -78,7 +79,7 @@ class _Write(NamedTuple):
 class _Batch(NamedTuple):
     writes: list[_Write]
     appended: asyncio.Future[Any]
-    timer: asyncio.TimerHandle
+    due_s: float  # When its clients are told to stop waiting, in the loop's time.
 
 
 class CoordinatorLog(Generic[Turn]):
@@ -100,6 +101,10 @@ class CoordinatorLog(Generic[Turn]):
         self._batches: deque[_Batch] = deque()
         self._pending_count = 0
         self._is_reporting = False
+        # The loop is stored, because before Python 3.12 this function makes a system call.
+        self._loop = asyncio.get_running_loop()
+        self._alarm = Alarm(self._report_delays)
+        self._delayed_count = 0  # The clients of this many of the oldest batches wait no longer.
 
     def append(
         self, pairs: Sequence[KeyValue], turn: Turn, transaction: ClientTransaction | None = None
@@ -110,7 +115,7 @@ class CoordinatorLog(Generic[Turn]):
         """
         self._count_pending_write()
         if not self._gathered:
-            asyncio.get_running_loop().call_soon(self._flush)
+            self._loop.call_soon(self._flush)
         self._gathered.append(_Write(pairs, turn, transaction))
 
     def _count_pending_write(self) -> None:
@@ -138,8 +143,8 @@ class CoordinatorLog(Generic[Turn]):
 
         The next coordinator learns from the log which of them were committed.
         """
-        for batch in self._batches:
-            batch.timer.cancel()
+        self._alarm.close()
+        self._delayed_count = 0
         self._gathered.clear()
         self._batches.clear()
 
@@ -180,10 +185,8 @@ class CoordinatorLog(Generic[Turn]):
         self._track(writes, appended)
 
     def _track(self, writes: list[_Write], appended: asyncio.Future[Any]) -> None:
-        timer = asyncio.get_running_loop().call_later(
-            WRITE_TIMEOUT_MS / 1000, self._delayed, writes
-        )
-        self._batches.append(_Batch(writes, appended, timer))
+        due_s = self._alarm.ring_within(WRITE_TIMEOUT_MS)
+        self._batches.append(_Batch(writes, appended, due_s))
         appended.add_done_callback(self._ended)
 
     def _ended(self, appended: asyncio.Future[Any]) -> None:
@@ -198,12 +201,14 @@ class CoordinatorLog(Generic[Turn]):
 
         Many batches may end at once, so only one is reported in each iteration of the event loop.
         """
-        self._is_reporting = bool(self._batches) and self._batches[0].appended.done()
-        if not self._is_reporting:
+        self._is_reporting = False
+        if not (self._batches and self._batches[0].appended.done()):
             return
-        asyncio.get_running_loop().call_soon(self._report)
         batch = self._batches.popleft()
-        batch.timer.cancel()
+        if self._batches:
+            self._is_reporting = True
+            self._loop.call_soon(self._report)
+        self._delayed_count = max(self._delayed_count - 1, 0)
         self._pending_count -= len(batch.writes)
         error = (
             CoordinatorNotAvailable("the write was cancelled")
@@ -217,6 +222,17 @@ class CoordinatorLog(Generic[Turn]):
                 offset += len(write.pairs)
             else:
                 self._writer.failed(write.turn, client_error(error))
+
+    def _report_delays(self) -> None:
+        """Report the batches that are overdue. The alarm may be for one that has ended."""
+        now_s = self._loop.time() + TIMER_PRECISION_S
+        while self._delayed_count < len(self._batches):
+            batch = self._batches[self._delayed_count]
+            if batch.due_s > now_s:
+                self._alarm.ring_at(batch.due_s)
+                return
+            self._delayed_count += 1
+            self._delayed(batch.writes)
 
     def _delayed(self, writes: list[_Write]) -> None:
         error = client_error(

@@ -10,12 +10,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.log.producers import NextBatch
 from raftlog.environment import Clock
+from raftlog.errors import ApiError
 from raftlog.ids import Offset, ProducerId
 from raftlog.protocol.batches import (
     PREFIX_BYTES,
@@ -24,9 +25,6 @@ from raftlog.protocol.batches import (
     CheckedBatch,
     sole_batch,
 )
-
-if TYPE_CHECKING:
-    from raftlog.storage.log.appending import Appended
 
 # A gathered batch is copied. A larger one is cheaper to write straight from the receive buffer.
 BATCH_BYTES_MAX: Final = 32 * 1024
@@ -236,18 +234,19 @@ class Gathered:
                 waiting[acks] = [(sender, offset)]
             offset += count
         for (required_acks, timeout_ms), waits in waiting.items():
-            wait = partition.wait_for_disk if required_acks == 1 else partition.wait_for_acks
-            wait(appended, timeout_ms=timeout_ms).add_done_callback(partial(_finish, waits))
+            on_end = partial(_finish, waits, log_start_offset)
+            partition.after_acks(appended, required_acks, timeout_ms, on_end)
 
 
-def _finish(waits: Sequence[tuple[Sender, Offset]], future: asyncio.Future[Appended]) -> None:
+def _finish(
+    waits: Sequence[tuple[Sender, Offset]], log_start_offset: Offset, error: ApiError | None
+) -> None:
     """Tell each sender the outcome of the wait. `waits` has the first offset of each batch."""
-    error = future.exception()
     if error is None:
-        log_start_offset = future.result().log_start_offset
         for sender, first_offset in waits:
             sender.acknowledged(first_offset, log_start_offset)
     else:
-        assert isinstance(error, Exception)
+        # The response names the new leader, so the change of roles must be complete.
+        loop = asyncio.get_running_loop()
         for sender, _ in waits:
-            sender.failed(error)
+            loop.call_soon(sender.failed, error)

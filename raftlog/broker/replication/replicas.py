@@ -25,6 +25,7 @@ from raftlog.broker.replication.leader.alter_partition import IsrChanges
 from raftlog.broker.replication.leader.disk_syncs import DiskSyncs
 from raftlog.broker.replication.leader.fetch_requests import FetchRequests
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
+from raftlog.broker.replication.leader.in_sync_fetches import Follower, InSyncFetches
 from raftlog.broker.replication.log_reports import LogReports
 from raftlog.broker.replication.partitions.archive_interface import (
     ArchiveInterface,
@@ -32,6 +33,7 @@ from raftlog.broker.replication.partitions.archive_interface import (
 )
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Change, Partition
+from raftlog.broker.replication.partitions.purgatory import FetchPurgatory
 from raftlog.broker.replication.partitions.reads import (
     EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS,
     LATEST_TIERED_TIMESTAMP_MS,
@@ -430,7 +432,7 @@ class ReplicaManager:
                 ) from error
             raise
         if acks == 1 and appended.end_offset > hosted.log.settled_offset:
-            return hosted.wait_for_disk(appended, timeout_ms=timeout_ms)
+            return hosted.wait_for_acks(appended, acks=1, timeout_ms=timeout_ms)
         if acks != -1 or appended.last_offset < hosted.high_watermark:
             return appended
         return hosted.wait_for_acks(appended, timeout_ms=timeout_ms)
@@ -586,6 +588,25 @@ class ReplicaManager:
         InvalidFetchSessionEpoch, FetchSessionTopicIdError.
         """
         return self._requests.serve(limits, request)
+
+    def in_sync_fetches(
+        self, limits: FetchLimits, session_id: int, connection: Connection, follower: Follower
+    ) -> InSyncFetches:
+        """Return the fast path of `fetch` for the session of a follower."""
+        return InSyncFetches(
+            self._requests,
+            self._fetch_service,
+            self._clock,
+            limits,
+            session_id,
+            connection,
+            follower,
+        )
+
+    @property
+    def purgatory(self) -> FetchPurgatory:
+        """The parked fetches."""
+        return self._fetch_service.purgatory
 
     def fetch_range(
         self,

@@ -9,6 +9,7 @@ Records
     produce_returning_clients.py   whether the fast path waits briefly for more requests
     fetch.py                       Fetch: the general path
     fetch_repeated.py              the fast path for a consumer that catches up
+    fetch_in_sync.py               the fast path for a follower that is in sync
     log_queries.py                 ListOffsets, OffsetForLeaderEpoch, DescribeProducers
     log_admin.py                   DeleteRecords, and log directories
     repair.py                      the private APIs for scrubs and repairs

@@ -1,13 +1,15 @@
 """The general path of Fetch, for consumers and for followers.
 
 This module parses requests and encodes responses. `ReplicaManager.fetch` reads the partitions,
-keeps the fetch sessions, and waits for records. `fetch_repeated.py` has a fast path.
+keeps the fetch sessions, and waits for records. `fetch_repeated.py` has a fast path for consumers,
+and `fetch_in_sync.py` one for followers.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final
+from functools import partial
+from typing import Final, cast
 
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.partitions.reads import (
@@ -38,6 +40,8 @@ from raftlog.protocol.fetch import (
     parse_fetch_request,
 )
 from raftlog.protocol.produce import Topic
+from raftlog.protocol.replica_fetch import ReplicaResponses
+from raftlog.server.apis.fetch_in_sync import LastReplicaFetch, may_follow
 from raftlog.server.apis.fetch_repeated import LastFetch, may_repeat
 from raftlog.server.apis.produce import endpoints_of
 from raftlog.server.authorization.access import Access
@@ -68,6 +72,7 @@ class FetchHandlers:
         self._quotas = quotas
         self._access = access
         self.replication_bytes_out = 0  # Records sent to followers.
+        self.replica_responses = ReplicaResponses()
 
     @answers(Api(ApiKey.FETCH, (4, 18), needs=OPEN, charge=Charge.FETCHED_BYTES, is_raw=True))
     def fetch(self, context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
@@ -112,6 +117,7 @@ class FetchHandlers:
             if request.forgotten
             else (),
             connection=connection,
+            encode=partial(self.encode, context, request),
         )
         limits = self._limits(context, request)
         try:
@@ -125,6 +131,14 @@ class FetchHandlers:
                 context.api_version, context.correlation_id, (), error_code=error.code
             )
 
+        # A follower may read all topics or none.
+        if may_follow(context.api_version, body, request) and (
+            limits.may_read is None or limits.may_read("")
+        ):
+            connection.last_replica_fetch = LastReplicaFetch(
+                self, self._replicas, self._access, context, request, limits
+            )
+
         if isinstance(fetched, SessionResponse):
             if not has_quotas and may_repeat(context.api_version, body, request, fetched):
                 # Within a session, the response may be for another partition than the request.
@@ -133,13 +147,13 @@ class FetchHandlers:
                     connection.last_fetched = LastFetch(
                         context, body, request, limits, targets[0], acls
                     )
-            return self._encode(context, request, fetched)
+            return self.encode(context, request, fetched)
 
         # A client that has half-closed its connection still gets records that exist already.
         context.cancel_on_close = type(fetched) is not ColdRead
         # A follower may send another fetch while one waits. The waiting one is answered then.
         context.holds_connection = request.replica_id < 0
-        return self._encode_later(context, request, fetched)
+        return cast("Awaitable[Response]", fetched)
 
     def _limits(self, context: RequestContext, request: FetchRequest) -> FetchLimits:
         is_consumer = request.replica_id < 0
@@ -182,12 +196,7 @@ class FetchHandlers:
 
         return may_read
 
-    async def _encode_later(
-        self, context: RequestContext, request: FetchRequest, fetched: Awaitable[SessionResponse]
-    ) -> Response:
-        return self._encode(context, request, await fetched)
-
-    def _encode(
+    def encode(
         self, context: RequestContext, request: FetchRequest, response: SessionResponse
     ) -> Response:
         reads_committed = request.isolation_level == READ_COMMITTED

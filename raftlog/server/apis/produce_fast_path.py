@@ -11,6 +11,8 @@ Nearly all requests qualify. A connection offers each request here before it cal
 
 The order is preserved: a log appends its gathered batches before anything else, and a connection
 sends its responses in the order of its requests.
+
+Requests of other APIs are offered to the fast path for followers, fetch_in_sync.py.
 """
 
 from __future__ import annotations
@@ -39,6 +41,7 @@ from raftlog.protocol.produce import (
     RepeatedResponse,
     parse_produce_request,
 )
+from raftlog.server.apis.fetch_in_sync import LastReplicaFetch
 from raftlog.server.apis.produce import ProduceHandler
 from raftlog.server.apis.produce_returning_clients import ReturningClients
 from raftlog.server.authorization.access import Access
@@ -184,6 +187,7 @@ class ProduceFastPath:
         access: Access | None,
     ) -> None:
         self._replicas = replicas
+        self._purgatory = replicas.purgatory
         self._handler = handler
         self._router = router
         self._quotas = quotas
@@ -216,7 +220,8 @@ class ProduceFastPath:
             or (self._access is not None and last.acls is not self._access.acls)
         ):
             if not copy.startswith(_PRODUCE):
-                return None
+                follower: LastReplicaFetch | None = connection.last_replica_fetch
+                return None if follower is None else follower.take(copy)
             last = connection.last_produced = self._learn(connection, frame)
             found = None if last is None else last.repeated.find_records(copy)
             if last is None or found is None:
@@ -378,7 +383,12 @@ class ProduceFastPath:
             self._loop.call_soon(self._end_turn)
             return
         self._is_scheduled = False
-        self.finish()
+        # The followers get the new records in this turn of the loop, not in the next.
+        self._purgatory.hold()
+        try:
+            self.finish()
+        finally:
+            self._purgatory.answer_ready()
 
     def finish(self) -> None:
         """Append the gathered batches, then send the ready responses, one call per connection."""

@@ -50,6 +50,9 @@ from raftlog.storage.segments.log_segments import OFFSET_MAX
 from raftlog.storage.segments.markers import end_marker
 from raftlog.storage.segments.segment import Segment
 
+# A larger append is not kept in memory. Beside copying it, reading it from the file costs little.
+LAST_APPEND_BYTES_MAX: Final = 8 * 1024
+
 # Indexes into `HeaderFields`, which has the fields of `BatchHeader`.
 _BASE_OFFSET: Final = 0
 _LENGTH: Final = 1
@@ -410,6 +413,10 @@ class LogAppends(LogState):
             within_reach = last_offset - self.log_end_offset <= RELATIVE_OFFSET_MAX
             self.roll(self.log_end_offset if within_reach else placed[0][_PLACED_OFFSET])
 
+        kept = None
+        if self.keeps_last_append and size_bytes <= LAST_APPEND_BYTES_MAX:
+            kept = b"".join(buffers)
+            buffers = (kept,)
         segment = segments.active
         try:
             segment.write(buffers)
@@ -441,6 +448,9 @@ class LogAppends(LogState):
                 )
                 if aborted is not None:
                     segments.add_aborted(aborted)
+        self.last_append = (
+            None if kept is None else (self.log_end_offset, last_offset + 1, segments.changes, kept)
+        )
         self.log_end_offset = last_offset + 1
 
     def _leave_missing_segment(self) -> bool:

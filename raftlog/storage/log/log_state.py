@@ -96,6 +96,10 @@ class LogState:
         # Sockets may refer to the pages of records below it. See zero_copy.py.
         self.zero_copy_end_offset: Offset = 0
         self.allows_zero_copy = True  # False while the log is prepared for a truncation.
+        # A leader keeps a small append in memory for its followers: its first offset, its end
+        # offset, the value of `segments.changes`, and its batches.
+        self.keeps_last_append = False
+        self.last_append: tuple[Offset, Offset, int, bytes] | None = None
         # True after a disk error that may have left the files different from the state in memory.
         self.failed = False
 

@@ -39,6 +39,15 @@ class LogReads(LogChecks):
         if self.damage.ranges:
             end_offset = self.damage.readable_end(start_offset, end_offset, self.topic_partition)
         bound = end_offset if end_offset < self.log_end_offset else None
+        if self.last_append is not None and bound is None:
+            first_offset, kept_end_offset, changes, batches = self.last_append
+            if (
+                first_offset == start_offset
+                and kept_end_offset == self.log_end_offset
+                and changes == self.segments.changes
+                and len(batches) <= size_bytes_max
+            ):
+                return batches
         try:
             return self.segments.read(start_offset, size_bytes_max, bound, minimum_one_batch)
         except (StorageError, CorruptMessage) as error:

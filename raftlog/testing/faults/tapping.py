@@ -56,7 +56,7 @@ class _Tap:
 
     def take(self, connection: ServerConnection, frame: memoryview) -> Slot | None:
         api_key, version, correlation_id, client_id, body_offset = parse_request_header(frame)
-        if api_key != ApiKey.PRODUCE:
+        if api_key != ApiKey.PRODUCE and connection.last_replica_fetch is None:
             return None
         context = RequestContext(
             connection,

@@ -81,7 +81,9 @@ def follow(connection: asyncio.BaseProtocol, on_change: Callable[[Change], None]
 
     def report_fast_path(
         context: RequestContext, body: memoryview
-    ) -> Callable[[Response], Response]:
+    ) -> Callable[[Response], Response] | None:
+        if context.api_key not in CHANGES:
+            return None
         return partial(
             report, context, decode_request(context.api_key, context.api_version, bytes(body))
         )

@@ -5,7 +5,6 @@ Each replaces a method or function of the product for as long as its context las
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import dataclasses
 import types
@@ -199,12 +198,10 @@ def _without(**guards: bool) -> contextlib.AbstractContextManager[Any]:
 
 @mutant("acks=all is answered before the high watermark has passed the batch")
 def acknowledge_before_high_watermark() -> Any:
-    def wrong(self: Partition, appended: Any, *, timeout_ms: int) -> asyncio.Future[Any]:
-        done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        done.set_result(appended)
-        return done
+    def wrong(self: Partition, appended: Any, acks: int, timeout_ms: int, on_end: Any) -> None:
+        on_end(None)
 
-    return mock.patch.object(Partition, "wait_for_acks", wrong)
+    return mock.patch.object(Partition, "after_acks", wrong)
 
 
 @mutant("a durable cluster acknowledges records before they are on disk", needs_durability=True)

@@ -31,6 +31,7 @@ class FollowedPartition:
         "_encoded_offsets",
         "encoded",
         "failures",
+        "is_removed",
         "is_repairing",
         "leader_epoch",
         "partition",
@@ -41,6 +42,7 @@ class FollowedPartition:
     def __init__(self, partition: Partition, leader_epoch: LeaderEpoch) -> None:
         self.partition = partition
         self.leader_epoch = leader_epoch
+        self.is_removed = False  # True once its fetcher no longer has it.
         self.failures = 0
         self.paused_until = 0.0  # In the loop's time, seconds.
         # True while a background task aligns the log with the leader's. No fetch names it then.

@@ -8,6 +8,9 @@ neither side blocks its event loop.
 
 The leader takes a fetch offset as proof that this replica has all records below it. So each round
 first syncs the records that `flush.messages` requires on disk, and only then sends the fetch.
+
+A response is handled as soon as it arrives. Usually nothing has to be awaited then, and the next
+fetch is sent in the same callback. The fetcher's task runs only to connect, to sync, and to pause.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterator, Mapping
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -84,6 +88,8 @@ class LeaderFetcher:
         on_storage_error: Callable[[Partition, Exception], object],
     ) -> None:
         self._environment = environment
+        # The loop is stored, because before Python 3.12 this function makes a system call.
+        self._event_loop = asyncio.get_running_loop()
         self._settings = settings
         self._hosted = hosted
         self._leader = leader
@@ -140,7 +146,10 @@ class LeaderFetcher:
 
     def add(self, partition: Partition, leader_epoch: LeaderEpoch) -> None:
         followed = FollowedPartition(partition, leader_epoch)
-        self._followed.setdefault(partition.topic_id, {})[partition.name.partition] = followed
+        siblings = self._followed.setdefault(partition.topic_id, {})
+        if (replaced := siblings.get(partition.name.partition)) is not None:
+            replaced.is_removed = True
+        siblings[partition.name.partition] = followed
         self._unreported[followed] = None
         if not partition.log.is_settled:
             self._unsettled[followed] = None
@@ -152,6 +161,7 @@ class LeaderFetcher:
         if not siblings:
             self._followed.pop(partition.topic_id, None)
         if followed is not None:
+            followed.is_removed = True
             self._unreported.pop(followed, None)
             if self._session is not None:
                 self._session.forget_partition(followed)
@@ -171,12 +181,8 @@ class LeaderFetcher:
 
         That fetch reports its log end, or removes it from the session while it is paused.
         """
-        if self._is_followed(followed):
+        if not followed.is_removed:
             self._unreported[followed] = None
-
-    def _is_followed(self, followed: FollowedPartition) -> bool:
-        siblings = self._followed.get(followed.partition.topic_id)
-        return siblings is not None and siblings.get(followed.partition.name.partition) is followed
 
     def _all_followed(self) -> Iterator[FollowedPartition]:
         for siblings in self._followed.values():
@@ -223,7 +229,7 @@ class LeaderFetcher:
             try:
                 await self._until_due()
                 peer = await self._connected()
-                await self._round(peer)
+                await self._rounds(peer, repeats=True)
                 self.unreachable = None
             except PeerUnreachable as error:
                 self.unreachable = str(error) if self._followed else None
@@ -238,7 +244,7 @@ class LeaderFetcher:
             await self._due.wait()
 
     def _has_due(self) -> bool:
-        now = asyncio.get_running_loop().time()
+        now = self._event_loop.time()
         return any(followed.is_due(now) for followed in self._all_followed())
 
     async def _connected(self) -> PeerConnection:
@@ -287,41 +293,105 @@ class LeaderFetcher:
 
     async def _extra_round(self, peer: PeerConnection) -> None:
         try:
-            await self._round(peer)
+            await self._rounds(peer, repeats=False)
         except RaftlogError:
             pass  # The main loop uses the same connection and handles the error.
         except Exception:
             logger.exception("fetching from node %d failed", self._leader)
 
-    async def _round(self, peer: PeerConnection) -> None:
-        """Send one fetch for all partitions that are due, and handle the response."""
-        await self._settle()
-        # Do not fetch while a disk hangs: see hung_disk.py.
-        if not self._hosted.may_fetch.is_set():
-            await self._hosted.may_fetch.wait()
-        self._apply_throttle()
+    async def _rounds(self, peer: PeerConnection, *, repeats: bool) -> None:
+        """Send a fetch for all partitions that are due, and handle the response.
 
+        With `repeats`, continue with further fetches for as long as they need not wait.
+        """
+        while self._must_wait():
+            await self._settle()
+            # Do not fetch while a disk hangs: see hung_disk.py.
+            await self._hosted.may_fetch.wait()
+        ended: asyncio.Future[None] = self._event_loop.create_future()
+        if self._send_fetch(peer, ended, repeats):
+            await ended
+
+    def _must_wait(self) -> bool:
+        """True if a fetch must not be sent yet, because of the disk."""
+        return (
+            bool(self._unsettled) or self._settling.locked() or not self._hosted.may_fetch.is_set()
+        )
+
+    def _send_fetch(self, peer: PeerConnection, ended: asyncio.Future[None], repeats: bool) -> bool:
+        """Send one fetch. Return False if nothing is due. Raises PeerUnreachable."""
+        if self._throttle.is_on:
+            self._apply_throttle()
         session = self._session
         if session is not None and (session.peer is not peer or session.epoch == EPOCH_MAX):
             self._end_session(session)
             session = None
-        full = session is None
         if session is None:
             session = Session(peer, closing=self._ended)
             body = self._encode_full(session)
         else:
             body = self._encode_changed(session)
         if body is None:
-            return
+            return False
 
         epoch = session.epoch
         session.epoch = next_epoch(epoch)
+        on_response = partial(self._on_response, session, epoch, ended, repeats)
         try:
-            answer = await self._send(peer, body, opens=full and epoch == INITIAL_EPOCH)
-        except BaseException:
-            # The leader may or may not have seen the request, so its session state is unknown.
+            peer.send(ApiKey.FETCH, FETCH_VERSION, body, on_response, REQUEST_TIMEOUT_MS)
+        except PeerUnreachable:
             self._end_session(session)
             raise
+        self._in_flight += 1
+        if epoch == INITIAL_EPOCH:
+            self._opening = peer
+        return True
+
+    def _on_response(
+        self,
+        session: Session,
+        epoch: int,
+        ended: asyncio.Future[None],
+        repeats: bool,
+        response: memoryview | PeerUnreachable,
+    ) -> None:
+        """Handle the outcome of a fetch. Then send the next one, or set `ended`."""
+        self._in_flight -= 1
+        if epoch == INITIAL_EPOCH and self._opening is session.peer:
+            self._opening = None
+        if ended.done():  # The fetcher has stopped.
+            return
+        if self._is_overdue:
+            self._is_overdue = False
+            self.fetch_now()
+
+        error: Exception | None = None
+        if isinstance(response, PeerUnreachable):
+            error = response
+        else:
+            try:
+                self._take_response(session, epoch, parse_fetch_response(response))
+                self.unreachable = None
+                if (
+                    repeats
+                    and not ended.done()
+                    and not self._must_wait()
+                    and self._send_fetch(session.peer, ended, repeats)
+                ):
+                    return
+            except Exception as raised:
+                error = raised
+        if ended.done():
+            return
+        if error is None:
+            ended.set_result(None)
+        else:
+            # The leader may or may not have seen the request, so its session state is unknown.
+            self._end_session(session)
+            ended.set_exception(error)
+
+    def _take_response(self, session: Session, epoch: int, answer: FetchResponse) -> None:
+        """Update the session, and apply the partitions. Raises the error of the whole response."""
         if answer.error_code in _SESSION_ERRORS:
             self._end_session(session)
             return
@@ -332,9 +402,9 @@ class LeaderFetcher:
         # A fetch that asked for a session tells whether the leader had room for one.
         if epoch == INITIAL_EPOCH:
             self._is_session_refused = answer.session_id == NO_SESSION
-        if not full and answer.session_id != session.id:
+        if epoch > INITIAL_EPOCH and answer.session_id != session.id:
             self._end_session(session)
-        elif epoch == INITIAL_EPOCH and answer.session_id != NO_SESSION and not peer.closed:
+        elif epoch == INITIAL_EPOCH and answer.session_id != NO_SESSION and not session.peer.closed:
             session.id = answer.session_id
             self._begin_session(session)
         self._handle_response(session, epoch, answer)
@@ -348,9 +418,12 @@ class LeaderFetcher:
             while self._unsettled:
                 unsettled = self._unsettled
                 self._unsettled = {}
-                await asyncio.gather(
-                    *(self._settle_one(followed.partition) for followed in unsettled)
-                )
+                if len(unsettled) == 1:  # This saves a task.
+                    await self._settle_one(next(iter(unsettled)).partition)
+                else:
+                    await asyncio.gather(
+                        *(self._settle_one(followed.partition) for followed in unsettled)
+                    )
 
     async def _settle_one(self, partition: Partition) -> None:
         try:
@@ -364,9 +437,9 @@ class LeaderFetcher:
         Partitions that changed since the full fetch are named in the next one.
         """
         self._session = session
-        now = asyncio.get_running_loop().time()
+        now = self._event_loop.time()
         for followed in list(session.reported):
-            if not self._is_followed(followed):
+            if followed.is_removed:
                 session.forget_partition(followed)
         for followed in self._all_followed():
             if (
@@ -392,7 +465,7 @@ class LeaderFetcher:
         if self._opening is session.peer:
             session.epoch = FINAL_EPOCH
         asked: dict[TopicId, list[bytes]] = {}
-        now = asyncio.get_running_loop().time()
+        now = self._event_loop.time()
         count_max = None if self._is_session_refused else PARTITIONS_PER_FETCH_MAX
         due = (followed for followed in self._all_followed() if followed.is_due(now))
         for followed in islice(due, count_max):
@@ -406,7 +479,7 @@ class LeaderFetcher:
     def _encode_changed(self, session: Session) -> bytes | None:
         """Encode the next fetch of a session. None if nothing is due."""
         asked: dict[TopicId, list[bytes]] = {}
-        now = asyncio.get_running_loop().time()
+        now = self._event_loop.time()
         count = 0
         for followed in list(self._unreported):
             if not followed.is_due(now):
@@ -417,7 +490,8 @@ class LeaderFetcher:
                 break
             encoded = followed.encode(self._size_max(followed))
             session.set_reported(followed, encoded)
-            session.forgotten.pop(followed.key, None)
+            if session.forgotten:
+                session.forgotten.pop(followed.key, None)
             asked.setdefault(followed.partition.topic_id, []).append(encoded)
             del self._unreported[followed]
         if not session.reported:
@@ -456,23 +530,6 @@ class LeaderFetcher:
             forgotten=forgotten,
         )
 
-    async def _send(self, peer: PeerConnection, body: bytes, *, opens: bool) -> FetchResponse:
-        if opens:
-            self._opening = peer
-        self._in_flight += 1
-        try:
-            response = await peer.request_raw(
-                ApiKey.FETCH, FETCH_VERSION, (body,), timeout_ms=REQUEST_TIMEOUT_MS
-            )
-        finally:
-            self._in_flight -= 1
-            if opens and self._opening is peer:
-                self._opening = None
-            if self._is_overdue:
-                self._is_overdue = False
-                self.fetch_now()
-        return parse_fetch_response(response)
-
     def _handle_response(self, session: Session, epoch: int, answer: FetchResponse) -> None:
         for topic, partitions in answer.topics:
             assert not isinstance(topic, str)
@@ -482,14 +539,14 @@ class LeaderFetcher:
                 # Ignore the response if the partition was removed, has a new leader epoch, or its
                 # log has changed since the request.
                 if followed is not None and session.is_answer_to(followed, epoch):
-                    if self._is_throttled(followed):
+                    if followed.partition.is_throttled_follower and self._is_throttled(followed):
                         self._throttle.record(
                             len(fetched.records), now_ms=self._environment.clock.monotonic_ms()
                         )
                     self._responses.take(session.peer, followed, fetched)
                     if not followed.partition.log.is_settled:
                         self._unsettled[followed] = None
-                    if len(fetched.records):
+                    if self._session is None and len(fetched.records):
                         self._move_to_end(topic, fetched.partition, followed)
 
     def _move_to_end(self, topic_id: TopicId, index: int, followed: FollowedPartition) -> None:
@@ -504,12 +561,10 @@ class LeaderFetcher:
 
         Pause them while the rate is exceeded.
         """
-        if not self._throttle.is_on:
-            return
         throttled = [followed for followed in self._all_followed() if self._is_throttled(followed)]
         self._throttled_bytes = THROTTLED_BYTES // max(1, len(throttled))
         pause_ms = self._throttle.pause_ms(now_ms=self._environment.clock.monotonic_ms())
-        now = asyncio.get_running_loop().time()
+        now = self._event_loop.time()
         for followed in throttled:
             if pause_ms and followed.is_due(now):
                 self._pause_partition(followed, pause_ms)

@@ -15,13 +15,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.partitions.purgatory import NEVER, Waiter
+from raftlog.broker.replication.partitions.purgatory import NEVER, FetchPurgatory, Waiter
 from raftlog.broker.replication.partitions.reads import (
     Connection,
     Fetched,
@@ -34,6 +34,7 @@ from raftlog.core.replication.fetch_sessions import (
     FINAL_EPOCH,
     INITIAL_EPOCH,
     NO_SESSION,
+    NOT_SENT,
     FetchSession,
     FetchSessions,
     SessionPartition,
@@ -46,20 +47,43 @@ from raftlog.ids import NO_NODE, Offset
 SESSION_ID_BITS: Final = 31
 
 
+class InSyncFetch(Protocol):
+    """A parked fetch of a follower that is in sync. See in_sync_fetches.py."""
+
+    def due(self, watch: SessionWatch) -> None: ...
+    def abandon(self) -> None: ...
+
+
 class SessionWatch(Waiter):
     """Notes which partitions of a session have changed."""
 
-    __slots__ = ("fetch", "fetched_ms", "is_watching", "replica_epoch", "session")
+    __slots__ = (
+        "_purgatory",
+        "fetch",
+        "fetched_ms",
+        "in_sync",
+        "is_watching",
+        "replica_epoch",
+        "session",
+    )
 
     def __init__(
-        self, session: FetchSession[FetchTarget], limits: FetchLimits, *, fetched_ms: int
+        self,
+        session: FetchSession[FetchTarget],
+        limits: FetchLimits,
+        purgatory: FetchPurgatory,
+        *,
+        fetched_ms: int,
     ) -> None:
         super().__init__(limits)
+        self._purgatory = purgatory
         self.session = session
         self.stale = session.stale
         self.replica_epoch = limits.replica_epoch
         self.fetched_ms = fetched_ms  # When its last fetch came.
-        self.fetch: SessionFetch | None = None  # The fetch that is not answered yet.
+        # The fetch that is not answered yet. At most one of the two is set.
+        self.fetch: SessionFetch | None = None
+        self.in_sync: InSyncFetch | None = None
         self.connection: Connection | None = None
         self.is_watching = True  # False after its connection has closed.
 
@@ -79,8 +103,23 @@ class SessionWatch(Waiter):
         self.is_watching = False
         for place in self.session.partitions.values():
             self.unwatch(place)
+        in_sync = self.in_sync
+        if in_sync is not None:
+            self.in_sync = None
+            self._purgatory.forget(self)
+            in_sync.abandon()
+        if self.fetch is None:
+            self.stop_alarm()
+
+    def stop_alarm(self) -> None:
+        if self.is_watching and self.alarm is not None:
+            self.alarm.clear()  # The next fetch uses it again.
+        else:
+            super().stop_alarm()
 
     def close(self) -> None:
+        """Answer the parked fetch, and stop watching for good."""
+        self._purgatory.release(self)
         self.stop_watching()
         if self.connection is not None:
             self.connection.remove_on_close(self.stop_watching)
@@ -119,14 +158,22 @@ class SessionWatch(Waiter):
             )
 
     def parked(self) -> None:
-        assert self.fetch is not None
-        self.size_bytes = self.fetch.size_bytes
-        self.size_bytes_awaited = self.fetch.limits.size_bytes_min
+        if self.fetch is None:
+            self.size_bytes = 0
+            self.size_bytes_awaited = 1
+        else:
+            self.size_bytes = self.fetch.size_bytes
+            self.size_bytes_awaited = self.fetch.limits.size_bytes_min
 
     def unparked(self) -> None:
         self.size_bytes_awaited = NEVER
 
     def due(self) -> None:
+        in_sync = self.in_sync
+        if in_sync is not None:
+            self.in_sync = None
+            in_sync.due(self)
+            return
         assert self.fetch is not None
         self.fetch.take(self.session.take_stale())
         self.fetch.due()
@@ -152,6 +199,13 @@ class SessionFetch(Fetch):
         for index, (place, target, partition, result) in enumerate(
             zip(self._places, self.targets, self.partitions, self.results, strict=True)
         ):
+            # The high watermark may have moved while the partition was not watched.
+            if (
+                self.is_follower
+                and place.watched is None
+                and place.high_watermark not in (result.high_watermark, NOT_SENT)
+            ):
+                self._watch.owes_high_watermark = True
             self._watch.watch(place, None if index in self.held_back else partition)
             place.is_at_end = (
                 self.is_follower
@@ -313,7 +367,6 @@ class FetchRequests:
         if not session.partitions:
             self._close(session.id)
             return SessionResponse(NO_SESSION, ())
-        self._sessions.used(session, now_ms=self._clock.monotonic_ms())
         watch.attach(request.connection)
         if watch.isolation is not limits.isolation:
             watch.stop_watching()
@@ -324,20 +377,46 @@ class FetchRequests:
             session.mark_all_stale()
         watch.is_watching = True
         watch.replica_epoch = limits.replica_epoch
-        watch.fetched_ms = self._clock.monotonic_ms()
+        self.used(watch, self._clock.monotonic_ms())
         places = session.take_stale()
         if session.stale:
             # More partitions are stale than one fetch reads. Answer at once, for the next fetch.
             limits = replace(limits, wait_ms_max=0)
         watch.fetch = fetch = SessionFetch(watch, limits, places, self._fetch_service.resume)
+        fetch.encode = request.encode
         response: SessionResponse | Awaitable[SessionResponse] = self._fetch_service.serve(
             fetch, waiter=watch
         )
         if fetch.future is None:
+            watch.owes_high_watermark = False
             fetch.ended()
         else:
             fetch.future.add_done_callback(lambda done: fetch.ended(is_abandoned=done.cancelled()))
         return response
+
+    def idle_watch(
+        self, session_id: int, epoch: int, connection: Connection
+    ) -> SessionWatch | None:
+        """Return the watch of a session that expects this epoch on this connection.
+
+        Return None if there is none, if it has an open fetch, or if it may have missed changes.
+        """
+        watch = self._watches.get(session_id)
+        if (
+            watch is None
+            or watch.session.epoch != epoch
+            or watch.connection is not connection
+            or watch.fetch is not None
+            or watch.in_sync is not None
+            or not watch.is_watching
+        ):
+            return None
+        return watch
+
+    def used(self, watch: SessionWatch, now_ms: int) -> None:
+        """Note that a fetch of the session was accepted."""
+        watch.fetched_ms = now_ms
+        self._sessions.used(watch.session, now_ms=now_ms)
 
     def serve_range(
         self,
@@ -356,20 +435,14 @@ class FetchRequests:
         self._fetch_service.purgatory.supersede(connection)
         if session_id == NO_SESSION:
             return self._fetch_service.read_range(partition, limits, target)
-        watch = self._watches.get(session_id)
-        if (
-            watch is None
-            or watch.connection is not connection
-            or watch.fetch is not None
-            or not watch.is_watching
-        ):
+        watch = self.idle_watch(session_id, epoch, connection)
+        if watch is None:
             return None
         session = watch.session
         place = session.partitions.get((target.topic, target.partition))
         if (
             place is None
             or place.watched is not partition
-            or session.epoch != epoch
             or session.privileged
             or watch.isolation is not limits.isolation
         ):
@@ -395,6 +468,7 @@ class FetchRequests:
         )
         fetch = FullFetch(limits, request.targets, self._fetch_service.resume, open_session)
         fetch.connection = request.connection
+        fetch.encode = request.encode
         response: SessionResponse | Awaitable[SessionResponse] = self._fetch_service.serve(fetch)
         return response
 
@@ -425,15 +499,15 @@ class FetchRequests:
             self._watches.pop(evicted.id).close()
         if session is None:
             return NO_SESSION
-        watch = self._watches[session.id] = SessionWatch(session, limits, fetched_ms=now_ms)
+        watch = self._watches[session.id] = SessionWatch(
+            session, limits, self._fetch_service.purgatory, fetched_ms=now_ms
+        )
         watch.attach(request.connection)
         return session.id
 
     def _close(self, session_id: int) -> None:
         if self._sessions.close(session_id) is not None:
-            watch = self._watches.pop(session_id)
-            self._fetch_service.purgatory.release(watch)
-            watch.close()
+            self._watches.pop(session_id).close()
 
 
 def _is_successful(result: Fetched) -> bool:

@@ -84,7 +84,7 @@ class Fetch(Waiter):
     the response.
     """
 
-    __slots__ = ("_resume", "held_back", "limits", "partitions", "results", "targets")
+    __slots__ = ("_resume", "encode", "held_back", "limits", "partitions", "results", "targets")
 
     def __init__(
         self, limits: FetchLimits, targets: Sequence[FetchTarget], resume: Callable[[Fetch], None]
@@ -98,6 +98,7 @@ class Fetch(Waiter):
         # Indexes of throttled targets. New data there does not end the wait.
         self.held_back: set[int] = set()
         self._resume = resume
+        self.encode: Callable[[Any], Any] | None = None  # See `SessionRequest.encode`.
 
     def begun(self) -> None:
         """Called when every target was read once."""
@@ -236,6 +237,28 @@ class FetchService:
         )
         return result
 
+    def read_in_step(
+        self, partition: Partition, target: FetchTarget, size_bytes_max: int
+    ) -> Fetched | None:
+        """Return the result for a follower that is in step: see `Partition.is_in_step`.
+
+        Return None if records exist, but none can be read at once and within the size limit. The
+        caller then uses `resume`, which handles every case.
+        """
+        log = partition.log
+        if target.fetch_offset == log.log_end_offset:
+            return partition.fetched(b"")
+        if size_bytes_max <= 0:
+            return None
+        try:
+            records = log.read(
+                target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=log.log_end_offset
+            )
+        except (ApiError, StorageError) as error:
+            self._failed(target, error)  # The disk may not report an error a second time.
+            return None
+        return partition.fetched(records) if records else None
+
     def resume(self, fetch: Fetch) -> None:
         """Read the partitions again that have changed while the fetch was parked, and answer it."""
         stale = sorted(fetch.stale)
@@ -252,8 +275,14 @@ class FetchService:
 
     @staticmethod
     def _finish(fetch: Fetch) -> None:
-        if fetch.future is not None and not fetch.future.done():
-            fetch.future.set_result(fetch.response())
+        future = fetch.future
+        if future is None or future.done():
+            return
+        response = fetch.response()
+        try:
+            future.set_result(response if fetch.encode is None else fetch.encode(response))
+        except Exception as error:
+            future.set_exception(error)
 
     def _read_all(
         self,
@@ -347,7 +376,7 @@ class FetchService:
         # Fast path: most fetches reach the leader, and `_require` would add 0.15 µs.
         if (
             leading is None
-            or target.leader_epoch != NO_LEADER_EPOCH
+            or target.leader_epoch not in (leading.leader_epoch, NO_LEADER_EPOCH)
             or partition.offline
             or not limits.reads_zstd
         ):
@@ -357,7 +386,7 @@ class FetchService:
             if nearest != NO_NODE:
                 return partition.fetched(b"")._replace(preferred_read_replica=nearest)
 
-        # This comes before `_note_progress`: the offset of a log that diverges must not move the
+        # This comes before `note_progress`: the offset of a log that diverges must not move the
         # high watermark.
         diverging = partition.check_fetch(target)
         if diverging is not None:
@@ -367,7 +396,7 @@ class FetchService:
             return _moved_to_archive(partition) if limits.replica_id >= 0 else None
         if limits.replica_id >= 0 and now_ms is not None:
             assert leading is not None
-            self._note_progress(partition, leading, limits, target, now_ms)
+            self.note_progress(partition, leading, limits, target, now_ms)
         if partition.is_throttled_leader and self._is_held_back(partition, limits, target):
             return partition.fetched(b"")
 
@@ -636,7 +665,7 @@ class FetchService:
             now_ms=self._clock.monotonic_ms(),
         )
 
-    def _note_progress(
+    def note_progress(
         self,
         partition: Partition,
         leading: LeaderState,
@@ -661,7 +690,7 @@ class FetchService:
             partition.advance_high_watermark(now_ms=now_ms, brokers=brokers)
         if len(leading.isr) < len(leading.replicas):
             self.expand_isr(partition)
-        if len(partition.delete_waits):
+        if partition.delete_waits.heap:
             partition.low_watermark_moved(brokers)
 
     def expand_isr(self, partition: Partition) -> None:

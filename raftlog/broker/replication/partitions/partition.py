@@ -16,12 +16,13 @@ from enum import Enum
 from typing import TYPE_CHECKING, Final, Protocol
 
 from raftlog.broker.replication.partitions.purgatory import (
-    AckWaits,
     CommittedBytes,
-    DeleteWaits,
     FetchPurgatory,
+    MarkWaits,
+    OnEnd,
     Waiter,
     Waits,
+    future_of,
 )
 from raftlog.broker.replication.partitions.reads import (
     EARLIEST_LOCAL_TIMESTAMP_MS,
@@ -80,6 +81,7 @@ READ_COMMITTED: Final = Isolation.READ_COMMITTED
 # How long a leader counts as new. librdkafka retries a batch for up to 5 minutes.
 NEW_LEADER_MS: Final = 300_000
 HIGH_WATERMARK: Final[Offset] = -1  # As an offset in DeleteRecords.
+_OTHER_FIELDS: Final = Fetched(OK)[6:]  # The defaults of the fields after `diverging`.
 
 Search = Callable[["Partition", int | None], Awaitable[timestamps.TimestampOffset | None]]
 
@@ -187,9 +189,9 @@ class Partition:
 
         # Batches that have already arrived. They must be appended before any other batch.
         self.gathered: PendingAppend | None = None
-        self.ack_waits = AckWaits()
-        self.disk_waits = AckWaits()  # With acks=1, for topics with flush.messages.
-        self.delete_waits = DeleteWaits()
+        self.ack_waits = MarkWaits()  # Produce requests that wait for the high watermark.
+        self.disk_waits = MarkWaits()  # With acks=1, for topics with flush.messages.
+        self.delete_waits = MarkWaits()  # DeleteRecords requests that wait for the low watermark.
         self.committed_bytes = CommittedBytes()
         self._consumer_waits: Waits = {}
         # Consumers that read committed records wait for the last stable offset.
@@ -340,6 +342,8 @@ class Partition:
             high_watermark=mark,
         )
         self.leading = None
+        self.log.keeps_last_append = False
+        self.log.last_append = None
         self.committed_bytes.clear()
         self._leadership_changed(led=False)
 
@@ -422,6 +426,7 @@ class Partition:
             raise self._too_few_replicas(leading)
         origin = AppendOrigin.COORDINATOR if internal else AppendOrigin.CLIENT
         is_new_leader = now_ms - leading.elected_ms < NEW_LEADER_MS and leading.leader_epoch > 0
+        self.log.keeps_last_append = bool(self._follower_waits)
         appended = self.log.append_as_leader(
             records,
             leader_epoch=leading.leader_epoch,
@@ -473,6 +478,7 @@ class Partition:
         Raises as `require_leader` and `Log.append_gathered`.
         """
         leading = self.require_leader()
+        self.log.keeps_last_append = bool(self._follower_waits)
         appended = self.log.append_gathered(batches, leading.leader_epoch, now_wall_ms)
         self._after_append(leading, appended, now_ms, brokers)
         return appended
@@ -497,26 +503,24 @@ class Partition:
         elif not self.log.is_settled:
             self._on_unsettled(self)
 
-    def wait_for_acks(self, appended: Appended, *, timeout_ms: int) -> asyncio.Future[Appended]:
-        """Return a future that is done when the high watermark passes `appended`.
+    def after_acks(self, appended: Appended, acks: int, timeout_ms: int, on_end: OnEnd) -> None:
+        """Call `on_end` when `appended` is on disk (acks=1), or committed (acks=-1).
 
-        See AckWaits.add.
+        See `MarkWaits.add`.
         """
-        return self.ack_waits.add(
-            appended,
-            end_offset=appended.end_offset,
-            timeout_ms=timeout_ms,
-            has_enough_replicas=self.has_enough_replicas,
-        )
+        end_offset = appended.last_offset + 1
+        if acks == 1:
+            self.disk_waits.add(end_offset, timeout_ms, on_end)
+        else:
+            self.ack_waits.add(end_offset, timeout_ms, on_end, self.has_enough_replicas)
 
-    def wait_for_disk(self, appended: Appended, *, timeout_ms: int) -> asyncio.Future[Appended]:
-        """Return a future that is done when `appended` is on disk, for acks=1."""
-        return self.disk_waits.add(
-            appended,
-            end_offset=appended.end_offset,
-            timeout_ms=timeout_ms,
-            has_enough_replicas=lambda: True,
-        )
+    def wait_for_acks(
+        self, appended: Appended, *, acks: int = -1, timeout_ms: int
+    ) -> asyncio.Future[Appended]:
+        """Return a future for `after_acks`."""
+        future, on_end = future_of(appended)
+        self.after_acks(appended, acks, timeout_ms, on_end)
+        return future
 
     def synced(self, *, now_ms: int, brokers: Brokers) -> None:
         """Answer the requests that waited for an fsync that has just finished."""
@@ -557,8 +561,10 @@ class Partition:
             or self.on_change is not None
         ):
             self.committed(before, leading.high_watermark, size_bytes)
+        if leading.high_watermark == log.log_end_offset and not self._consumer_waits:
+            log.last_append = None  # All followers in the ISR have it, and no consumer waits.
         if self._follower_waits:
-            self.purgatory.mark_stale(self._follower_waits)
+            self.purgatory.high_watermark_moved(self._follower_waits)
         return True
 
     def committed(self, before: Offset, high_watermark: Offset, size_bytes: int) -> None:
@@ -598,7 +604,7 @@ class Partition:
         The followers do the same after their next fetch.
 
         Return the low watermark if it has reached the offset, otherwise a future of it; see
-        DeleteWaits.add. Raises PolicyViolation, OffsetOutOfRange. Source: KIP-107.
+        `MarkWaits.add`. Raises PolicyViolation, OffsetOutOfRange. Source: KIP-107.
         """
         leading = self.require_leader()
         if not self.log.config.deletes:
@@ -618,7 +624,9 @@ class Partition:
         )
         if low_watermark >= offset:
             return low_watermark
-        return self.delete_waits.add(offset, timeout_ms=timeout_ms)
+        future, on_end = future_of(offset)
+        self.delete_waits.add(offset, timeout_ms, on_end)
+        return future
 
     def advance_start(self, offset: Offset) -> None:
         """Move the log start up to `offset`, and let the fetches report the new start."""
@@ -661,6 +669,23 @@ class Partition:
             )
         return None
 
+    def is_in_step(self, replica_id: NodeId, target: FetchTarget) -> bool:
+        """True if a follower is in the ISR, and its last record is one of this leader epoch.
+
+        Its fetch then passes every check of a partition: the epoch is current, the logs do not
+        diverge, and the offset is in the local log. No throttle applies, and no epoch begins in the
+        records that it gets.
+        """
+        leading = self.leading
+        log = self.log
+        return (
+            leading is not None
+            and leading.leader_epoch == target.leader_epoch == target.last_fetched_epoch
+            and replica_id in leading.isr
+            and leading.epoch_start_offset < target.fetch_offset
+            and log.log_start_offset <= target.fetch_offset <= log.log_end_offset
+        )
+
     def readable_end(self, limits: FetchLimits) -> Offset:
         """Return how far a fetch may read: for a follower to the log end."""
         if limits.replica_id >= 0:
@@ -700,7 +725,9 @@ class Partition:
             self.last_stable_offset if transactions.starts or transactions.steps else mark
         )
         if len(records) or diverging is not None:
-            return Fetched(OK, mark, stable_offset, log_start_offset, records, diverging)
+            # This is 0.3 µs faster than the constructor of a NamedTuple.
+            fields = (OK, mark, stable_offset, log_start_offset, records, diverging)
+            return tuple.__new__(Fetched, fields + _OTHER_FIELDS)
         # Reused, since most partitions of a follower's fetch have nothing new.
         nothing = self._empty_result
         if (

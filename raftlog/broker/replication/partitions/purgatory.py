@@ -3,6 +3,9 @@
 Each waiting request is registered with its partitions. A change of a partition concerns only the
 requests registered there. Fetches that are ready are answered in the next turn of the event loop,
 so several appends lead to one response.
+
+A follower learns the high watermark with the next records. If none come within
+HIGH_WATERMARK_DELAY_MS, its fetch is answered without records.
 """
 
 from __future__ import annotations
@@ -12,8 +15,9 @@ import heapq
 from collections import deque
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
+from raftlog.background import TIMER_PRECISION_S, Alarm
 from raftlog.broker.replication.partitions.reads import FetchLimits
 from raftlog.compiled import mypyc_attr
 from raftlog.errors import ApiError, NotEnoughReplicasAfterAppend, RequestTimedOut
@@ -21,125 +25,113 @@ from raftlog.ids import Offset
 
 if TYPE_CHECKING:
     from raftlog.core.replication.leader import LeaderState
-    from raftlog.storage.log.appending import Appended
 
 # A size in bytes that no fetch reaches.
 NEVER: Final = 2**62
 UNCOMMITTED_SIZES_MAX: Final = 1024  # The sizes of further appends are added to the last one.
+# Consumers that read from a follower wait this much longer for the last record before a pause.
+# Without a delay, each write would cost two fetches.
+HIGH_WATERMARK_DELAY_MS: Final = 5
+_SEARCH_PAUSE_S: Final = 0.00001  # Between two searches for timeouts, for each waiting request.
 
 # Indexes into the entries of `MarkWaits` and `CommittedBytes`. They are plain tuples for speed.
 _OFFSET: Final = 0  # In both.
 _SIZE: Final = 1  # In `CommittedBytes`.
-_FUTURE: Final = 2  # In `MarkWaits`.
+_DUE: Final = 2  # In `MarkWaits`.
 
 Result = TypeVar("Result")
 
+OnEnd: TypeAlias = Callable[[ApiError | None], None]
+"""Gets the error of a wait, or None. It must not use the partition before it returns."""
 
-class MarkWaits(Generic[Result]):
+
+class MarkWaits:
     """Requests that wait until the high or low watermark of a partition reaches an offset."""
 
-    __slots__ = ("_heap", "_serial")
+    __slots__ = ("_alarm", "_serial", "heap")
 
     def __init__(self) -> None:
-        # The serial number after the offset keeps requests for the same offset in their order.
-        self._heap: list[
-            tuple[Offset, int, asyncio.Future[Result], Result, asyncio.TimerHandle]
-        ] = []
+        # The offset, a serial number that keeps equal offsets in their order, the deadline, and the
+        # last three arguments of `add`.
+        self.heap: list[tuple[Offset, int, float, int, OnEnd, Callable[[], bool] | None]] = []
         self._serial = 0
+        self._alarm: Alarm | None = None  # Most partitions never need one.
 
     def __len__(self) -> int:
-        return len(self._heap)
-
-    def _wait(
-        self,
-        result: Result,
-        offset: Offset,
-        timeout_ms: int,
-        on_timeout: Callable[[asyncio.Future[Result]], None],
-    ) -> asyncio.Future[Result]:
-        """Return a future that gets `result` when the watermark reaches `offset`.
-
-        `on_timeout` is called after `timeout_ms`.
-        """
-        heap = self._heap
-        # Drop requests that have timed out. If the watermark never moves, nothing else does.
-        while heap and heap[0][_FUTURE].done():
-            heapq.heappop(heap)
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[Result] = loop.create_future()
-        timer = loop.call_later(timeout_ms / 1000, on_timeout, future)
-        self._serial += 1
-        heapq.heappush(heap, (offset, self._serial, future, result, timer))
-        return future
-
-    def release(self, mark: Offset) -> None:
-        """Answer the requests whose offset the watermark has reached."""
-        heap = self._heap
-        while heap and heap[0][_OFFSET] <= mark:
-            _, _, future, result, timer = heapq.heappop(heap)
-            timer.cancel()
-            if not future.done():  # Otherwise it timed out, or the connection was closed.
-                future.set_result(result)
-
-    def fail(self, error: ApiError) -> None:
-        """Answer all requests with an error."""
-        waiting = self._heap
-        self._heap = []
-        for _, _, future, _, timer in waiting:
-            timer.cancel()
-            if not future.done():
-                future.set_exception(error)
-
-
-class AckWaits(MarkWaits["Appended"]):
-    """Produce requests that wait for the high watermark."""
-
-    __slots__ = ()
+        return len(self.heap)
 
     def add(
         self,
-        appended: Appended,
-        *,
-        end_offset: Offset,
+        offset: Offset,
         timeout_ms: int,
-        has_enough_replicas: Callable[[], bool],
-    ) -> asyncio.Future[Appended]:
-        """Return a future that gets `appended` when the high watermark reaches `end_offset`.
+        on_end: OnEnd,
+        has_enough_replicas: Callable[[], bool] | None = None,
+    ) -> None:
+        """Call `on_end` when the watermark reaches `offset`.
 
-        After `timeout_ms` it fails with RequestTimedOut, or with NotEnoughReplicasAfterAppend if
-        the ISR has become too small. The records stay in the log and may still be committed.
+        After `timeout_ms` it gets RequestTimedOut, or NotEnoughReplicasAfterAppend if the ISR has
+        become too small. Appended records stay in the log and may still be committed.
         """
-        return self._wait(
-            appended, end_offset, timeout_ms, partial(_time_out, timeout_ms, has_enough_replicas)
+        alarm = self._alarm
+        if alarm is None:
+            alarm = self._alarm = Alarm(self._time_out)
+        due_s = alarm.ring_within(timeout_ms)
+        self._serial += 1
+        heapq.heappush(
+            self.heap, (offset, self._serial, due_s, timeout_ms, on_end, has_enough_replicas)
         )
 
+    def release(self, mark: Offset) -> None:
+        """Answer the requests whose offset the watermark has reached."""
+        heap = self.heap
+        while heap and heap[0][_OFFSET] <= mark:
+            _, _, _, _, on_end, _ = heapq.heappop(heap)
+            on_end(None)
 
-class DeleteWaits(MarkWaits[Offset]):
-    """DeleteRecords requests that wait until all live replicas have deleted the records."""
+    def fail(self, error: ApiError) -> None:
+        """Answer all requests with an error."""
+        waiting = self.heap
+        self.heap = []
+        if self._alarm is not None:
+            self._alarm.close()
+            self._alarm = None
+        for _, _, _, _, on_end, _ in waiting:
+            on_end(error)
 
-    __slots__ = ()
+    def _time_out(self) -> None:
+        """Fail the requests that are overdue. There may be none: `release` leaves the alarm set."""
+        now_s = asyncio.get_running_loop().time() + TIMER_PRECISION_S
+        overdue = sorted(entry for entry in self.heap if entry[_DUE] <= now_s)
+        self.heap = [entry for entry in self.heap if entry[_DUE] > now_s]
+        heapq.heapify(self.heap)
+        if self.heap and self._alarm is not None:
+            # Each search looks at all requests, so those of a stalled partition fail in groups.
+            due_s = min([entry[_DUE] for entry in self.heap])
+            self._alarm.ring_at(max(due_s, now_s + len(self.heap) * _SEARCH_PAUSE_S))
+        for _, _, _, timeout_ms, on_end, has_enough_replicas in overdue:
+            if has_enough_replicas is None or has_enough_replicas():
+                on_end(RequestTimedOut(f"not replicated within {timeout_ms} ms"))
+            else:
+                on_end(
+                    NotEnoughReplicasAfterAppend(
+                        "the ISR shrank below min.insync.replicas after the append"
+                    )
+                )
 
-    def add(self, offset: Offset, *, timeout_ms: int) -> asyncio.Future[Offset]:
-        """Return a future that gets `offset` when the low watermark reaches it.
 
-        It fails with RequestTimedOut after `timeout_ms`.
-        """
-        return self._wait(offset, offset, timeout_ms, partial(_time_out, timeout_ms, lambda: True))
+def future_of(result: Result) -> tuple[asyncio.Future[Result], OnEnd]:
+    """Return a future, and the callback that gives it `result` or an error."""
+    future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+    return future, partial(_end_future, future, result)
 
 
-def _time_out(
-    timeout_ms: int, has_enough_replicas: Callable[[], bool], future: asyncio.Future[Any]
-) -> None:
-    if future.done():
+def _end_future(future: asyncio.Future[Any], result: Any, error: ApiError | None) -> None:
+    if future.done():  # Its connection was closed.
         return
-    if has_enough_replicas():
-        future.set_exception(RequestTimedOut(f"not replicated within {timeout_ms} ms"))
+    if error is None:
+        future.set_result(result)
     else:
-        future.set_exception(
-            NotEnoughReplicasAfterAppend(
-                "the ISR shrank below min.insync.replicas after the append"
-            )
-        )
+        future.set_exception(error)
 
 
 class CommittedBytes:
@@ -182,15 +174,16 @@ class Waiter:
     """
 
     __slots__ = (
+        "alarm",
         "connection",
         "future",
         "is_follower",
         "isolation",
+        "owes_high_watermark",
         "replica_id",
         "size_bytes",
         "size_bytes_awaited",
         "stale",
-        "timer",
     )
 
     def __init__(self, limits: FetchLimits) -> None:
@@ -203,7 +196,14 @@ class Waiter:
         self.size_bytes_awaited = NEVER  # It is answered when there is this much data.
         self.stale: dict[Any, None] = {}
         self.future: asyncio.Future[Any] | None = None
-        self.timer: asyncio.TimerHandle | None = None
+        self.alarm: Alarm | None = None  # Ends the wait.
+        self.owes_high_watermark = False  # True if it has moved since the follower's last response.
+
+    def stop_alarm(self) -> None:
+        """Drop the alarm, which would keep this object in memory until the end of its wait."""
+        if self.alarm is not None:
+            self.alarm.close()
+            self.alarm = None
 
     def parked(self) -> None:
         """Called when the wait begins."""
@@ -212,7 +212,7 @@ class Waiter:
         """Called when the wait is over."""
 
     def due(self) -> None:
-        """Answer with the data that is there: set the result of `future`."""
+        """Answer with the data that is there: set the result of `future`, if there is one."""
         raise NotImplementedError
 
     def log_grows(self, place: Any, leading: LeaderState, log_end_offset: Offset) -> None:
@@ -228,26 +228,39 @@ class FetchPurgatory:
 
     def __init__(self) -> None:
         self._parked: dict[Waiter, None] = {}
-        self._by_connection: dict[Hashable, dict[Waiter, None]] = {}
+        # A connection has at most one parked fetch: see `supersede`.
+        self._by_connection: dict[Hashable, Waiter] = {}
         self._ready: dict[Waiter, None] = {}
         self._scheduled = False
 
     def __len__(self) -> int:
         return len(self._parked)
 
-    def park(self, waiter: Waiter, future: asyncio.Future[Any], *, wait_ms_max: int) -> None:
+    def park(self, waiter: Waiter, future: asyncio.Future[Any] | None, *, wait_ms_max: int) -> None:
         """Let `waiter` wait for data, until `wait_ms_max` has passed or `future` is cancelled."""
         self._parked[waiter] = None
         if waiter.connection is not None:
-            self._by_connection.setdefault(waiter.connection, {})[waiter] = None
+            self._by_connection[waiter.connection] = waiter
         waiter.future = future
-        waiter.timer = asyncio.get_running_loop().call_later(
-            wait_ms_max / 1000, self.release, waiter
-        )
+        if waiter.owes_high_watermark and wait_ms_max > HIGH_WATERMARK_DELAY_MS:
+            wait_ms_max = HIGH_WATERMARK_DELAY_MS
+        if waiter.alarm is None:
+            waiter.alarm = Alarm(partial(self.release, waiter))
+        waiter.alarm.ring_within(wait_ms_max)
         waiter.parked()
-        future.add_done_callback(
-            lambda done: self._forget(waiter) if waiter.future is done else None
-        )
+        if future is not None:
+            future.add_done_callback(
+                lambda done: self.forget(waiter) if waiter.future is done else None
+            )
+
+    def high_watermark_moved(self, waits: Waits) -> None:
+        """Let the followers' fetches `waits` report the high watermark soon."""
+        for waiter, place in waits:
+            waiter.stale[place] = None
+            if not waiter.owes_high_watermark:
+                waiter.owes_high_watermark = True
+                if waiter.alarm is not None and waiter in self._parked:
+                    waiter.alarm.ring_within(HIGH_WATERMARK_DELAY_MS)
 
     def data_arrived(self, waits: Waits, size_bytes: int) -> None:
         """Note that `waits` can read `size_bytes` more from a partition."""
@@ -255,7 +268,7 @@ class FetchPurgatory:
             waiter.stale[place] = None
             waiter.size_bytes += size_bytes
             if waiter.size_bytes >= waiter.size_bytes_awaited:
-                self._wake(waiter)
+                self.wake(waiter)
 
     def mark_stale(self, waits: Waits) -> None:
         """Note a change that must be in the next response, but does not end the wait."""
@@ -267,14 +280,15 @@ class FetchPurgatory:
 
         Responses are sent in order, so the new fetch would otherwise wait for the parked one.
         """
-        for waiter in list(self._by_connection.get(connection, ())):
+        waiter = self._by_connection.get(connection)
+        if waiter is not None:
             self.release(waiter)
 
     def wake_all(self, waits: Waits) -> None:
         """Answer all `waits` now, with or without data."""
         for waiter, place in waits:
             waiter.stale[place] = None
-            self._wake(waiter)
+            self.wake(waiter)
 
     def close(self) -> None:
         """Answer all parked fetches."""
@@ -284,31 +298,36 @@ class FetchPurgatory:
     def release(self, waiter: Waiter) -> None:
         """Answer a fetch now if it is parked."""
         if waiter in self._parked:
-            self._forget(waiter)
-            if waiter.future is not None and not waiter.future.done():
+            self.forget(waiter)
+            if waiter.future is None or not waiter.future.done():
+                waiter.owes_high_watermark = False
                 waiter.due()
 
-    def _wake(self, waiter: Waiter) -> None:
+    def wake(self, waiter: Waiter) -> None:
+        """Answer a fetch in the next turn of the event loop, if it is parked then."""
         self._ready[waiter] = None
         if not self._scheduled:
             self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._answer_ready)
+            asyncio.get_running_loop().call_soon(self.answer_ready)
 
-    def _answer_ready(self) -> None:
+    def hold(self) -> None:
+        """Do not schedule `answer_ready`, because the caller will call it in this turn."""
+        self._scheduled = True
+
+    def answer_ready(self) -> None:
+        """Answer the fetches that were woken. Never call this during a change of a partition."""
         self._scheduled = False
         ready = self._ready
-        self._ready = {}
-        for waiter in ready:
-            self.release(waiter)
+        if ready:
+            self._ready = {}
+            for waiter in ready:
+                self.release(waiter)
 
-    def _forget(self, waiter: Waiter) -> None:
+    def forget(self, waiter: Waiter) -> None:
+        """End a wait without a response."""
         if waiter not in self._parked:
             return
         del self._parked[waiter]
-        parked = self._by_connection.get(waiter.connection, {})
-        parked.pop(waiter, None)
-        if not parked:
-            self._by_connection.pop(waiter.connection, None)
-        if waiter.timer is not None:
-            waiter.timer.cancel()
+        self._by_connection.pop(waiter.connection, None)
+        waiter.stop_alarm()
         waiter.unparked()

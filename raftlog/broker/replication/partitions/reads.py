@@ -127,7 +127,8 @@ class Connection(Hashable, Protocol):
 class SessionRequest(Struct, frozen=True, kw_only=True):
     """The content of a Fetch request, within a session or not.
 
-    The partitions in `forgotten` leave the session.
+    The partitions in `forgotten` leave the session. If the fetch has to wait, its future gets what
+    `encode` makes of the response. That saves the caller a task, and a turn of the event loop.
     """
 
     session_id: int
@@ -136,6 +137,7 @@ class SessionRequest(Struct, frozen=True, kw_only=True):
     targets: Sequence[FetchTarget]
     forgotten: Sequence[Key]
     connection: Connection
+    encode: Callable[[SessionResponse], Any] | None = None
 
 
 class SessionResponse(NamedTuple):

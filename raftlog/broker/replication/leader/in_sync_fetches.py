@@ -1,0 +1,165 @@
+"""The steady state of replication: the fetches of a follower that is in sync.
+
+Such a follower names the partitions in which it has got records, and waits for more. Serving that
+needs no object, future or timer for each fetch. A fetch has two steps:
+
+1. `accept` records the follower's progress, which acknowledges the producers, and parks the fetch.
+2. `due` reads the partitions that have changed, and responds.
+
+Both first ask `Partition.is_in_step` for each partition, so there is nothing to decide here. In any
+other case the fetch continues as a `SessionFetch`, which has the rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Protocol
+
+from raftlog.broker.replication.leader.fetch_requests import (
+    FetchRequests,
+    SessionFetch,
+    SessionWatch,
+)
+from raftlog.broker.replication.leader.fetch_service import FetchService
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.broker.replication.partitions.reads import (
+    Connection,
+    Fetched,
+    FetchLimits,
+    FetchTarget,
+    SessionResponse,
+)
+from raftlog.core.replication.fetch_sessions import PARTITIONS_PER_FETCH_MAX
+from raftlog.environment import Clock
+from raftlog.errors import ApiError
+
+
+class Follower(Protocol):
+    """Gets the outcome of an accepted fetch. One of the methods is called, after `accept`."""
+
+    def respond_with_records(
+        self, items: Sequence[tuple[FetchTarget, Fetched]], size_bytes: int
+    ) -> None:
+        """Send results that have only offsets, and `size_bytes` of records in memory."""
+
+    def respond(self, response: SessionResponse | None) -> None:
+        """Send any response. It is None if the connection has closed."""
+
+
+class InSyncFetches:
+    """The fetches of one follower's session that have the same limits and connection."""
+
+    def __init__(
+        self,
+        requests: FetchRequests,
+        service: FetchService,
+        clock: Clock,
+        limits: FetchLimits,
+        session_id: int,
+        connection: Connection,
+        follower: Follower,
+    ) -> None:
+        """`limits` must allow to read all topics, and wait for one byte."""
+        self._requests = requests
+        self._service = service
+        self._purgatory = service.purgatory
+        self._clock = clock
+        self._limits = limits
+        self._session_id = session_id
+        self._connection = connection
+        self._follower = follower
+
+    def accept(self, epoch: int, targets: Sequence[FetchTarget]) -> bool:
+        """Begin to serve a fetch that removes no partitions from the session.
+
+        Return False if `FetchRequests.serve` must serve it. That may repeat all that was done here.
+        """
+        limits = self._limits
+        watch = self._requests.idle_watch(self._session_id, epoch, self._connection)
+        if (
+            watch is None
+            or watch.replica_id != limits.replica_id
+            or watch.replica_epoch != limits.replica_epoch
+        ):
+            return False
+        session = watch.session
+        session.update(targets, ())
+        if session.unsettled or len(session.stale) > PARTITIONS_PER_FETCH_MAX:
+            return False
+
+        now_ms = self._clock.monotonic_ms()
+        has_records = False
+        # The partitions stay stale, because `due` reads them.
+        for place in tuple(session.stale):
+            partition: Partition | None = place.watched
+            target = place.target
+            if partition is None or not partition.is_in_step(limits.replica_id, target):
+                return False
+            assert partition.leading is not None
+            try:
+                self._service.note_progress(partition, partition.leading, limits, target, now_ms)
+            except ApiError:
+                return False
+            place.is_at_end = target.fetch_offset >= partition.log.log_end_offset
+            has_records = has_records or not place.is_at_end
+
+        self._requests.used(watch, now_ms)
+        watch.in_sync = self
+        self._purgatory.park(watch, None, wait_ms_max=limits.wait_ms_max)
+        if has_records:
+            self._purgatory.wake(watch)
+        return True
+
+    def due(self, watch: SessionWatch) -> None:
+        """Respond with the partitions that have changed."""
+        stale = watch.session.stale
+        limits = self._limits
+        if len(stale) > PARTITIONS_PER_FETCH_MAX:
+            self._continue_generally(watch)
+            return
+
+        # The session changes only after all reads have succeeded.
+        results = []
+        size_bytes = 0
+        for place in tuple(stale):
+            partition: Partition | None = place.watched
+            target = place.target
+            result = None
+            if partition is not None and partition.is_in_step(limits.replica_id, target):
+                room_bytes = min(target.size_bytes_max, limits.size_bytes_max - size_bytes)
+                result = self._service.read_in_step(partition, target, room_bytes)
+            if result is None:
+                self._continue_generally(watch)
+                return
+            records_bytes = len(result.records)
+            size_bytes += records_bytes
+            results.append((place, result, records_bytes > 0))
+
+        items = []
+        for place, result, has_records in results:
+            if not has_records:  # Otherwise there may be more, or the follower may ignore them.
+                del stale[place]
+            if place.must_send(
+                is_error=False,
+                has_data=has_records,
+                high_watermark=result.high_watermark,
+                log_start_offset=result.log_start_offset,
+            ):
+                items.append((place.target, result))
+        self._follower.respond_with_records(items, size_bytes)
+
+    def abandon(self) -> None:
+        """End the parked fetch without a response, because its connection has closed."""
+        self._follower.respond(None)
+
+    def _continue_generally(self, watch: SessionWatch) -> None:
+        fetch = watch.fetch = SessionFetch(watch, self._limits, [], self._service.resume)
+        future = fetch.future = asyncio.get_running_loop().create_future()
+
+        def respond(done: asyncio.Future[SessionResponse]) -> None:
+            fetch.ended()
+            self._follower.respond(done.result())
+
+        future.add_done_callback(respond)
+        watch.due()

@@ -1,0 +1,128 @@
+"""The fast path of Fetch, for a follower that is in sync.
+
+Each fetch of such a follower equals its last one, except for the session epoch and the partitions
+that it names. So it needs no authorization of its own, and only the partitions are parsed.
+`InSyncFetches` serves it. `FetchHandlers` answers all other fetches, and reports all errors.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from time import perf_counter
+from typing import Final, Protocol
+
+from raftlog.broker.replication.partitions.reads import (
+    Fetched,
+    FetchLimits,
+    FetchTarget,
+    SessionResponse,
+)
+from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.core.replication.fetch_sessions import INITIAL_EPOCH
+from raftlog.network.connection import JOIN_BYTES_MAX, RequestContext, Response, Slot
+from raftlog.protocol.fetch import FetchRequest
+from raftlog.protocol.replica_fetch import (
+    TEMPLATE_VERSION_MIN,
+    ReplicaFetchTemplate,
+    ReplicaResponses,
+)
+from raftlog.server.authorization.access import Access
+
+# The connection keeps its last fetch in memory.
+BODY_BYTES_MAX: Final = 64 * 1024
+
+
+class Handlers(Protocol):
+    """The part of FetchHandlers that is used here."""
+
+    replication_bytes_out: int
+    replica_responses: ReplicaResponses
+
+    def encode(
+        self, context: RequestContext, request: FetchRequest, response: SessionResponse
+    ) -> Response: ...
+
+
+def may_follow(version: int, body: memoryview, request: FetchRequest) -> bool:
+    """True for a follower's fetch within a session that any new record ends."""
+    return (
+        request.replica_id >= 0
+        and request.session_epoch > INITIAL_EPOCH
+        and request.wait_ms_max > 0
+        and request.size_bytes_min == 1
+        and not request.isolation_level
+        and version >= TEMPLATE_VERSION_MIN
+        and len(body) <= BODY_BYTES_MAX
+    )
+
+
+class LastReplicaFetch:
+    """The constant parts of a follower's last fetch. Serves the fetches that have the same."""
+
+    def __init__(
+        self,
+        handlers: Handlers,
+        replicas: ReplicaManager,
+        access: Access | None,
+        context: RequestContext,
+        request: FetchRequest,
+        limits: FetchLimits,
+    ) -> None:
+        """The fetch must be authorized, and `may_follow` must be True for it."""
+        self._handlers = handlers
+        self._access = access
+        self._acls = None if access is None else access.acls
+        self._context = context
+        self._connection = context.connection
+        self._request = request
+        self._template = ReplicaFetchTemplate(context.api_version, context.client_id, request)
+        self._fetches = replicas.in_sync_fetches(
+            limits, request.session_id, context.connection, self
+        )
+        self._slot: Slot | None = None  # Of the open fetch. There is at most one.
+        self._correlation_id = 0
+
+    def take(self, frame: bytes) -> Slot | None:
+        """Accept a request and return its slot, or return None if it must take the general path."""
+        connection = self._connection
+        # The last fetch's authorization holds only for the same login and the same ACLs.
+        if (
+            connection.requests_in_flight
+            or connection.principal is not self._context.principal
+            or (self._access is not None and self._access.acls is not self._acls)
+        ):
+            return None
+        found = self._template.match(frame, FetchTarget)
+        if found is None:
+            return None
+        correlation_id, epoch, targets = found
+        arrived_s = perf_counter()
+        if not self._fetches.accept(epoch, targets):
+            return None
+        self._correlation_id = correlation_id
+        slot = self._slot = Slot(self._context, arrived_s)
+        return slot
+
+    def respond_with_records(
+        self, items: Sequence[tuple[FetchTarget, Fetched]], size_bytes: int
+    ) -> None:
+        session_id = self._request.session_id
+        if size_bytes > JOIN_BYTES_MAX:  # These are not worth copying.
+            self.respond(SessionResponse(session_id, items))
+            return
+        handlers = self._handlers
+        handlers.replication_bytes_out += size_bytes
+        self._send(handlers.replica_responses.encode(self._correlation_id, session_id, items))
+
+    def respond(self, response: SessionResponse | None) -> None:
+        encoded = None
+        if response is not None:
+            self._context.correlation_id = self._correlation_id
+            encoded = self._handlers.encode(self._context, self._request, response)
+        self._send(encoded)
+
+    def _send(self, response: Response | bytes) -> None:
+        slot = self._slot
+        assert slot is not None
+        self._slot = None
+        self._connection.answer_now(slot, response)
