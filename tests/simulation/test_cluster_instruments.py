@@ -35,6 +35,7 @@ SHRINKING_TRIES_MAX = 25
 SOON_CAUGHT = ("high-watermark-by-majority", "standby-kept-over-a-truncation")
 LATER_CAUGHT = (
     "acknowledge-before-high-watermark",
+    "in-sync-fetch-counts-sent-records",
     "elect-from-outside-the-isr",
     "leader-epoch-not-raised",
     "alter-partition-admits-anybody",

@@ -20,6 +20,7 @@ from raftlog.broker.coordinators.log import CoordinatorLog
 from raftlog.broker.coordinators.partition import _answer
 from raftlog.broker.coordinators.runtime import CoordinatorRuntime
 from raftlog.broker.replication.follower.leader_fetcher import LeaderFetcher
+from raftlog.broker.replication.leader.in_sync_fetches import InSyncFetches
 from raftlog.broker.replication.partitions.partition import Change, Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.replication.roles import ReplicaRoles
@@ -38,7 +39,7 @@ from raftlog.core.metadata import replay
 from raftlog.core.metadata.configs import BrokerConfigs
 from raftlog.core.replication.follower import FollowerState
 from raftlog.core.replication.leader import LeaderState
-from raftlog.errors import OffsetOutOfRange, OutOfOrderSequenceNumber
+from raftlog.errors import ApiError, OffsetOutOfRange, OutOfOrderSequenceNumber
 from raftlog.ids import NO_NODE
 from raftlog.protocol.batches import BatchHeader
 from raftlog.quorum.applying import Applier
@@ -202,6 +203,22 @@ def acknowledge_before_high_watermark() -> Any:
         on_end(None)
 
     return mock.patch.object(Partition, "after_acks", wrong)
+
+
+@mutant("the fast path counts records as replicated when it sends them to a follower")
+def in_sync_fetch_counts_sent_records() -> Any:
+    def wrong(right: Any, self: InSyncFetches, watch: Any) -> None:
+        sent = [(place.watched, place.target) for place in watch.session.stale]
+        right(self, watch)
+        for partition, target in sent:
+            if partition is not None and partition.is_in_step(watch.replica_id, target):
+                at_end = target._replace(fetch_offset=partition.log.log_end_offset)
+                with contextlib.suppress(ApiError):
+                    self._service.note_progress(
+                        partition, partition.leading, self._limits, at_end, watch.fetched_ms
+                    )
+
+    return around(InSyncFetches, "due", wrong)
 
 
 @mutant("a durable cluster acknowledges records before they are on disk", needs_durability=True)

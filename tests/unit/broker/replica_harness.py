@@ -293,12 +293,8 @@ class Broker:
             self.settings, self.metadata, self.environment.clock, questions
         )
         produce = ProduceHandler(self.manager, self.metadata, verifier, self.access)
-        raw = {
-            ApiKey.PRODUCE: produce.produce,
-            ApiKey.FETCH: FetchHandlers(
-                self.settings, replicas=self.manager, metadata=self.metadata
-            ).fetch,
-        }
+        self.fetches = FetchHandlers(self.settings, replicas=self.manager, metadata=self.metadata)
+        raw = {ApiKey.PRODUCE: produce.produce, ApiKey.FETCH: self.fetches.fetch}
         queries = LogQueryHandlers(replicas=self.manager)
         self.router = router = Router(
             {
