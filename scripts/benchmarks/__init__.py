@@ -6,6 +6,9 @@ beside_kafka.py lists the workloads that are compared with Apache Kafka. They ge
 from shared.py, and their steps from comparing.py and warming.py. results.py saves their samples and
 writes them into the manual.
 
+requests.py and replication.py measure small writes. floor.py and replicated_floor.py are the least
+that Python can do for them.
+
 archive.py lists the measurements of the archive. They are in archive_traffic.py and
 archive_starts.py, and share archive_clusters.py.
 

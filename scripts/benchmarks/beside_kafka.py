@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from clusters.commit_cluster import CommitCluster
+from clusters.compiled_cluster import CompiledCluster
 from clusters.kafka_cluster import KafkaCluster, Skipped
 from clusters.local_cluster import LocalCluster
 from confluent_kafka import KafkaException
@@ -36,6 +37,7 @@ from benchmarks.cold_reading import cold_reading
 from benchmarks.comparing import Comparison, Kinds
 from benchmarks.growth import emptied_broker
 from benchmarks.reading import reading
+from benchmarks.replication import durable, idle_partitions, replication
 from benchmarks.requests import small_requests
 from benchmarks.results import Result, save, this_machine
 from benchmarks.security import logins, tls
@@ -52,7 +54,8 @@ WORKLOADS: Final[dict[str, Callable[[int, Kinds], Comparison]]] = {
     "transactional-ids": many_ids,
     "aged": aged,
     "requests": small_requests,
-    "replicated-requests": partial(small_requests, nodes=3),
+    "durable": durable,
+    "idle-partitions": idle_partitions,
     # These share single nodes.
     "produce-cpu": produce_cpu,
     "authorization": authorization,
@@ -63,6 +66,8 @@ WORKLOADS: Final[dict[str, Callable[[int, Kinds], Comparison]]] = {
     "sharing": sharing,
     "cold-read": cold_reading,
     # These share clusters of three nodes. The last one restarts them.
+    "replicated-requests": partial(small_requests, nodes=3),
+    "replication": replication,
     "latency": latency,
     "moves": emptied_broker,
     "transactions": transactions,
@@ -126,7 +131,11 @@ def main() -> int:
         ),
     )
     parser.add_argument("--no-kafka", action="store_true", help="compare only with --commit")
+    parser.add_argument(
+        "--no-compiled", action="store_true", help="leave out the rows of compiled nodes"
+    )
     options = parser.parse_args()
+    CompiledCluster.is_measured = not options.no_compiled
     if options.no_kafka and not options.commit:
         parser.error("--no-kafka needs --commit")
     names = [name for name in WORKLOADS if name in (options.only or WORKLOADS)]

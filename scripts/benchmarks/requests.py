@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from clusters.compiled_cluster import CompiledCluster
@@ -34,6 +35,8 @@ from benchmarks.client import (
 from benchmarks.cluster import Measure
 from benchmarks.floor import running_floor
 from benchmarks.load import Driven, NoCompiler, Target, drive, error_at, produce_frame, program
+from benchmarks.replicated_floor import running_replicated_floor
+from benchmarks.shared import shared_clusters
 from benchmarks.warming import warm_up
 from raftlog.client.errors import ClientError
 from raftlog.errors import RaftlogError
@@ -50,7 +53,7 @@ SECONDS: Final = 1.0
 # A JVM compiles what runs often, and each shape has its own branches.
 WARM_UP_SHAPES: Final = ((1, 1), (10, 1), (100, 1), (100, 5))
 WARM_UP_SHAPE_S: Final = 0.5
-JVM_WARM_UP_S_MIN: Final = 45.0
+JVM_WARM_UP_S_MIN: Final = 45.0  # For each node: the JVMs share the cores while they compile.
 SEQUENCE_AT: Final = 53  # In a batch.
 
 
@@ -61,7 +64,13 @@ class Requests:
     """
 
     def __init__(
-        self, producer_id: int, *, records: int = 1, acks: int = -1, topic: str = TOPIC
+        self,
+        producer_id: int,
+        *,
+        records: int = 1,
+        acks: int = -1,
+        topic: str = TOPIC,
+        partition: int = 0,
     ) -> None:
         """`producer_id` -1 stands for a producer without idempotence."""
         now_ms = time.time_ns() // 1_000_000
@@ -73,8 +82,11 @@ class Requests:
             base_sequence=0 if has_sequence else -1,
         )
         self._frame = bytearray(
-            produce_frame(topic, 0, bytes(batch), acks=acks, client_id=f"producer-{producer_id}")
+            produce_frame(
+                topic, partition, bytes(batch), acks=acks, client_id=f"producer-{producer_id}"
+            )
         )
+        self.batch_bytes = len(batch)
         self._batch_at = self._frame.index(batch)
         self._batch_end = self._batch_at + len(batch)
         self._records = records if has_sequence else 0
@@ -220,30 +232,36 @@ def small_requests(
 
     The kinds are measured alternately.
 
-    Single nodes also get the requests of the client in C. In the rows for compiled nodes and for
+    Single nodes also get the requests of the client in C. Three nodes stay running and warm for the
+    next workloads. In the rows for compiled nodes and for
     the floor, these replace the first kind, and the other kinds repeat their samples. After an
     error, the result has the rows that are complete.
     """
     measures: list[list[Measure]] = [[] for _ in kinds]
     with ExitStack() as stack:
-        clusters = [
-            stack.enter_context(running_cluster(nodes, kind))
-            for kind in (*kinds, *compiled_kinds())
-        ]
+        compiled = compiled_kinds()
+        if nodes == 1:
+            clusters = [stack.enter_context(running_cluster(nodes, kind)) for kind in kinds]
+        else:
+            clusters = stack.enter_context(shared_clusters(kinds, nodes=nodes))
+        clusters += [stack.enter_context(running_cluster(nodes, kind)) for kind in compiled]
         try:
             is_warm = nodes == 1 and _measure_spread(runs, clusters, measures)
             servers = [_idempotent(cluster) for cluster in clusters]
             for cluster, server in zip(clusters, servers, strict=True):
                 server.warm(seconds_min=0.0 if is_warm else _warm_up_s_min(cluster))
+            if nodes > 1:
+                floor = running_replicated_floor(TOPIC, Requests(0).batch_bytes)
+                port, pids = stack.enter_context(floor)
+                servers.append(_idempotent_to(Node(0, port, Path()), pids))
             for shape in SHAPES:
                 what = (
                     f"one small record a request, {_described(shape)}, {counted(nodes, 'replica')}"
                 )
-                add_rows(
-                    measures,
-                    _alternate(runs, servers, shape, what),
-                    compiled_what="  with compiled modules",
-                )
+                rows = _alternate(runs, servers, shape, what)
+                add_rows(measures, rows[: len(clusters)], compiled_what="  with compiled modules")
+                if nodes > 1:
+                    _add_floor(measures, rows, "three processes in Python that only replicate")
         except ClientError as error:
             if not measures[0]:
                 raise
@@ -253,6 +271,8 @@ def small_requests(
 
 def compiled_kinds() -> list[type[LocalCluster]]:
     """Return the kind of cluster with compiled nodes, or nothing if they can't be compiled here."""
+    if not CompiledCluster.is_measured:
+        return []
     try:
         CompiledCluster.compile()
     except RaftlogError as reason:
@@ -277,13 +297,16 @@ def _measure_spread(
         servers.append(Loaded(partial(_drive_spread, port), [pid]))
         for shape in SHAPES:
             what = f"one small record a request, acks=1, {_described(shape)}"
-            *of_clusters, floor = _alternate(runs, servers, shape, what)
-            add_rows(measures, of_clusters, compiled_what=f"{what}, compiled")
-            for found, (rate, _) in zip(measures, (floor, *of_clusters[1:]), strict=False):
-                found.append(
-                    replace(rate, what="  floor: a server in Python that only appends and answers")
-                )
+            rows = _alternate(runs, servers, shape, what)
+            add_rows(measures, rows[:-1], compiled_what=f"{what}, compiled")
+            _add_floor(measures, rows, "a server in Python that only appends and answers")
     return True
+
+
+def _add_floor(measures: Sequence[list[Measure]], rows: Sequence[list[Measure]], what: str) -> None:
+    """Add the rate of the floor, which is the last of `rows`, in the place of the first kind."""
+    for found, (rate, _) in zip(measures, (rows[-1], *rows[1:]), strict=False):
+        found.append(replace(rate, what=f"  floor: {what}"))
 
 
 def add_rows(
@@ -324,7 +347,8 @@ def _described(shape: Shape) -> str:
 
 
 def _warm_up_s_min(cluster: LocalCluster) -> float:
-    return JVM_WARM_UP_S_MIN if cluster.command(cluster.nodes[1])[0] == "java" else 0.0
+    is_java = cluster.command(cluster.nodes[1])[0] == "java"
+    return JVM_WARM_UP_S_MIN * len(cluster.nodes) if is_java else 0.0
 
 
 def _pids(leader: Node, cluster: LocalCluster) -> list[int]:
@@ -339,6 +363,10 @@ def _idempotent(cluster: LocalCluster) -> Loaded:
     """Create the topic for the client in Python."""
     first_write(cluster, TOPIC, acks=-1)
     leader = cluster.nodes[cluster.leaders(TOPIC)[0]]
+    return _idempotent_to(leader, _pids(leader, cluster))
+
+
+def _idempotent_to(leader: Node, pids: Sequence[int]) -> Loaded:
     producer_ids = itertools.count(1_000_000, max(count for count, _ in SHAPES))
 
     def run(shape: Shape, seconds: float) -> Driven:
@@ -355,7 +383,7 @@ def _idempotent(cluster: LocalCluster) -> Loaded:
             for client in clients:
                 client.socket.close()
 
-    return Loaded(run, _pids(leader, cluster))
+    return Loaded(run, pids)
 
 
 def _spread(cluster: LocalCluster) -> Loaded:

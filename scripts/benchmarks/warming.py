@@ -1,4 +1,4 @@
-"""Warm a system up with a workload until its CPU time per request stops falling.
+"""Warm a system up until its CPU time per request stops falling, and its rate stops rising.
 
 A JVM needs that to show its real speed.
 """
@@ -22,7 +22,7 @@ SECONDS_MAX: Final = 90.0
 ROUNDS_MIN: Final = 3
 # Rounds. The median of the last window is compared with the median of the window before it.
 WINDOW: Final = 4
-FALL_MAX: Final = 0.05  # A smaller fall between two windows is noise.
+FALL_MAX: Final = 0.05  # A smaller fall of the cost, or rise of the rate, is noise.
 # After a larger fall since the first round, only two whole windows can end the warm-up.
 FIRST_FALL_MAX: Final = 0.2
 # The share of the CPU time. The cost can stay level for many seconds while a JVM's compiler is
@@ -35,27 +35,29 @@ class Round(NamedTuple):
 
     cost_s: float  # The CPU time for each request or record.
     compiling: float = 0.0  # The share of that time that went to the compiler threads of a JVM.
+    rate_per_s: float = 0.0
 
 
 def warm_up(load: Callable[[], int], pids: Sequence[int], *, seconds_min: float = 0.0) -> float:
-    """Call `load` until the CPU time of these processes per unit stops falling.
+    """Call `load` until these processes are warm: see `is_warm`.
 
     Print and return the seconds that this took.
 
     `load` runs the workload for about two seconds, and returns the number of its requests or
     records.
     """
-    seconds_max = float(os.environ.get(LIMIT_VARIABLE) or max(SECONDS_MAX, seconds_min))
+    seconds_max = float(os.environ.get(LIMIT_VARIABLE) or max(SECONDS_MAX, 2 * seconds_min))
     rounds: list[Round] = []
     began_s = time.monotonic()
     while True:
         before_s = sum(map(cpu_s, pids))
         compiled_s = sum(map(compiler_cpu_s, pids))
+        round_began_s = time.monotonic()
         units = load()
+        rate_per_s = units / max(time.monotonic() - round_began_s, 1e-9)
         used_s = max(sum(map(cpu_s, pids)) - before_s, 1e-9)
-        rounds.append(
-            Round(used_s / max(units, 1), (sum(map(compiler_cpu_s, pids)) - compiled_s) / used_s)
-        )
+        compiling = (sum(map(compiler_cpu_s, pids)) - compiled_s) / used_s
+        rounds.append(Round(used_s / max(units, 1), compiling, rate_per_s))
         seconds = time.monotonic() - began_s
         is_done = seconds >= seconds_min and is_warm(rounds)
         if is_done or seconds >= seconds_max:
@@ -73,7 +75,7 @@ def warm_up(load: Callable[[], int], pids: Sequence[int], *, seconds_min: float 
 
 
 def is_warm(rounds: Sequence[Round]) -> bool:
-    """Return True if the cost has stopped falling and no compiler is busy."""
+    """Return True if the cost no longer falls, the rate no longer rises, and no compiler works."""
     if len(rounds) < ROUNDS_MIN:
         return False
     size = min(WINDOW, (len(rounds) + 1) // 2)
@@ -84,8 +86,12 @@ def is_warm(rounds: Sequence[Round]) -> bool:
     )
     if len(rounds) < 2 * WINDOW and now_s < (1 - FIRST_FALL_MAX) * rounds[0].cost_s:
         return False
+    rate_before, rate_now = (
+        statistics.median(each.rate_per_s for each in window) for window in (older, newer)
+    )
     return (
         now_s >= (1 - FALL_MAX) * before_s
+        and rate_now <= (1 + FALL_MAX) * rate_before
         and statistics.mean(each.compiling for each in newer) <= COMPILING_MAX
     )
 

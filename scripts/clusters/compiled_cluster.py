@@ -6,7 +6,7 @@ They are kept in build/compiled, where other nodes do not look.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
+from typing import ClassVar, Final
 
 from clusters.local_cluster import LocalCluster, Node
 from raftlog import compiled
@@ -17,6 +17,8 @@ HOME: Final = Path(__file__).resolve().parents[2] / "build" / "compiled"
 
 class CompiledCluster(LocalCluster):
     """A LocalCluster with compiled nodes. Call `compile` first."""
+
+    is_measured: ClassVar[bool] = True  # False if the benchmarks leave compiled nodes out.
 
     @staticmethod
     def compile() -> None:

@@ -162,6 +162,7 @@ def disturb(rng: random.Random, leader: Broker, follower: Follower, index: int) 
     elif kind == "restart":
         epoch = controller.image.brokers[follower.node_id].epoch + 10
         controller.register(follower.node_id, 1, epoch=epoch)
+        follower.reported.clear()  # Only the partitions that it names are sure to refuse it.
 
 
 async def history(directory: Path, seed: int, *, is_fast: bool) -> tuple[list[Any], Counter[str]]:

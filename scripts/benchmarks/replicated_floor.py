@@ -1,0 +1,179 @@
+"""The least that three processes in Python can do for a write with acks=all.
+
+The leader checks the CRC, appends, and answers the parked fetches from memory. Each follower checks
+the CRC, appends, and sends its next fetch in the same callback. The leader answers the producer in
+the callback of the second fetch. There are no epochs, indexes or sessions.
+
+A fetch is the follower's number of batches, and its response is batches, which all have one size.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+import tempfile
+from collections import deque
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from struct import Struct
+from typing import Final, cast
+
+from raftlog.local.ports import HOST, free_ports
+from raftlog.protocol.batches import CRC_START
+from raftlog.protocol.checksum import crc32c
+from raftlog.protocol.produce import ProducedPartition, encode_produce_response
+from raftlog.system.loops import new_fast_loop
+
+FOLLOWERS: Final = 2
+TAIL_BYTES: Final = 3  # A produce request has three empty lists of tagged fields after its batch.
+COUNT: Final = Struct(">q")
+
+
+def require_intact(batch: bytes) -> None:
+    if crc32c(batch[CRC_START:]) != int.from_bytes(batch[CRC_START - 4 : CRC_START], "big"):
+        raise ValueError("a batch has a wrong CRC")
+
+
+class Peer(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.write = cast(asyncio.Transport, transport).write
+        self.pending = b""
+
+
+class Leader:
+    """The log, the followers, and the producers that wait."""
+
+    def __init__(self, descriptor: int, batch_bytes: int, topic: str) -> None:
+        response = encode_produce_response(12, 0, [(topic, [ProducedPartition(0, 0)])])
+        self.length = len(response).to_bytes(4, "big")
+        self.rest = response[4:]
+        self.descriptor = descriptor
+        self.batch_bytes = batch_bytes
+        self.count = 0
+        self.replicas: list[Replica] = []
+        # The count of batches that a response waits for, its connection, and the response.
+        self.waiting: deque[tuple[int, Peer, bytes]] = deque()
+
+
+class Producer(Peer):
+    """The leader's end of a producer's connection."""
+
+    def __init__(self, leader: Leader) -> None:
+        self._leader = leader
+
+    def data_received(self, data: bytes) -> None:
+        leader = self._leader
+        data = self.pending + data
+        batches = []
+        responses = []
+        at = 0
+        while len(data) >= (end := at + 4 + int.from_bytes(data[at : at + 4], "big")):
+            batch = data[end - TAIL_BYTES - leader.batch_bytes : end - TAIL_BYTES]
+            require_intact(batch)
+            batches.append(batch)
+            responses.append(leader.length + data[at + 8 : at + 12] + leader.rest)
+            at = end
+        self.pending = data[at:]
+        if not batches:
+            return
+        records = b"".join(batches)
+        os.write(leader.descriptor, records)
+        leader.count += len(batches)
+        leader.waiting.append((leader.count, self, b"".join(responses)))
+        for replica in leader.replicas:
+            replica.unsent += records
+            replica.send()
+
+
+class Replica(Peer):
+    """The leader's end of a follower's connection."""
+
+    def __init__(self, leader: Leader) -> None:
+        self._leader = leader
+        self.count = 0
+        self.unsent = b""
+        self._is_parked = True
+        leader.replicas.append(self)
+        if len(leader.replicas) == FOLLOWERS:
+            print("ready", flush=True)
+
+    def send(self) -> None:
+        if self._is_parked and self.unsent:
+            self._is_parked = False
+            self.write(self.unsent)
+            self.unsent = b""
+
+    def data_received(self, data: bytes) -> None:
+        (self.count,) = COUNT.unpack(data[-COUNT.size :])
+        self._is_parked = True
+        self.send()
+        waiting = self._leader.waiting
+        high_watermark = min([replica.count for replica in self._leader.replicas])
+        while waiting and waiting[0][0] <= high_watermark:
+            _, producer, response = waiting.popleft()
+            producer.write(response)
+
+
+class Follower(Peer):
+    """A follower's connection to the leader."""
+
+    def __init__(self, descriptor: int, batch_bytes: int) -> None:
+        self._descriptor = descriptor
+        self._batch_bytes = batch_bytes
+        self._count = 0
+
+    def data_received(self, data: bytes) -> None:
+        data = self.pending + data
+        size = self._batch_bytes
+        end = len(data) - len(data) % size
+        for at in range(0, end, size):
+            require_intact(data[at : at + size])
+        self.pending = data[end:]
+        os.write(self._descriptor, data[:end])
+        self._count += end // size
+        self.write(COUNT.pack(self._count))
+
+
+@contextmanager
+def running_replicated_floor(topic: str, batch_bytes: int) -> Iterator[tuple[int, list[int]]]:
+    """Run the three processes. Yield the leader's port, and the process ids, the leader's first."""
+    ports = free_ports(2)
+    with ExitStack() as stack:
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-floor-"))
+
+        def start(number: int) -> subprocess.Popen[bytes]:
+            arguments = (number, *ports, Path(directory, str(number)), batch_bytes, topic)
+            command = [sys.executable, "-P", __file__, *map(str, arguments)]
+            process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
+            stack.callback(process.kill)
+            return process
+
+        leader = start(0)
+        assert leader.stdout is not None
+        leader.stdout.readline()  # It listens.
+        followers = [start(1 + number) for number in range(FOLLOWERS)]
+        leader.stdout.readline()  # They have connected.
+        yield ports[0], [process.pid for process in (leader, *followers)]
+
+
+def main(number: str, port: str, inner_port: str, path: str, batch_bytes: str, topic: str) -> None:
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND)
+    loop = new_fast_loop()
+    if int(number):
+        follower = Follower(descriptor, int(batch_bytes))
+        loop.run_until_complete(loop.create_connection(lambda: follower, HOST, int(inner_port)))
+    else:
+        leader = Leader(descriptor, int(batch_bytes), topic)
+        loop.run_until_complete(loop.create_server(lambda: Replica(leader), HOST, int(inner_port)))
+        loop.run_until_complete(
+            loop.create_server(lambda: Producer(leader), HOST, int(port), backlog=1000)
+        )
+        print("listening", flush=True)
+    loop.run_forever()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
