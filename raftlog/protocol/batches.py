@@ -310,6 +310,30 @@ def verify(records: Buffer, position: int = 0) -> BatchHeader:
     return header
 
 
+def whole_batch(view: memoryview, position: int) -> HeaderFields | None:
+    """As `verify`, but return a plain tuple, and None if the batch is cut off.
+
+    A follower calls this for each batch. It takes half the time of `size_at` and `verify`.
+    """
+    if len(view) - position < HEADER_BYTES:
+        return None
+    header: HeaderFields = _unpack_header(view, position)
+    _, length, _, magic, crc, _, last_delta, _, _, _, _, _, count = header
+    end = position + length + PREFIX_BYTES
+    if end > len(view):
+        return None
+    if (
+        length < BATCH_BYTES_MIN
+        or magic != MAGIC
+        or last_delta < 0
+        or count < 0
+        or extend(0, view[position + CRC_START : end]) != crc
+    ):
+        size_at(view, position)  # One of these two raises the error.
+        verify(view, position)
+    return header
+
+
 def _check_frame(view: memoryview, position: int, end: int) -> BatchHeader:
     """Check the magic and the length of the batch at `position`, and return its header."""
     # The magic is checked before the header's size: a message of an older format may be shorter.

@@ -39,10 +39,9 @@ from raftlog.protocol.batches import (
     HeaderFields,
     pack_before_crc_start,
     patch,
-    size_at,
     stamp,
     validate,
-    verify,
+    whole_batch,
 )
 from raftlog.storage.log.log_state import LogState
 from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX
@@ -307,7 +306,6 @@ class LogAppends(LogState):
         or an offset that the log already has.
         """
         view = memoryview(records)
-        end = len(view)
         position = group_start = 0
         next_offset = self.log_end_offset
         epoch = self.epochs.latest_epoch
@@ -318,8 +316,7 @@ class LogAppends(LogState):
         after_gaps: list[Offset] = []
         now_ms = self._clock.wall_ms()
 
-        while end - position >= HEADER_BYTES and position + size_at(view, position) <= end:
-            header = verify(view, position)
+        while (header := whole_batch(view, position)) is not None:
             base_offset = header[_BASE_OFFSET]
             size_bytes = header[_LENGTH] + PREFIX_BYTES
             if base_offset < next_offset:
@@ -339,7 +336,7 @@ class LogAppends(LogState):
 
             # Write the group if this batch can't be part of it.
             if group and (
-                header.leader_epoch != epoch
+                header[_LEADER_EPOCH] != epoch
                 or position + size_bytes - group_start > self.config.segment_bytes
                 # Offsets can span this much after compaction, or with false record counts.
                 or next_offset - group[0][_PLACED_OFFSET] > RELATIVE_OFFSET_MAX
@@ -349,27 +346,21 @@ class LogAppends(LogState):
                 )
                 group = []
                 group_start = position
-            epoch = header.leader_epoch
+            epoch = header[_LEADER_EPOCH]
             if header[_MAX_TIMESTAMP] < header[_BASE_TIMESTAMP] or not header[_RECORD_COUNT]:
-                unusual.append(header)
-            group.append(
-                (
-                    header,
-                    base_offset,
-                    header.max_timestamp_ms,
-                    view[position : position + size_bytes],
-                )
-            )
+                unusual.append(BatchHeader(*header))
+            batch = view[position : position + size_bytes]
+            group.append((header, base_offset, header[_MAX_TIMESTAMP], batch))
             position += size_bytes
         if group:
             self._append(
                 (view[group_start:position],), group, position - group_start, epoch, now_ms
             )
 
-        for header in unusual:
-            segment = self.segments.holding(header.base_offset)
-            segment.note_times(header)
-            segment.has_empty_batches |= not header.record_count
+        for each in unusual:
+            segment = self.segments.holding(each.base_offset)
+            segment.note_times(each)
+            segment.has_empty_batches |= not each.record_count
         for base_offset in after_gaps:
             self.segments.holding(base_offset).has_copied_gaps = True
 
@@ -378,7 +369,8 @@ class LogAppends(LogState):
                 f"the batch after offset {next_offset - 1} of {self.topic_partition} has a gap "
                 "before it, or another epoch"
             )
-        if end and not position:  # A leader sends at least one whole batch, so its length is wrong.
+        # A leader sends at least one whole batch, so its length is wrong.
+        if len(view) and not position:
             raise UnverifiedBatch(
                 f"the batch at offset {next_offset} of {self.topic_partition} is cut off"
             )
