@@ -1,6 +1,6 @@
 """Lets a node use compiled versions of the modules on the request path.
 
-The compiled modules are optional. compile.py builds them.
+The compiled modules are optional. compile.py builds them, and a wheel for a platform ships them.
 
 A node never runs binaries that were built from other source. The binaries are not on Python's
 import path, and the name of their directory is a hash of the source and the Python version. Only
@@ -13,7 +13,7 @@ import hashlib
 import os
 import sys
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
-from importlib.util import spec_from_file_location
+from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
@@ -35,16 +35,21 @@ PACKAGE: Final = Path(__file__).parent
 # RAFTLOG_, because nodes read such variables as settings.
 VARIABLE: Final = "COMPILED_RAFTLOG"
 CHECKSUMS: Final = "checksums"  # A file in each build.
+SHIPPED: Final = "binaries"  # The folder of the package in which a wheel has its build.
 # The modules to compile. A class in one of them needs
 # `@mypyc_attr(allow_interpreted_subclasses=True)` if a module outside this list subclasses it.
 MODULES: Final = (
+    "raftlog.broker.replication.follower.followed_partition",
+    "raftlog.broker.replication.follower.leader_fetcher",
     "raftlog.broker.replication.leader.fetch_requests",
     "raftlog.broker.replication.leader.fetch_service",
+    "raftlog.broker.replication.leader.in_sync_fetches",
     "raftlog.broker.replication.joint_appends",
     "raftlog.broker.replication.partitions.partition",
     "raftlog.broker.replication.partitions.purgatory",
     "raftlog.core.log.intake",
     "raftlog.core.log.producers",
+    "raftlog.core.replication.fetch_sessions",
     "raftlog.core.replication.leader",
     "raftlog.network.connection",
     "raftlog.network.file_transport",
@@ -54,6 +59,8 @@ MODULES: Final = (
     "raftlog.protocol.fetch",
     "raftlog.protocol.frames",
     "raftlog.protocol.produce",
+    "raftlog.protocol.replica_fetch",
+    "raftlog.server.apis.fetch_in_sync",
     "raftlog.server.apis.produce_fast_path",
     "raftlog.server.apis.produce_returning_clients",
     "raftlog.storage.log.appending",
@@ -71,6 +78,7 @@ class _Finder:
 
     def __init__(self, directory: Path) -> None:
         suffix = EXTENSION_SUFFIXES[0]
+        self.directory = directory
         self.paths = {
             ".".join(path.relative_to(directory).parts).removesuffix(suffix): path
             for path in directory.rglob(f"*{suffix}")
@@ -90,7 +98,16 @@ def build_name(package: Path = PACKAGE) -> str:
 
     The hash also covers modules that are not compiled: mypyc relies on their types and constants.
     """
-    digest = hashlib.sha256(f"{sys.version} {EXTENSION_SUFFIXES[0]}".encode())
+    return _hashed(package, f"{sys.version} {EXTENSION_SUFFIXES[0]}")
+
+
+def shipped_build(package: Path) -> Path:
+    """Return where a wheel has its build. That fits each patch release of its Python."""
+    return package / SHIPPED / _hashed(package, EXTENSION_SUFFIXES[0])
+
+
+def _hashed(package: Path, python: str) -> str:
+    digest = hashlib.sha256(python.encode())
     paths: list[Path] = []
     for directory, subdirectories, names in os.walk(package):
         # A build that is running, or was killed, has a copy of the source there.
@@ -138,12 +155,34 @@ def is_whole(build: Path) -> bool:
         return False
 
 
+def _can_load(build: Path) -> bool:
+    """True if the system can load the binary with the code of all modules.
+
+    A wheel may have been built for another processor, or for a newer C library.
+    """
+    finder = _Finder(build)
+    try:
+        for name in finder.paths.keys() - set(MODULES):
+            spec = finder.find_spec(name)
+            assert spec is not None
+            module_from_spec(spec)
+    except Exception:
+        return False
+    return True
+
+
 def is_expected() -> bool:
     """True if a build exists, even an outdated one, or if VARIABLE names a directory."""
     try:
-        return bool(os.environ.get(VARIABLE) or builds(home()))
+        return bool(os.environ.get(VARIABLE) or builds(home()) or builds(PACKAGE / SHIPPED))
     except OSError:
         return True
+
+
+def expected_in() -> Path:
+    """Return the directory to name if a build is expected, but can't be used."""
+    is_shipped = not os.environ.get(VARIABLE) and os.path.isdir(PACKAGE / SHIPPED)
+    return PACKAGE / SHIPPED if is_shipped else home()
 
 
 def use() -> bool:
@@ -155,13 +194,29 @@ def use() -> bool:
     if not is_expected() or any(name in sys.modules for name in MODULES):
         return False
     try:
-        build = home() / build_name()
+        build = _find_build()
     except OSError:
         return False
-    if is_whole(build):
+    if build is not None:
         sys.meta_path.insert(0, _Finder(build))
     return is_used()
 
 
+def _find_build() -> Path | None:
+    """Return the build that was made here, or else the wheel's. Raises OSError."""
+    if builds(home()) and is_whole(own := home() / build_name()):
+        return own
+    if os.environ.get(VARIABLE) or not builds(PACKAGE / SHIPPED):
+        return None
+    shipped = shipped_build(PACKAGE)
+    return shipped if is_whole(shipped) and _can_load(shipped) else None
+
+
+def used_build() -> Path | None:
+    """Return the directory of the binaries that this process imports, or None."""
+    finders = (finder for finder in sys.meta_path if isinstance(finder, _Finder))
+    return next((finder.directory for finder in finders), None)
+
+
 def is_used() -> bool:
-    return any(isinstance(finder, _Finder) for finder in sys.meta_path)
+    return used_build() is not None

@@ -224,13 +224,15 @@ def run(
         )
     log_denials(Path(settings.data_directory) / DENIALS_FILE)
     if compiled.is_used():
-        logger.info("using the compiled modules in %s", compiled.home())
+        logger.info("using the compiled modules in %s", compiled.used_build())
     elif compiled.is_expected():
-        problem = "are missing, outdated, damaged, or not readable for this user"
+        problem = (
+            "are missing, outdated, damaged, for another system, or not readable for this user"
+        )
         logger.warning(
             "the compiled modules in %s %s, so this node runs the source; "
             "run `python -m raftlog.compile`",
-            compiled.home(),
+            compiled.expected_in(),
             problem,
         )
     leave_out_cipher()

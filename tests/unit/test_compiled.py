@@ -139,6 +139,24 @@ def test_in_another_source_tree_the_command_is_for_the_installed_package(
     assert not old.exists()
 
 
+@pytest.mark.parametrize("case", ["fits", "damaged", "foreign", "switched off"])
+def test_the_build_of_a_wheel_is_used_only_if_it_can_be_loaded(
+    home: pathlib.Path, monkeypatch: pytest.MonkeyPatch, case: str
+) -> None:
+    monkeypatch.setattr(compiled, "PACKAGE", home.with_name("package"))
+    if case != "switched off":
+        monkeypatch.delenv(compiled.VARIABLE)
+    pretend_build(build := compiled.shipped_build(compiled.PACKAGE))
+    if case != "foreign":  # The system can't load the pretended binaries.
+        monkeypatch.setattr(compiled, "module_from_spec", lambda spec: None)
+    if case == "damaged":
+        (build / f"shared{EXTENSION_SUFFIXES[0]}").write_text("sh")
+    monkeypatch.setattr(sys, "version", "another patch release")
+    assert compiled.is_expected()
+    assert compiled.use() == (case == "fits")
+    assert compiled.used_build() == (build if case == "fits" else None)
+
+
 def test_source_and_binaries_are_never_mixed(
     home: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

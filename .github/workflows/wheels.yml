@@ -1,0 +1,31 @@
+# Builds the pure wheel, and for each platform and Python a wheel with the compiled modules.
+name: Wheels
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  wheel:
+    strategy:
+      fail-fast: false
+      matrix:
+        # The binaries need a C library that is at least as new as that of the system here.
+        system: [ubuntu-22.04, ubuntu-22.04-arm, macos-latest]
+        python: ["3.11", "3.12", "3.13"]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: scripts/wheel --compiled python
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheels-${{ matrix.system }}-${{ matrix.python }}
+          path: dist/*.whl
