@@ -3,6 +3,7 @@
 import itertools
 import os
 from collections.abc import Iterable
+from types import SimpleNamespace
 
 import pytest
 from benchmarks import warming
@@ -39,6 +40,11 @@ def test_a_busy_compiler_continues_the_warm_up() -> None:
     assert rounds_until_warm([Round(100, 0.5)] * 10 + [Round(100, 0.0)] * 10) == 14
 
 
+def test_a_rising_rate_continues_the_warm_up() -> None:
+    rates = [100, 120, 140, 160, 160, 160, 160, 160, 160, 160]
+    assert rounds_until_warm(Round(100, rate_per_s=rate) for rate in rates) == 7
+
+
 def test_a_flat_process_gets_three_rounds(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -46,6 +52,7 @@ def test_a_flat_process_gets_three_rounds(
     clock = itertools.count()
     calls = itertools.count(1)
     monkeypatch.setattr(warming, "cpu_s", lambda _: next(clock))
+    monkeypatch.setattr(warming, "time", SimpleNamespace(monotonic=itertools.count().__next__))
     warm_up(lambda: min(next(calls), 1), [os.getpid()])
     assert next(calls) == 4
     assert "warm after" in capsys.readouterr().err

@@ -72,7 +72,16 @@ class LastReplicaFetch:
         self._handlers = handlers
         self._access = access
         self._acls = None if access is None else access.acls
-        self._context = context
+        # All fetches share a context, which has none of the flags that were set for the first.
+        self._context = RequestContext(
+            context.connection,
+            context.api_key,
+            context.api_version,
+            context.correlation_id,
+            context.client_id,
+            context.listener,
+            context.principal,
+        )
         self._connection = context.connection
         self._request = request
         self._template = ReplicaFetchTemplate(context.api_version, context.client_id, request)

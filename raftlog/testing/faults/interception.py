@@ -1,8 +1,8 @@
 """Intercepts each request between its connection and its handler, to record it and apply faults.
 
 Nodes have no code for this: the dispatcher of each connection is replaced when a node accepts it.
-Repeated produce requests use the fast path, as they do outside tests. They leave it only if a fault
-may affect them, or if the clock is advanced and their timestamps must be shifted.
+Repeated produce requests and the fetches of followers use the fast path, as they do outside tests.
+They leave it only if a fault may affect them, or if the clock is advanced, which shifts timestamps.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Observes the requests of a connection, while repeated produce requests keep the fast path."""
+"""Observes the requests of a connection, while producers and followers keep their fast paths."""
 
 from __future__ import annotations
 

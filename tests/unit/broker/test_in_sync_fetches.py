@@ -63,6 +63,7 @@ class Follower:
         transport = mock.Mock(spec=asyncio.Transport, write=self.write)
         transport.writelines = lambda buffers: self.write(b"".join(buffers))
         transport.is_closing = lambda: False
+        transport.set_write_buffer_limits.return_value = None
         transport.get_extra_info = {"peername": ("127.0.0.1", 9)}.get
         self.connection.connection_made(transport)
         self.session = (0, 0)
@@ -246,6 +247,7 @@ def test_a_follower_gets_no_records_after_it_has_lost_its_permission(tmp_path: P
     async def main() -> None:
         leader = await leader_of_two(tmp_path)
         access = leader.fetches._access = mock.Mock(spec=Access, acls=object())
+        access.allows.return_value = True
         follower = await in_step(leader)
         leader.manager.purgatory.close()
         access.acls = object()

@@ -107,8 +107,8 @@ class Replicas:
         if isinstance(self.fetch_result, list):
             return answer(self.fetch_result)
 
-        async def later() -> SessionResponse:
-            return answer(await self.fetch_result)
+        async def later() -> Any:
+            return request.encode(answer(await self.fetch_result))
 
         return later()
 

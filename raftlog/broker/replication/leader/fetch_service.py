@@ -1,6 +1,7 @@
 """Serves fetches: reads their partitions, records the progress of followers, and waits for data.
 
-A fetch begins in `FetchService.serve`, and takes one of these paths:
+The fetches of a follower that is in step use only `note_progress` and `read_in_step`: see
+in_sync_fetches.py. Any other fetch begins in `FetchService.serve`, and takes one of these paths:
 
 - Nearly always the data is in the page cache, and the response is returned at once. Large ranges
   are sent with zero-copy: see `_read_zero_copy`.

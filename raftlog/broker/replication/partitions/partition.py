@@ -5,8 +5,8 @@ Only `become` gives the replica a new role, and never for an older leader epoch.
 that wait for it, and then wakes the consumers. When leadership is lost, waiting producers get an
 error.
 
-Waiting fetches are answered by `FetchPurgatory` in a later turn of the event loop, so they never
-run in the middle of a method here.
+Waiting fetches are answered later by `FetchPurgatory`, so they never run in the middle of a method
+here.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Requests that wait for a partition: producers for the high watermark, fetches for data.
 
 Each waiting request is registered with its partitions. A change of a partition concerns only the
-requests registered there. Fetches that are ready are answered in the next turn of the event loop,
-so several appends lead to one response.
+requests registered there. Fetches that are ready are answered after all appends of the event loop's
+turn, so several appends lead to one response.
 
 A follower learns the high watermark with the next records. If none come within
 HIGH_WATERMARK_DELAY_MS, its fetch is answered without records.
