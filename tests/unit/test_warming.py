@@ -42,7 +42,7 @@ def test_a_busy_compiler_continues_the_warm_up() -> None:
 
 def test_a_rising_rate_continues_the_warm_up() -> None:
     rates = [100, 120, 140, 160, 160, 160, 160, 160, 160, 160]
-    assert rounds_until_warm(Round(100, rate_per_s=rate) for rate in rates) == 7
+    assert rounds_until_warm(Round(100, rate_per_s=rate) for rate in rates) == 10
 
 
 def test_a_flat_process_gets_three_rounds(
