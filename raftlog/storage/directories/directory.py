@@ -77,6 +77,7 @@ logger = logging.getLogger("raftlog.storage.directory")  # Operators set its lev
 
 FLUSH_CHECK_INTERVAL_MS: Final = 1000  # For `flush.ms`; shorter if a topic's is shorter.
 FLUSH_CHECK_INTERVAL_MS_MIN: Final = 10
+FLUSH_NEVER_MS: Final = 2**62  # No record waits this long. The default of `flush.ms` is larger.
 PRODUCER_CHECK_INTERVAL_MS: Final = 60_000
 # Checked in one turn of the event loop, which then takes 1 ms.
 LOGS_PER_SLICE: Final = 500
@@ -841,7 +842,9 @@ class LogDirectory(DirectoryCheckpoints):
             await self._environment.clock.sleep_ms(pause_ms)
             await self._remove_due()
             pause_ms = FLUSH_CHECK_INTERVAL_MS
-            for number, log in enumerate(list(self.logs.values())):
+            # Checking 5,000 logs without `flush.ms` would take 10 ms of each second.
+            timed = [log for log in self.logs.values() if log.config.flush_ms < FLUSH_NEVER_MS]
+            for number, log in enumerate(timed):
                 if number % LOGS_PER_SLICE == 0:
                     await asyncio.sleep(0)
                 pause_ms = min(pause_ms, max(log.config.flush_ms, FLUSH_CHECK_INTERVAL_MS_MIN))
