@@ -307,6 +307,35 @@ def test_a_consumer_at_a_follower_does_not_wait_for_the_timeout_of_a_fetch(tmp_p
     asyncio.run(main())
 
 
+def test_a_durable_follower_fetches_again_only_after_its_sync(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with brokers(tmp_path, 2, {"log.flush.interval.messages": "1"}) as (
+            controller,
+            (one, two),
+        ):
+            controller.create_topic("t", (1, 2))
+            for _ in range(3):
+                await one.manager.append(T0, batch("a"), acks=-1, timeout_ms=FOREVER_MS)
+            settle_log = two.log().settle
+            is_syncing, may_sync = asyncio.Event(), asyncio.Event()
+
+            async def settle_later() -> None:
+                is_syncing.set()
+                await may_sync.wait()
+                await settle_log()
+
+            with mock.patch.object(type(two.log()), "settle", lambda _: settle_later()):
+                write = one.manager.append(T0, batch("b"), acks=-1, timeout_ms=FOREVER_MS)
+                await is_syncing.wait()
+                await until(lambda: one.log().is_settled)
+                assert two.manager._leaders._fetchers[1]._in_flight == 0
+                assert not write.done()
+                may_sync.set()
+                await write
+
+    asyncio.run(main())
+
+
 def test_each_waiting_write_has_its_own_timeout(tmp_path: Path) -> None:
     async def main() -> None:
         leader = await leader_of_two(tmp_path)
