@@ -160,7 +160,7 @@ def _types_of(value_type: ValueType) -> list[object]:
 
 def _field_names(columns: Iterable[str]) -> dict[str, str]:
     """Return a distinct name for each column. A name that Avro allows stays as it is."""
-    names = {column: _allowed_name(column) for column in columns}
+    names = {column: _allowed_name(_escaped(column)) for column in columns}
     taken = {name for column, name in names.items() if name == column}
     for column, name in names.items():
         if name != column:
@@ -169,6 +169,11 @@ def _field_names(columns: Iterable[str]) -> dict[str, str]:
             taken.add(name)
             names[column] = name
     return names
+
+
+def _escaped(column: str) -> str:
+    """With a plain `_`, two columns could share a name, and swap it when the table changes."""
+    return re.sub(r"[^A-Za-z0-9_]", lambda found: f"_u{ord(found[0]):04x}", column)
 
 
 def _allowed_name(text: str) -> str:

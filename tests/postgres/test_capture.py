@@ -132,7 +132,7 @@ def test_confluents_deserializer_reads_avro(pipeline: Pipeline) -> None:
     assert (rows[0]["a_bytea"], rows[0]["a_decimal"]) == (b"\x00\xff\\", "12.50")
     assert (rows[0]["ints"], rows[2]["ints"]) == ([1, None, 3], "{{1,2},{3,4}}")
     assert math.isnan(rows[2]["a_real"])
-    assert (rows[12]["a_smallint"], rows[12]["a_b_"], rows[12]["a_b"]) == ("-7", 1, 2)
+    assert (rows[12]["a_smallint"], rows[12]["a_u0020b"], rows[12]["a_b"]) == ("-7", 1, 2)
 
 
 def test_unchanged_large_values(pipeline: Pipeline) -> None:

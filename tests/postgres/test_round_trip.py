@@ -73,3 +73,16 @@ def test_every_type_arrives_with_its_exact_value(
             rows = lake.read().sort_by("id").select(columns)
             # NaN is equal only as text.
             assert str(rows.to_pylist()) == str(latest.select(columns).to_pylist())
+
+
+@pytest.mark.long
+def test_an_avro_field_stays_with_its_column(database: Database, copy: Database) -> None:
+    topic = f"{database.name}.public.t"
+    for statement in (
+        'CREATE TABLE t (id int PRIMARY KEY, "n$" int, "n#" int); INSERT INTO t VALUES (1, 0, 7)',
+        'ALTER TABLE t DROP "n$"; INSERT INTO t VALUES (2, 8)',
+    ):
+        database.run(statement)
+        run_here("capture", database.url, "t", "--format", "avro", "--until-end")
+    run_here("sink", topic, "--postgres", copy.url, "--upsert", "--until-end")
+    assert copy.run("SELECT n_u0023 FROM t ORDER BY id") == [(7,), (8,)]
