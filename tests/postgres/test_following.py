@@ -430,3 +430,9 @@ def test_a_truncation_needs_no_columns(table: Table) -> None:
     value = {"source": {}, "op": "t"}
     truncation = Record(value, key="{}", headers={"raftlog.columns": "{"}, partition=0)
     assert table.follow(change("c", 1, n=1), truncation, change("c", 2, n=2)).values() == {2: 2}
+
+
+def test_a_placeholder_without_an_envelope_keeps_the_earlier_value(table: Table) -> None:
+    for big in ("a", UNCHANGED):
+        table.follow(Record({"id": 1, "big": big}, key="1", partition=0))
+    assert table.values("big") == {1: "a"}

@@ -56,6 +56,7 @@ class LatestRows(TopicTable):
         self._errors: dict[RowId, tuple[int, str]] = {}  # With the offset of the bad record.
         self._horizon_us = 0
         self._newest: list[Change] = []  # It gives columns to a table without rows.
+        self._kinds: dict[str, str] = {}  # Of all fields, also those of replaced rows.
         self._keyless_count = 0
         with closing(Scanner(client.session(), topic, events)) as scanner:
             for raw, _ in scanner.chunks(cut.offsets):
@@ -82,6 +83,8 @@ class LatestRows(TopicTable):
                 change.unavailable = ()
             elif change.form.kinds:
                 self._newest = [change]
+        for form in dict.fromkeys([change.form for change in changes]):
+            self._kinds.update(form.kinds)
         self._net.add(changes)
 
     def _table(self, events: Events) -> pa.Table:
@@ -91,7 +94,11 @@ class LatestRows(TopicTable):
         changes.sort(key=lambda change: (change.partition, change.offset))
         newest = list(map(msgspec.structs.replace, self._newest))
         layout = ChangeLayout(is_upsert=True).grown(changes or newest, Naming())
-        layout = layout.declaring(self._declared, Naming())
+        # Without a schema, a value that has replaced a placeholder is not in its row's form.
+        fields = {name for row in changes for name, value in row.row.items() if value is not None}
+        fields -= {column.field for column in layout.columns}
+        kept = {name: kind for name, kind in self._kinds.items() if name in fields}
+        layout = layout.declaring(kept | self._declared, Naming())
         for change in changes:
             offset, error = self._errors.get((change.partition, change.key or ""), (None, None))
             if offset == change.offset:

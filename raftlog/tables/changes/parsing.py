@@ -274,19 +274,13 @@ class ChangeParser:
         is_typed = header is not None or schema is not None
         plan = self._plan(header, schema, True, (*row,), ()) if is_typed else None
         if op != "r":
-            suspects = row if plan is None or PLACEHOLDER in row.values() else plan.suspects
-            if suspects:
-                change.unavailable = tuple(
-                    name for name in suspects if row.get(name) in PLACEHOLDERS
-                )
-                row |= dict.fromkeys(change.unavailable)
+            _take_placeholders(change, row, plan)
         _take_row(change, row, plan or self._guessed_plan(row, True))
 
     def _take_plain(self, change: Change, row: dict[str, Any], schema: Any) -> None:
-        if schema is None:
-            _take_row(change, row, self._guessed_plan(row, False))
-        else:
-            _take_row(change, row, self._plan(None, schema, False, (*row,), ()))
+        plan = None if schema is None else self._plan(None, schema, False, (*row,), ())
+        _take_placeholders(change, row, plan)  # Debezium's ExtractNewRecordState keeps them.
+        _take_row(change, row, plan or self._guessed_plan(row, False))
 
     def _guessed_plan(self, row: dict[str, Any], is_envelope: bool) -> Plan:
         return self._plan(None, None, is_envelope, (*row,), (*map(type, row.values()),))
@@ -333,6 +327,13 @@ class ChangeParser:
             kinds[name] = kind
         form = Form(kinds, frozenset(guessed - self._declared.keys()))
         return Plan(form, tuple(conversions), suspects)
+
+
+def _take_placeholders(change: Change, row: dict[str, Any], plan: Plan | None) -> None:
+    suspects = row if plan is None or PLACEHOLDER in row.values() else plan.suspects
+    if suspects:
+        change.unavailable = tuple(name for name in suspects if row.get(name) in PLACEHOLDERS)
+        row |= dict.fromkeys(change.unavailable)
 
 
 def _take_row(change: Change, row: dict[str, Any], plan: Plan) -> None:
