@@ -16,6 +16,7 @@ from .continuity import check_slot
 from .copy_stream import CopyStream
 from .database import Database, wait_until
 from .decoder import Decoder, Tables, start_lsn_of
+from .losses import Loss
 from .pgoutput import Lsn, encode_status, lsn_text
 from .progress import Progress, Stopped
 from .writer import Writer
@@ -118,6 +119,15 @@ class Stream:
         seen_lsn = self._decoder.seen_lsn
         try:
             self._read(end_lsn)
+        except (
+            psycopg.errors.CharacterNotInRepertoire,
+            psycopg.errors.UntranslatableCharacter,
+        ) as error:
+            # The change stays in the WAL, so each attempt would fail here.
+            raise Loss(
+                f"PostgreSQL can't send a change as UTF-8: {reason_of(error)}. "
+                "Correct that value in its table first"
+            ) from None
         except psycopg.Error as error:
             # The next attempt finds the cause, such as a slot that was invalidated.
             raise Unreachable(f"PostgreSQL has ended the stream: {reason_of(error)}") from None

@@ -315,3 +315,20 @@ def test_a_cluster_that_has_lost_its_last_records(
             own.capture("orders")
             lose_records()
         check_stop_and_repair(own, reason)
+
+
+@pytest.mark.long
+def test_text_that_is_not_utf8_is_a_loss(pipeline: Pipeline, server: PostgresServer) -> None:
+    name = f"{pipeline.database.name}_legacy"
+    with server.connect() as connection:
+        connection.execute(f"CREATE DATABASE {name} ENCODING 'SQL_ASCII' TEMPLATE template0")
+    legacy = pipeline._replace(database=Database(server, name))
+    legacy.database.run("CREATE TABLE t (id int PRIMARY KEY, name text)")
+    legacy.capture("t")
+    legacy.database.run(r"INSERT INTO t VALUES (1, E'caf\351')", "UPDATE t SET name = 'cafe'")
+    assert "--accept-loss" in legacy.capture("t", status=1)
+    legacy.capture("t", "--accept-loss")
+    legacy.database.run("INSERT INTO t VALUES (2, 'tea')")
+    legacy.capture("t")
+    assert legacy.ops("t") == "trc"
+    legacy.database.drop()
