@@ -56,6 +56,7 @@ def target(
 
 
 def test_each_record_is_appended_once(target: Target, database: Database) -> None:
+    database.run("CREATE PUBLICATION everything FOR ALL TABLES")
     target.sink('{"n": 1, "text": ""}', '{"n": 12345678901234567.25, "text": "a\\n\\\\.\\n"}', "{")
     target.sink('{"n": 3, "more": {"a": 1}}', '{"n": "many"}')
     assert database.run("SELECT n, text, more FROM orders ORDER BY _offset") == [

@@ -319,7 +319,9 @@ class PostgresStore(Store):
         """Do nothing, because PostgreSQL checks the values."""
 
     def _create(self, state: State, schema: pa.Schema) -> None:
-        self.ensure_columns(ERROR_COLUMNS)
+        if self.ensure_columns(ERROR_COLUMNS):
+            # Otherwise a publication FOR ALL TABLES would make the DELETE of a repair fail.
+            self.database.run(f"ALTER TABLE {self.sql_name} REPLICA IDENTITY FULL")
         self._store_state(state)
 
     def _commit(self, state: State, rows: pa.Table) -> None:
