@@ -11,4 +11,6 @@ archive_starts.py, and share archive_clusters.py.
 
 mirror.py measures `raftlog mirror`. Its clusters and programs are in mirror_setup.py, and its long
 link is delayed_link.py.
+
+postgres.py measures `raftlog capture` and the sink into PostgreSQL, with postgres_setup.py.
 """

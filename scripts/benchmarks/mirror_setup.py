@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import psutil
 from clusters.kafka_cluster import OPTIONS
-from clusters.local_cluster import HOST, LocalCluster, cpu_s
+from clusters.local_cluster import HOST, LocalCluster, cpu_s, peak_memory_bytes
 from confluent_kafka import Producer
 from matrix.programs import LOGGING, built_with_maven
 
@@ -146,9 +146,7 @@ class Copier:
         return sum(end.offset for end in ends.values() if isinstance(end, OffsetAt))
 
     def peak_bytes(self) -> int:
-        """Return the most resident memory that the program has had. Needs Linux."""
-        status = Path(f"/proc/{self.process.pid}/status").read_text(encoding="utf-8")
-        return 1024 * int(status.partition("VmHWM:")[2].split()[0])
+        return peak_memory_bytes(self.process.pid)
 
 
 @dataclass(frozen=True)

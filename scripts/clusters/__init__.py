@@ -1,4 +1,4 @@
 """Clusters of real processes for scripts and tests.
 
-They run raftlog, another commit of it, Apache Kafka, or an S3 server.
+They run raftlog, another commit of it, Apache Kafka, an S3 server, PostgreSQL, or Debezium.
 """

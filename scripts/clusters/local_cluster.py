@@ -292,6 +292,12 @@ def memory_bytes(pid: int) -> int:
     return psutil.Process(pid).memory_info().rss
 
 
+def peak_memory_bytes(pid: int) -> int:
+    """Return the most resident memory that a process has had. Needs Linux."""
+    status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
+    return 1024 * int(status.partition("VmHWM:")[2].split()[0])
+
+
 def cpu_s(pid: int) -> float:
     """Return the CPU time that a process has used, user and system."""
     used = psutil.Process(pid).cpu_times()
