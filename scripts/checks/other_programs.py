@@ -1,4 +1,4 @@
-"""Download the programs that some tests need: kcat, Prometheus, Kafka, SeaweedFS and PostgreSQL.
+"""Download the programs that some tests need, such as Kafka, PostgreSQL and Debezium.
 
 Usage: python -m checks.other_programs DIRECTORY. It prints shell commands that make them available
 to the tests, and it says on standard error which it could not get. It needs no root, and it
@@ -18,7 +18,7 @@ from typing import Final
 ROOT: Final = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT / "tests" / "conformance"), str(ROOT)]
 
-from clusters import postgres_server, seaweed  # noqa: E402
+from clusters import debezium, postgres_server, seaweed  # noqa: E402
 from matrix import kcat, programs  # noqa: E402
 from matrix.outcome import Skipped  # noqa: E402
 
@@ -59,6 +59,11 @@ def kafka_plugin(place: Path) -> str:
     return f"export KAFKA_PLUGIN_CLASSPATH={shlex.quote(programs.tiered_storage_plugin(place))}"
 
 
+def debezium_connector(place: Path) -> str:
+    classpath = programs.built_with_maven(place, programs.DEBEZIUM_JARS)
+    return f"export {debezium.CLASSPATH_VARIABLE}={shlex.quote(classpath)}"
+
+
 PROGRAMS: Final[Mapping[str, Callable[[Path], str]]] = {
     "kcat": lambda place: on_the_path(programs.from_debian(place, kcat.PACKAGES)),
     "prometheus": lambda place: on_the_path(programs.from_debian(place, ("prometheus",))),
@@ -66,6 +71,7 @@ PROGRAMS: Final[Mapping[str, Callable[[Path], str]]] = {
     "seaweedfs": seaweedfs,
     "kafka-plugin": kafka_plugin,
     **{f"postgresql-{each}": partial(postgresql, each) for each in postgres_server.VERSIONS},
+    "debezium": debezium_connector,
 }
 
 
