@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -16,7 +15,6 @@ from raftlog import Admin
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.jobs.work import PossibleLoss
-from raftlog.local.ports import free_ports
 from raftlog.mirror import targets, transactions
 from raftlog.mirror.mirror import Mirror
 from raftlog.mirror.options import MirrorOptions
@@ -25,6 +23,7 @@ from raftlog.mirror.source import cluster_id_of
 from raftlog.mirror.target import Fenced
 from raftlog.testing import Cluster
 from tests.in_process import run_here
+from tests.kafka_node import running_kafka
 from tests.waiting import PATIENT, WAIT_S, catch_up, eventually
 
 
@@ -333,29 +332,8 @@ def test_without_into_partitions_and_configs_follow(pair: Pair, topic: str, fore
 @pytest.fixture
 def kafka(tmp_path) -> Iterator[str]:
     """The address of one node of Apache Kafka."""
-    classpath = os.environ.get("KAFKA_CLASSPATH")
-    if shutil.which("java") is None or not classpath:
-        pytest.skip("Apache Kafka needs java and KAFKA_CLASSPATH")
-    broker, controller = (f"127.0.0.1:{port}" for port in free_ports(2))
-    config = tmp_path / "server.properties"
-    config.write_text(
-        f"process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@{controller}\n"
-        f"listeners=PLAINTEXT://{broker},CONTROLLER://{controller}\n"
-        f"controller.listener.names=CONTROLLER\nlog.dirs={(tmp_path / 'data').as_posix()}\n"
-        "offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\n"
-        "transaction.state.log.min.isr=1\ntransaction.state.log.num.partitions=1\n"
-    )
-    java = ["java", "-Xmx400m", "-XX:TieredStopAtLevel=1", "-cp", classpath]
-    arguments = ["format", "--cluster-id", "5Dh3HEs2SNSSjK05fkaCzQ", "--config", str(config)]
-    subprocess.run([*java, "kafka.tools.StorageTool", *arguments], check=True, capture_output=True)
-    with (tmp_path / "kafka.log").open("wb") as log:
-        process = subprocess.Popen([*java, "kafka.Kafka", str(config)], stdout=log, stderr=log)
-    try:
-        eventually(lambda: run_here("topics", "list", "-b", broker), ignoring=AssertionError)
-        yield broker
-    finally:
-        process.kill()
-        process.wait()
+    with running_kafka(tmp_path) as address:
+        yield address
 
 
 @pytest.mark.soak
