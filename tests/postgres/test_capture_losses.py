@@ -94,6 +94,14 @@ def ping() -> bytes:
             "the slot was created again",
         ),
         (["DROP PUBLICATION SLOT", UPDATE], "was dropped"),
+        (
+            [
+                "ALTER PUBLICATION SLOT SET (publish = 'insert')",
+                UPDATE,
+                "ALTER PUBLICATION SLOT SET (publish = 'insert, update, delete, truncate')",
+            ],
+            "were changed",
+        ),
     ],
 )
 def test_a_lost_slot_or_publication(pipeline: Pipeline, statements: list[str], reason: str) -> None:
@@ -219,7 +227,7 @@ def test_a_failover(pipeline: Pipeline, is_standby_behind: bool) -> None:
             has_slot = primary.version >= 17
 
             def is_synchronized() -> bool:
-                own.database.run("CHECKPOINT", UPDATE)
+                own.database.run("SELECT pg_log_standby_snapshot()" if has_slot else UPDATE)
                 assert ("synchronized_standby_slots" in own.capture("orders")) == has_slot
                 end = own.database.value("SELECT pg_current_wal_lsn()")
                 query = f"SELECT pg_last_wal_replay_lsn() >= '{end}'"
