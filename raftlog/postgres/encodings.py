@@ -15,6 +15,7 @@ Row: TypeAlias = dict[str, Any]
 
 # In a key, Debezium escapes these differently from msgspec. The bytes choose the partition.
 ESCAPED_BY_JAVA: Final = re.compile(r"\\\\|\\u[0-9a-f]{4}|[\U00010000-\U0010ffff]")
+BACKSLASH: Final = ord("\\")
 
 
 class Source(msgspec.Struct, gc=False):
@@ -94,7 +95,7 @@ class _JsonEncoding:
 
     def key(self, row: Row) -> bytes:
         key = self._encode({name: row[name] for name in self._key})
-        if key.isascii() and b"\\u" not in key:
+        if key.isascii() and BACKSLASH not in key:
             return key
         return ESCAPED_BY_JAVA.sub(_as_in_java, key.decode()).encode()
 

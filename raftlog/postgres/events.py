@@ -149,7 +149,8 @@ class TableEvents:
         )
 
     def _row(self, values: Values) -> Row:
-        row: dict[Any, Any] = dict(zip(self._fields, values, strict=True))
+        assert len(values) == len(self._fields)
+        row: dict[Any, Any] = dict(zip(self._fields, values))  # noqa: B905 (`strict` is slower.)
         if self._has_hidden:
             del row[None]
         for field, convert in self._converters:

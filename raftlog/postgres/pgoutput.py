@@ -9,6 +9,8 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple, TypeAlias
 
+import msgspec
+
 Lsn: TypeAlias = int
 # The text of each column, or None for NULL.
 Values: TypeAlias = list[str | None]
@@ -49,7 +51,7 @@ class Relation(NamedTuple):
     has_full_identity: bool
 
 
-class RowChange(NamedTuple):
+class RowChange(msgspec.Struct, gc=False):
     """An INSERT, UPDATE or DELETE. An UPDATE has `old` only if it is needed to find the row."""
 
     lsn: Lsn

@@ -127,6 +127,9 @@ def _date_or_timestamp(text: str) -> str:
 
 
 def _timestamptz(text: str) -> str:
+    # Most values look like `2026-02-01 03:04:05.123456+00`, and take this shortcut.
+    if text[26:] == "+00" and text[19] == ".":
+        return f"{text[:10]}T{text[11:26]}Z"
     if text.endswith("infinity"):
         return text
     if text[4] != "-" or text[-1] == "C":
