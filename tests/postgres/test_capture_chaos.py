@@ -37,11 +37,14 @@ ROW_COUNT = 4000
 LARGE_ROW_COUNT = 1200
 PARTITION_COUNT = 3
 BATCH_BYTES = 32 * 1024  # About 50 events, so that small tables take many commits.
+# The pause keeps snapshots and transactions long enough to be killed in, also on a fast machine.
 CAPTURE_IN_SMALL_STEPS = f"""
-import runpy
-from raftlog.postgres import events, snapshot
+import runpy, time
+from raftlog.postgres import events, snapshot, writer
 events.BATCH_BYTES_MAX = {BATCH_BYTES}
 snapshot.STEP_S = 0.3
+commit = writer.Writer.commit
+writer.Writer.commit = lambda self: time.sleep(0.02) or commit(self)
 runpy.run_module("raftlog_cli", run_name="__main__")
 """
 ROWS_QUERY = "SELECT name, version, body FROM items"
