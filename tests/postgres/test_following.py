@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from deltalake import DeltaTable
 from psycopg.rows import dict_row
 
 import raftlog
@@ -388,3 +389,44 @@ def test_upserts_continue_after_files_were_merged(table: Table) -> None:
         [0, *range(3, 11)], 0
     ) | {2: 1}
     assert [table.values(name)[0] for name in ("a b", "a.b", "N_", "é%")] == [1, 2, 4, 5]
+
+
+@long
+def test_a_placeholder_in_a_renamed_column_is_named(table: Table) -> None:
+    table.follow(change("r", 1, big="a"))
+    table.follow(change("u", 1, body=UNCHANGED, columns={"id": "integer", "body": "text"}))
+    assert table.values("_unavailable") == {1: ["body"]}
+
+
+@long
+@pytest.mark.parametrize("table", ["delta"], indirect=True)
+def test_a_constraint_of_delta_stops_the_sink(table: Table, tmp_path: Path) -> None:
+    table.follow(change("r", 1, n=1))
+    DeltaTable(tmp_path / "orders").alter.add_constraint({"positive": "n > 0"})
+    assert "constraints" in table.follow(change("u", 1, n=-1), status=1).notes
+
+
+@long
+@pytest.mark.parametrize("table", ["delta"], indirect=True)
+def test_a_key_does_not_miss_its_row_without_the_registry(table: Table, tmp_path: Path) -> None:
+    (tmp_path / "key.avsc").write_text('"int"', encoding="utf-8")
+    schema = ("--registry", "local", "--schema", str(tmp_path / "key.avsc"))
+    run_here("produce", f"{table.topic}.keys", *schema, stdin="1")
+    (sample,) = table.admin.consume(f"{table.topic}.keys")
+    assert table.follow(Record({"id": 1}, key=sample.value, partition=0)).values("_key") == {1: "1"}
+
+    table.follow(Record(None, key=sample.value, partition=0), options="--registry none", status=1)
+    assert "name its registry" in table.notes
+    assert table.follow().rows() == []
+
+
+def test_a_plain_value_does_not_truncate(table: Table) -> None:
+    values = [{"id": key, "op": op, "source": "web"} for key, op in enumerate("wt")]
+    table.follow(*(Record(each, key=str(each["id"]), partition=0) for each in values))
+    assert table.values("op") == {0: "w", 1: "t"}
+
+
+def test_a_truncation_needs_no_columns(table: Table) -> None:
+    value = {"source": {}, "op": "t"}
+    truncation = Record(value, key="{}", headers={"raftlog.columns": "{"}, partition=0)
+    assert table.follow(change("c", 1, n=1), truncation, change("c", 2, n=2)).values() == {2: 2}
