@@ -64,6 +64,7 @@ class Scanner:
         self._reader = Reader(session, [topic.name], events=events, isolation=READ_COMMITTED)
         # For each partition of the last scan: the offsets of each leader epoch.
         self._epochs: dict[int, dict[int, range]] = {}
+        self._compacted_offsets: dict[int, int] = {}  # The last one of each of those partitions.
 
     def close(self) -> None:
         self._reader.close()
@@ -75,8 +76,15 @@ class Scanner:
                 return epoch
         return None
 
-    def _note_epoch(self, batches: Batches) -> None:
-        """Record the epoch of the batch that was opened last, even if it is a marker or aborted."""
+    def is_compacted(self, offsets: Offsets) -> bool:
+        """True if the last call of `chunks` has met compaction at these offsets, or after them."""
+        compacted = self._compacted_offsets
+        return any(compacted.get(number, -1) >= each.start for number, each in offsets.items())
+
+    def _note_batch(self, batches: Batches) -> None:
+        """Record the epoch and the gaps of the batch that was opened last, even if it is hidden."""
+        if batches.compacted_offset >= 0:
+            self._compacted_offsets[batches.key.partition] = batches.compacted_offset
         known = self._epochs.setdefault(batches.key.partition, {})
         if batches.leader_epoch != NO_LEADER_EPOCH:
             if batches.leader_epoch in known:
@@ -105,13 +113,14 @@ class Scanner:
 
         covered = {key.partition: each.start for key, each in wanted.items()}
         self._epochs = {}
+        self._compacted_offsets = {}
         parts: list[Packed | Consumed] = []
         ends: dict[int, int] = {}
         rows = size_bytes = 0
         for batches in self._reader.batches():
             for part in batches.packed(wanted[batches.key].stop):
                 parts.append(part)
-                self._note_epoch(batches)
+                self._note_batch(batches)
                 if isinstance(part, Packed):
                     ends[part.key.partition] = part.end
                     rows += part.header.record_count
@@ -126,7 +135,7 @@ class Scanner:
                     ends = {}
                     rows = 0
                     size_bytes = 0
-            self._note_epoch(batches)
+            self._note_batch(batches)
 
         # The last chunk covers all remaining offsets, also those that have no record.
         ends = {

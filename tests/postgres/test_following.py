@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import shutil
 import warnings
 from collections.abc import Iterator
 from datetime import UTC, date, datetime
@@ -23,6 +24,7 @@ from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone
 from tests.tables.lakes import FORMATS, Lake
+from tests.waiting import PATIENT, eventually
 
 from .databases import Database
 
@@ -121,6 +123,25 @@ def test_a_truncation_of_debezium_removes_the_older_rows_of_all_partitions(table
     table.follow(create(1, 10))
     assert table.follow(change("t", columns=None, ts_us=20)).rows() == []
     assert table.follow(create(2, 15), create(3, 25)).values() == {3: 0}
+
+
+@long
+def test_the_clock_of_a_truncation_removes_no_later_rows(table: Table) -> None:
+    def create(key: int, partition: int, ts_us: int) -> Record:
+        return change("c", key, n=0, partition=partition, columns=None, ts_us=ts_us)
+
+    table.follow(create(1, 0, 10), change("t", columns=None, ts_us=20), create(2, 0, 15))
+    assert table.follow(change("t", partition=1, columns=None, ts_us=12)).values() == {2: 0}
+    table.follow(change("t", columns=None, ts_us=2**62))
+    assert "ts_us in the future" in table.notes
+    assert table.follow(create(3, 0, 30), create(4, 1, 30)).values() == {3: 0, 4: 0}
+
+
+@long
+@pytest.mark.parametrize("table", ["latest"], indirect=True)
+def test_a_null_payload_is_a_tombstone(table: Table) -> None:
+    null = Record({"schema": None, "payload": None}, key=json.dumps({"id": 1}), partition=0)
+    assert table.follow(change("c", 1, n=1), change("c", 2, n=2), null).values() == {2: 2}
 
 
 @long
@@ -339,29 +360,77 @@ def test_a_commit_writes_only_the_files_with_changed_keys(table: Table) -> None:
 @long
 @only_sinks
 def test_a_recreated_topic_needs_accept_loss(table: Table, cluster: Cluster) -> None:
-    table.follow(change("c", 1, n=1), change("c", 2, n=1))
+    truncation = change("t", columns=None, ts_us=20)
+    table.follow(truncation, change("c", 1, n=1, partition=1, ts_us=30), change("c", 2, n=1))
     run_here("topics", "delete", table.topic, "--yes")
     cluster.create_topic(table.topic, partitions=2)
-    assert "created again" in table.follow(change("u", 2, n=2), status=1).notes
-    assert table.follow(options="--accept-loss").values() == {1: 1, 2: 2}
+    assert "created again" in table.follow(change("u", 2, n=2, partition=1), status=1).notes
+    assert "which empties" in table.notes
+    assert table.follow(options="--accept-loss").values() == {2: 2}
+    assert "emptying" in table.notes
+    assert table.follow(change("c", 3, n=3)).values() == {2: 2, 3: 3}
 
 
 @long
-@only_sinks
-def test_a_pause_longer_than_deletes_are_kept_stops_the_sink(
+def test_an_earlier_copy_of_the_cluster_is_noticed(
+    database: Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = tmp_path / "cluster"
+    with Cluster(1, PATIENT, directory=files) as own, Admin(own.bootstrap_servers) as admin:
+        monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", own.bootstrap_servers)
+        tables = [Table(form, admin, Lake(form, tmp_path / form)) for form in FORMATS]
+        tables.append(Table("postgres", admin, database))
+        topic = tables[0].topic
+        history = ("sink", topic, "--postgres", database.url, "--table", "history", "--until-end")
+        own.create_topic(topic)
+        admin.produce(topic, [change("c", 1, n=1)])
+        own.kill(1)
+        shutil.copytree(files, tmp_path / "copy", ignore=shutil.ignore_patterns("*.sock"))
+        own.restart(1)
+        admin.produce(topic, [change("c", 2, n="many"), change("c", 3, n=3)])
+        for table in tables:
+            table.topic = topic
+            table.follow()
+        run_here(*history)
+
+        own.kill(1)
+        shutil.rmtree(files)
+        (tmp_path / "copy").rename(files)
+        own.restart(1)
+        admin.produce(topic, [change("c", key, n=key) for key in (4, 5, 6)])
+        for table in tables:
+            assert "at offset 2, was replaced" in table.follow(status=1).notes
+            assert table.follow(options="--accept-loss").values() == {1: 1, 4: 4, 5: 5, 6: 6}
+            assert "replaced" not in table.follow().notes
+        assert "was replaced" in run_here(*history, status=1)[1]
+        run_here(*history, "--accept-loss")
+        run_here(*history)
+
+
+@long
+@pytest.mark.parametrize("table", ["postgres"], indirect=True)
+def test_a_long_pause_stops_the_sink_only_if_compaction_has_removed_unread_records(
     table: Table, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table.topic = f"compacted-{table.topic}"
-    cluster.create_topic(table.topic, config={"cleanup.policy": "compact"})
+    config = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
+    cluster.create_topic(table.topic, config=config)
     table.follow(change("c", 1, n=1))
-    # The marker of a transaction leaves an offset without a record, as compaction does.
-    table.admin.produce(table.topic, [change("u", 1, n=2)], transactional_id=table.topic)
-    table.follow(change("u", 1, n=3))
-    table.admin.produce(table.topic, [change("u", 1, n=4)], transactional_id=table.topic)
     later_ms = missed_deletes.wall_ms() + 2 * 86_400_000
     monkeypatch.setattr(missed_deletes, "wall_ms", lambda: later_ms)
-    assert "delete.retention.ms" in table.follow(change("u", 1, n=5), status=1).notes
-    assert table.follow(options="--accept-loss").values() == {1: 5}
+    # The marker of a transaction leaves an offset without a record, as compaction does.
+    table.admin.produce(table.topic, [change("c", 2, n=2)], transactional_id=table.topic)
+    table.follow(change("c", 3, n=3))
+
+    def is_compacted() -> bool:
+        table.produce(change("u", 3, n=4))
+        return not {3, 4} & {record.offset for record in table.admin.consume(table.topic)}
+
+    eventually(is_compacted)
+    # The table's last record is gone too, which is no sign of a replaced log.
+    assert "delete.retention.ms" in table.follow(status=1).notes
+    assert table.follow(options="--accept-loss").values() == {1: 1, 2: 2, 3: 4}
+    assert "replaced" not in table.notes
 
 
 @pytest.mark.parametrize("table", ["latest"], indirect=True)

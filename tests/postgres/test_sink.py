@@ -239,6 +239,30 @@ def test_an_identity_column_gets_the_sql_that_fixes_it(target: Target, database:
     assert database.run("SELECT id, n FROM orders") == [(7, 1)]
 
 
+@long
+def test_an_unlogged_table_gets_the_sql_that_fixes_it(target: Target, database: Database) -> None:
+    database.run("CREATE UNLOGGED TABLE orders (n int)")
+    assert "ALTER TABLE orders SET LOGGED;" in target.sink('{"n": 1}', status=1)
+    database.run("ALTER TABLE orders SET LOGGED")
+    target.sink()
+
+
+@long
+def test_a_state_with_wrong_types_is_refused(target: Target, database: Database) -> None:
+    target.sink('{"n": 1}')
+    state = database.value("SELECT state FROM raftlog_sinks")
+    layout = json.dumps(json.loads(state["layout"]) | {"changes": [False, [[1, 2, 3]]]})
+    for wrong in ({"offsets": {"0": "1"}}, {"bad_count": None}, {"layout": layout}):
+        database.run(f"UPDATE raftlog_sinks SET state = $q${json.dumps(state | wrong)}$q$")
+        assert "raftlog_sinks can't be read" in target.sink(status=1)
+
+
+@long
+def test_the_database_notices_a_vanished_sink(database: Database) -> None:
+    with closing(Connection(database.url)) as connection:
+        assert connection.run("SHOW tcp_keepalives_idle") == [("20",)]
+
+
 def test_a_stored_kind_is_never_sql() -> None:
     assert sql_type("timestamp(9) DEFAULT now()") == "text"
     assert sql_type("timestamp(9) with time zone[]") == "timestamp with time zone[]"

@@ -171,4 +171,4 @@ def test_an_epoch_in_delta_counts_only_with_its_offset() -> None:
     """
     numbers = {"raftlog:epoch:0": 4_294_969_443_483_848, "raftlog:epoch:1": 2**31 + 7}
     table = mock.Mock(transaction_version=numbers.get)
-    assert delta._epochs_of(table, {0: 200, 1: 9, 2: 5}) == {0: 2_000_000}
+    assert delta._unpacked(table, "epoch", {0: 200, 1: 9, 2: 5}) == {0: 2_000_000}

@@ -115,6 +115,15 @@ class _Aborts:
         return bool(header.attributes & TRANSACTIONAL) and header.producer_id in self._producers
 
 
+def _compacted_offset(header: BatchHeader, next_offset: int) -> int:
+    """Return the last offset that may be gone from `next_offset` to the batch's end, or -1."""
+    # A marker without a producer is what raftlog sends in place of empty batches.
+    is_skip = header.is_control and header.producer_id < 0
+    if header.record_count <= header.last_offset_delta or is_skip:
+        return header.last_offset
+    return header.base_offset - 1 if header.base_offset > next_offset else -1
+
+
 class Batches:
     """The records in some batches of a partition, from an offset on.
 
@@ -139,6 +148,7 @@ class Batches:
         self.offset = start  # Where the current batch begins, or `start` if that is later.
         self.end_offset = start  # Where it ends.
         self.leader_epoch = -1  # The leader epoch of the current batch.
+        self.compacted_offset = -1  # As in CommittedBatches, for the batches that were opened.
         self._data = data
         self._aborted = aborted
 
@@ -179,12 +189,7 @@ class Batches:
                 position += size_bytes
 
                 for header, batch in found:
-                    # A marker without a producer is what raftlog sends in place of empty batches.
-                    is_skip = header.is_control and header.producer_id < 0
-                    if header.record_count <= header.last_offset_delta or is_skip:
-                        compacted_offset = header.last_offset
-                    elif header.base_offset > next_offset:
-                        compacted_offset = header.base_offset - 1
+                    compacted_offset = max(compacted_offset, _compacted_offset(header, next_offset))
                     next_offset = max(next_offset, header.end_offset)
                     if not aborts.is_hidden(header) and header.record_count:
                         batches.append((header, batch))
@@ -240,12 +245,16 @@ class Batches:
                 yield from self._old_records(memoryview(data)[start:position], end, size_bytes_max)
                 continue
             if end is not None and int.from_bytes(data[position : position + 8]) >= end:
+                if self.offset < end:
+                    self.compacted_offset = end - 1
                 self.offset = end
                 return
 
             header = verify(data, start)
             position += header.size_bytes
             self.leader_epoch = header.leader_epoch
+            if (compacted_offset := _compacted_offset(header, self.offset)) >= 0:
+                self.compacted_offset = compacted_offset
             self.end_offset = header.base_offset + header.last_offset_delta + 1
             if not aborts.is_hidden(header) and self.end_offset > self.offset:
                 content = data[start + HEADER_BYTES : position]
@@ -269,7 +278,11 @@ class Batches:
         self.leader_epoch = NO_LEADER_EPOCH
         if self.end_offset > self.offset and (end is None or self.offset < end):
             wanted = range(self.offset, self.end_offset if end is None else end)
+            next_offset = self.offset
             for record in old_records(message, self.key, size_bytes_max=size_bytes_max):
+                if record.offset > next_offset:
+                    self.compacted_offset = record.offset - 1
+                next_offset = max(next_offset, record.offset + 1)
                 if record.offset in wanted:
                     yield record
         self.offset = max(self.offset, self.end_offset)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -55,31 +55,41 @@ class Change(msgspec.Struct, gc=False):
         return self.op == TRUNCATE and self.key is None
 
 
+class Horizon(NamedTuple):
+    """The last truncation of all partitions, if there are several.
+
+    In its own partition, the offsets tell which changes it removes. In the others, the times do,
+    also for changes that are read later.
+    """
+
+    time_us: int = 0
+    partition: int = -1
+
+
+NO_HORIZON: Final = Horizon()
+
+
 class NetChanges:
     """The net effect of changes. A table applies its parts in this order:
 
-    1. Remove the rows of the `truncated` partitions, and those from before `truncated_us`.
+    1. Remove the rows of the `truncated` partitions, and those that `truncated_before` removes.
     2. Remove the `deleted` rows.
     3. Write the `rows`. An unavailable field takes the value of the row that it replaces.
 
     A bad record deletes its key's row, which would otherwise look current.
     """
 
-    def __init__(self, changes: Iterable[Change] = (), *, horizon_us: int = 0) -> None:
-        """`horizon_us` is the time of the last truncation of all partitions, if there are several.
-
-        Other partitions may have older changes that are read later.
-        """
-        self._horizon_us = horizon_us
+    def __init__(self, changes: Iterable[Change] = (), *, horizon: Horizon = NO_HORIZON) -> None:
+        self._horizon = horizon
         self.truncated: set[int] = set()
-        self.truncated_us = 0
+        self.truncated_before = NO_HORIZON
         self.deleted: set[RowId] = set()
         self.rows: dict[RowId, Change] = {}
         self.add(changes)
 
     def add(self, changes: Iterable[Change]) -> None:
         rows = self.rows
-        horizon_us = self._horizon_us
+        horizon_us, horizon_partition = self._horizon
         for change in changes:
             if change.op == TRUNCATE and change.error is None:
                 self._truncate(change)
@@ -87,7 +97,11 @@ class NetChanges:
             if change.key is None:
                 continue
             row_id = (change.partition, change.key)
-            is_outdated = horizon_us and (change.event_us or horizon_us) < horizon_us
+            is_outdated = (
+                horizon_us
+                and change.partition != horizon_partition
+                and (change.event_us or horizon_us) < horizon_us
+            )
             if change.op in (DELETE, TOMBSTONE) or change.error is not None or is_outdated:
                 rows.pop(row_id, None)
                 self.deleted.add(row_id)
@@ -101,7 +115,7 @@ class NetChanges:
         for row_id in [each for each in self.rows if each[0] == change.partition]:
             del self.rows[row_id]
         if change.truncates_all:
-            self.truncated_us = self._horizon_us
+            self.truncated_before = self._horizon
 
 
 def completed(change: Change, earlier: Mapping[str, Any]) -> Change:

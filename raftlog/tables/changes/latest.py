@@ -20,6 +20,7 @@ from ..table import Cut, TopicTable, within
 from .arrow_rows import convert_rows, table_of
 from .change import (
     NO_FORM,
+    NO_HORIZON,
     PLAIN,
     Change,
     NetChanges,
@@ -28,7 +29,7 @@ from .change import (
     unavailable_warning,
 )
 from .layout import ChangeLayout, Naming, declared_kinds
-from .parsing import ChangeParser, horizon_of, obstacle
+from .parsing import ChangeParser, horizon_after, obstacle
 
 
 class LatestRows(TopicTable):
@@ -54,20 +55,21 @@ class LatestRows(TopicTable):
         self._parser.use(self._declared, has_fields=False)
         self._net = NetChanges()
         self._errors: dict[RowId, tuple[int, str]] = {}  # With the offset of the bad record.
-        self._horizon_us = 0
+        self._horizon = NO_HORIZON
         self._newest: list[Change] = []  # It gives columns to a table without rows.
         self._kinds: dict[str, str] = {}  # Of all fields, also those of replaced rows.
         self._keyless_count = 0
         with closing(Scanner(client.session(), topic, events)) as scanner:
             for raw, _ in scanner.chunks(cut.offsets):
-                self._add(self._parser.parse(within(raw, cut)))
+                changes = self._parser.parse(within(raw, cut))
+                self._horizon = horizon_after(self._horizon, changes, topic, events.warn)
+                self._add(changes)
         self._rows = self._table(events)
         self.schema = self._rows.schema
         del self._net, self._errors
 
     def _add(self, changes: list[Change]) -> None:
         count = len(self.topic.offsets)
-        self._horizon_us = max(self._horizon_us, horizon_of(changes, partition_count=count))
         for change in changes:
             if (problem := obstacle(change, partition_count=count)) is not None:
                 raise ClientError(
@@ -88,9 +90,7 @@ class LatestRows(TopicTable):
         self._net.add(changes)
 
     def _table(self, events: Events) -> pa.Table:
-        changes = list(
-            NetChanges(self._net.rows.values(), horizon_us=self._horizon_us).rows.values()
-        )
+        changes = list(NetChanges(self._net.rows.values(), horizon=self._horizon).rows.values())
         changes.sort(key=lambda change: (change.partition, change.offset))
         newest = list(map(msgspec.structs.replace, self._newest))
         layout = ChangeLayout(is_upsert=True).grown(changes or newest, Naming())

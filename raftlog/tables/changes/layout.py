@@ -10,12 +10,14 @@ import zlib
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.formats.problems import Mismatch
 
 from ..columns import KEY, OF_RECORD, distinct
 from ..declared import Wanted
-from .change import Change, Form
+from .change import Change, Form, Horizon
 from .kinds import BIGINT, JSONB, NUMBER, TEXT, common_kind, declared_kind
 
 UNAVAILABLE: Final = "_unavailable"
@@ -61,13 +63,18 @@ class ChangeLayout(NamedTuple):
 
     is_upsert: bool
     columns: tuple[Column, ...] = ()
-    horizon_us: int = 0  # See `NetChanges`.
+    horizon_us: int = 0
     decodes_keys: bool | None = None  # See `ChangeParser`.
+    horizon_partition: int = -1
 
     @classmethod
     def parse(cls, found: Sequence[Any]) -> ChangeLayout:
-        is_upsert, columns, *others = found
-        return cls(is_upsert, tuple(Column(*column) for column in columns), *others)
+        """Raise ValueError for a value of another type."""
+        return msgspec.convert(found, cls)
+
+    @property
+    def horizon(self) -> Horizon:
+        return Horizon(self.horizon_us, self.horizon_partition)
 
     @property
     def declared(self) -> dict[str, str]:

@@ -6,7 +6,8 @@ The kinds of a row come from the first of these that it has: the user's declarat
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import time
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from typing import Annotated, Any, Final, Literal, NamedTuple
@@ -27,8 +28,9 @@ from raftlog.text import exact_json
 from ..client import NO_REGISTRY, TableClient
 from ..formats.types import VALUE
 from ..origin import kind_of
+from ..scan import Topic
 from ..table import NO_TIME, TIMES_MS
-from .change import DELETE, TOMBSTONE, TRUNCATE, Change, Form
+from .change import DELETE, TOMBSTONE, TRUNCATE, Change, Form, Horizon
 from .encodings import (
     GUESSED,
     PLACEHOLDER,
@@ -48,6 +50,7 @@ COLUMNS_HEADER: Final = "raftlog.columns"
 PLANS_KEPT_MAX: Final = 1000
 HEX_PREFIX: Final = "\\x"
 TRUNCATION_KEYS: Final = (None, "{}")
+CLOCK_SKEW_MS_MAX: Final = 60_000
 
 
 class Envelope(msgspec.Struct, gc=False):
@@ -230,7 +233,12 @@ class ChangeParser:
         if header is None and data.find(b'"payload"') >= 0:
             with suppress(ValueError):
                 embedded = EMBEDDED.decode(data)
-                if (text := bytes(embedded.schema)).startswith(b"{") and b'"type"' in text:
+                text = bytes(embedded.schema)
+                is_typed = text.startswith(b"{") and b'"type"' in text
+                if (is_typed or text == b"null") and bytes(embedded.payload) == b"null":
+                    change.op = TOMBSTONE
+                    return
+                if is_typed:
                     schema = text
                     data = bytes(embedded.payload)
         if header is not None or data.find(b'"op"') >= 0:
@@ -390,10 +398,25 @@ def obstacle(change: Change, *, partition_count: int) -> str | None:
     return None
 
 
-def horizon_of(changes: list[Change], *, partition_count: int) -> int:
-    """Return the time of the last truncation of all partitions among these changes, or 0."""
-    keyless = [change for change in changes if change.key is None and partition_count > 1]
-    return max(
-        (each.event_us or 0 for each in keyless if each.truncates_all and each.error is None),
-        default=0,
-    )
+def horizon_after(
+    horizon: Horizon, changes: list[Change], topic: Topic, warn: Callable[[str], None]
+) -> Horizon:
+    """Return the horizon after these changes.
+
+    A time in the future does not count, because it would remove the rows of later changes.
+    """
+    for change in [each for each in changes if each.key is None and len(topic.offsets) > 1]:
+        if not change.truncates_all or change.error is not None or change.event_us is None:
+            continue
+        written_ms = time.time() * 1000
+        if change.timestamp_ms != NO_TIME:
+            written_ms = min(written_ms, change.timestamp_ms)
+        if change.event_us > (written_ms + CLOCK_SKEW_MS_MAX) * 1000:
+            warn(
+                f"{topic.name}-{change.partition}: the truncation at offset {change.offset} has a "
+                "ts_us in the future, so it empties only its own partition; truncated rows of "
+                "the others stay. Check the connector's clock"
+            )
+        else:
+            horizon = max(horizon, Horizon(change.event_us, change.partition))
+    return horizon

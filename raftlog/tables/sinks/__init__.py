@@ -8,6 +8,7 @@ checks.py         finds what would keep a sink from working, for `raftlog jobs c
 bad_records.py    the rows and reasons of bad records
 repair.py         moves bad records into the main table
 truncations.py    detects records that a restore or an unclean election has replaced
+last_records.py   detects such records if the leader epoch is repeated
 
 Changes (see ../changes)
 change_sink.py    the sink that reads records as changes, for upserts and for PostgreSQL

@@ -2,6 +2,9 @@
 
 It keeps the invariant of sink.py: each record is either applied to the main table, or is in the
 table of bad records. With upserts, a bad record also removes the row of its key.
+
+A table with upserts equals its topic. So if records that it has were replaced, and the user accepts
+that, it starts empty again.
 """
 
 from __future__ import annotations
@@ -17,10 +20,11 @@ import numpy as np
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError
+from raftlog.jobs.work import PossibleLoss
 
 from ..changes.change import PLAIN, TOMBSTONE, Change
 from ..changes.layout import ChangeLayout, Naming, declared_kinds
-from ..changes.parsing import ChangeParser, horizon_of, obstacle
+from ..changes.parsing import ChangeParser, horizon_after, obstacle
 from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
 from ..formats.types import VALUE
@@ -28,12 +32,14 @@ from ..sampling import sample_of
 from ..scan import ROWS_MAX, Offsets, Scanner
 from ..table import undecoded
 from .bad_records import REASONS_MAX, bad_rows, reasons_of
+from .last_records import last_records_of, replaced_partitions
 from .layout import Layout
 from .missed_deletes import MissedDeletes
 from .repair import Repair
 from .replaced_records import RecordId, are_newest
 from .sink import Committed, Options, Repaired, Sink
-from .store import RowsRefused, State, Store, wall_ms
+from .store import LastRecord, RowsRefused, State, Store, wall_ms
+from .truncations import Truncation, retire_bad_records
 
 FIRST_SAMPLE: Final = 100  # These records only order the first columns. Later ones can add more.
 # The memory of a buffered change, in addition to the bytes of its record.
@@ -63,6 +69,7 @@ class ChangeSink(Sink, ABC):
         self._is_upsert = options.upserts
         self._is_repairing = False
         self._has_split_keys = False
+        self._last_records: dict[int, LastRecord] = {}
         # The records that the table has refused, by partition and offset, and the ends of their
         # commit. That commit is repeated without newer records, which could be refused in turn.
         self._refused: dict[RecordId, str] = {}
@@ -75,6 +82,10 @@ class ChangeSink(Sink, ABC):
     @abstractmethod
     def _commit_changes(self, changes: list[Change]) -> None:
         """Apply changes, and commit them with `_state()`. Raises Overtaken."""
+
+    @abstractmethod
+    def _commit_empty(self) -> None:
+        """Remove all rows, and commit that with `_state()`. Raises Overtaken."""
 
     def _prepare(self, changes: list[Change]) -> None:
         """Convert the values for the table, and set the error of the changes that do not fit."""
@@ -114,6 +125,7 @@ class ChangeSink(Sink, ABC):
         layout = ChangeLayout(self._is_upsert).grown(with_fields or changes, self.NAMING)
         self._warn_of_new_names(layout)
         self._offsets = self._starts()
+        self._last_records = {}
         self._missed.complete_ms = wall_ms()
         self._adopt(layout.declaring(self._declared, self.NAMING))
         self._is_declared = True
@@ -147,13 +159,81 @@ class ChangeSink(Sink, ABC):
         self._commit_layout(before)
         self._is_loaded = True
 
+    # --- replaced records ---
+
+    def _check_positions(self, scanner: Scanner) -> None:
+        checks_all = not self._are_positions_checked
+        super()._check_positions(scanner)
+        tails = {}
+        for partition, kept in self._topic.offsets.items():
+            last = self._last_records.get(partition)
+            offset = self._offsets.get(partition, 0)
+            # The client hides a short outage, so new records are a reason to check too.
+            is_due = offset < kept.stop or (checks_all and offset == kept.stop)
+            if last is not None and last.offset in kept and is_due:
+                tails[partition] = range(last.offset, offset)
+        replaced = replaced_partitions(scanner, self._last_records, tails) if tails else []
+        if not replaced:
+            return
+        self._commit()
+        self._store.refresh(self._topic_id)  # Another sink may have accepted it already.
+        for partition in replaced:
+            self._report_replacement(
+                f"{self._topic.name}-{partition}: the table's last record, at offset "
+                f"{tails[partition].start}, was replaced, and perhaps earlier ones. "
+                "The cluster may run on an earlier copy of its files"
+            )
+        for partition in replaced:
+            del self._last_records[partition]
+        self._rewind([])  # It is not known where the logs begin to differ.
+
+    def _report_replacement(self, problem: str) -> None:
+        place = self._store.place
+        if not self._is_upsert:
+            self._report_loss(problem)
+        elif self._options.accepts_loss:
+            self._events.warn(f"{problem}; emptying {place}, and filling it again from the topic")
+        else:
+            raise PossibleLoss(
+                f"{problem}. Choose a new table, "
+                f"or give --accept-loss, which empties {place} and fills it again from the topic"
+            )
+
+    def _rewind(self, found: Sequence[Truncation]) -> None:
+        if self._is_upsert:
+            self._start_empty()
+            return
+        for truncation in found:
+            self._last_records.pop(truncation.partition, None)
+        super()._rewind(found)
+
+    def _start_empty(self) -> None:
+        """Remove all rows, and continue at the start of the topic. Raises Overtaken."""
+        self._is_loaded = False
+        # The bad records go first. After a crash here, the next start finds the same problem.
+        everything = [Truncation(partition, 0, "") for partition in self._topic.offsets]
+        retire_bad_records(self.errors, self._topic_id, everything)
+        self._offsets = self._starts()
+        self._truncations.begin(None)
+        self._last_records = {}
+        self._bad_ahead = {}
+        self._refused = {}
+        self._repeated_ends = None
+        self._missed.complete_ms = wall_ms()
+        self._use(self._layout._replace(changes=ChangeLayout(True, self._changes_layout.columns)))
+        self._commit_empty()
+        self._is_loaded = True
+
     # --- reading ---
 
     def _continue_from(self, state: State) -> None:
         super()._continue_from(state)
         self._missed.complete_ms = state.complete_ms
+        self._last_records = dict(state.last_records)
         if state.topic_id is None:  # The topic is new, so its offsets are other records.
             self._refused = {}
+        if self._is_upsert and self._is_of_other_topic(state):
+            self._start_empty()
 
     def _unread(self) -> Offsets:
         unread = super()._unread()
@@ -176,8 +256,8 @@ class ChangeSink(Sink, ABC):
             self._missed.complete_ms = self._found_ms
         return True
 
-    def _check_chunk(self, raw: pa.RecordBatch, covered: Offsets) -> None:
-        if self._is_upsert and (problem := self._missed.problem(raw, covered)) is not None:
+    def _check_compaction(self) -> None:
+        if self._is_upsert and (problem := self._missed.problem()) is not None:
             self._report_loss(problem)
             self._missed.complete_ms = wall_ms()
 
@@ -186,9 +266,10 @@ class ChangeSink(Sink, ABC):
         changes = self._parser.parse(raw)
         layout = self._changes_layout.grown(changes, self.NAMING)
         if self._is_upsert:
-            horizon_us = horizon_of(changes, partition_count=len(self._topic.offsets))
+            horizon = horizon_after(layout.horizon, changes, self._topic, self._warn_once)
             layout = layout._replace(
-                horizon_us=max(layout.horizon_us, horizon_us),
+                horizon_us=horizon.time_us,
+                horizon_partition=horizon.partition,
                 decodes_keys=self._parser.decodes_keys,
             )
             for change in changes:
@@ -224,10 +305,12 @@ class ChangeSink(Sink, ABC):
                     bad.append(index)
             if problem is not None:
                 self._buffer(raw[:index], changes[:index], bad)
+                self._last_records |= last_records_of(raw[:index])
                 self._offsets |= {each.partition: each.offset + 1 for each in changes[:index]}
                 self._commit()
                 raise self._stop_at(change, problem)
         self._buffer(raw, changes, bad)
+        self._last_records |= last_records_of(raw)
         return True
 
     def _obstacle(self, change: Change) -> str | None:
@@ -257,11 +340,14 @@ class ChangeSink(Sink, ABC):
     # --- committing ---
 
     def _state(self) -> State:
-        return super()._state()._replace(complete_ms=self._missed.complete_ms * self._is_upsert)
+        complete_ms = self._missed.complete_ms * self._is_upsert
+        state = super()._state()
+        return state._replace(complete_ms=complete_ms, last_records=dict(self._last_records))
 
     def _has_changes_since(self, committed: State) -> bool:
         is_old = self._is_upsert and self._missed.is_worth_storing(committed.complete_ms)
-        return is_old or super()._has_changes_since(committed)
+        has_other_records = committed.last_records != self._last_records
+        return is_old or has_other_records or super()._has_changes_since(committed)
 
     def _commit_rows(self, parts: list[Any]) -> int:
         changes: list[Change] = list(chain.from_iterable(parts))

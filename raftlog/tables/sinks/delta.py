@@ -15,7 +15,9 @@ raftlog:topics          the number of topic ids that the table has rows of; this
 raftlog:N:id            a hash of a topic's id
 raftlog:N:partitions    the number of its partitions
 raftlog:N:PARTITION     the next offset
-raftlog:epoch:PARTITION the leader epoch before that offset of the first topic, see `_epoch_number`
+raftlog:epoch:PARTITION the leader epoch before that offset of the first topic, see `_packed`
+raftlog:sum:PARTITION   the checksum of the last record before it, see `_packed`
+raftlog:last:PARTITION  the offset of that record; only tables with upserts have these two
 
 A commit that replaces the rows can't set properties. It stores its layout in the metadata of the
 column `_offset`.
@@ -53,6 +55,7 @@ from .store import (
     TOPIC_PROPERTY,
     DataFile,
     LakeStore,
+    LastRecord,
     Replacement,
     State,
     Store,
@@ -122,7 +125,8 @@ class DeltaStore(LakeStore):
         offsets = topics.pop(_hash_of(topic_id), {})
         layout = self._layout(properties[LAYOUT_PROPERTY])
         repaired_count = table.transaction_version(f"{APPLICATION}:repaired") or 0
-        epochs = {} if last_id is None else _epochs_of(table, offsets)
+        epochs = {} if last_id is None else _unpacked(table, "epoch", offsets)
+        checksums = _unpacked(table, "sum", offsets) if last_id and layout.changes else {}
         state = State(
             last_id,
             offsets,
@@ -132,6 +136,10 @@ class DeltaStore(LakeStore):
             repaired_count,
             epochs,
             self._number(table, "complete") if layout.changes else 0,
+            {
+                partition: LastRecord(self._number(table, f"last:{partition}"), checksum)
+                for partition, checksum in checksums.items()
+            },
         )
         self._other_topics = topics
         self._known = loaded
@@ -350,11 +358,15 @@ class DeltaStore(LakeStore):
         }
         if state.layout.changes:
             numbers["complete"] = state.complete_ms
+            for partition, offset in state.offsets.items():
+                last = state.last_records.get(partition, LastRecord(0, -1))
+                numbers[f"last:{partition}"] = last.offset
+                numbers[f"sum:{partition}"] = _packed(last.checksum, offset)
         for n, (topic_hash, offsets) in enumerate(topics.items()):
             numbers |= {f"{n}:id": topic_hash, f"{n}:partitions": len(offsets)}
             numbers |= {f"{n}:{partition}": offset for partition, offset in offsets.items()}
         for partition, offset in state.offsets.items():
-            numbers[f"epoch:{partition}"] = _epoch_number(
+            numbers[f"epoch:{partition}"] = _packed(
                 state.epochs.get(partition, NO_LEADER_EPOCH), offset
             )
         actions = [Transaction(f"{APPLICATION}:{name}", number) for name, number in numbers.items()]
@@ -378,23 +390,24 @@ class DeltaStore(LakeStore):
         return rows[OFFSET]
 
 
-def _epoch_number(epoch: int, offset: int) -> int:
-    """Pack a leader epoch and the low bits of its offset into one number.
+def _packed(value: int, offset: int) -> int:
+    """Pack an epoch or a checksum, or -1 for none, and the low bits of its offset into one number.
 
     An earlier release of raftlog advances the offset without updating this number. The low bits
-    then show that the epoch is stale.
+    then show that the value is stale.
     """
-    return (epoch + 1) * EPOCH_FACTOR + offset % EPOCH_FACTOR
+    return (value + 1) * EPOCH_FACTOR + offset % EPOCH_FACTOR
 
 
-def _epochs_of(table: Any, offsets: Mapping[int, int]) -> dict[int, int]:
-    epochs = {}
+def _unpacked(table: Any, name: str, offsets: Mapping[int, int]) -> dict[int, int]:
+    """Return the values that were packed with these offsets, by partition."""
+    values = {}
     for partition, offset in offsets.items():
-        number = table.transaction_version(f"{APPLICATION}:epoch:{partition}") or 0
-        epoch = number // EPOCH_FACTOR - 1
-        if epoch != NO_LEADER_EPOCH and number == _epoch_number(epoch, offset):
-            epochs[partition] = epoch
-    return epochs
+        number = table.transaction_version(f"{APPLICATION}:{name}:{partition}") or 0
+        value = number // EPOCH_FACTOR - 1
+        if value >= 0 and number == _packed(value, offset):
+            values[partition] = value
+    return values
 
 
 def _hash_of(topic_id: str) -> int:

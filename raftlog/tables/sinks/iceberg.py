@@ -56,6 +56,7 @@ from .store import (
     TOPIC_PROPERTY,
     DataFile,
     LakeStore,
+    LastRecord,
     Replacement,
     State,
     Store,
@@ -236,6 +237,7 @@ class IcebergStore(LakeStore):
             if last_id is None
             else {int(partition): epoch for partition, epoch in found.get("epochs", {}).items()}
         )
+        last_records = {} if last_id is None else found.get("last_records", {})
         return State(
             last_id,
             offsets,
@@ -245,6 +247,7 @@ class IcebergStore(LakeStore):
             found.get("repaired_count", 0),
             epochs,
             found.get("complete_ms", 0),
+            {int(number): LastRecord(*each) for number, each in last_records.items()},
         )
 
     def _occupied(self, file: Path) -> ClientError:
@@ -463,7 +466,7 @@ class IcebergStore(LakeStore):
         return 0 if snapshot is None else int(snapshot.summary["total-records"] or 0)
 
     def _offsets_of(self, state: State, last_row: Row | None) -> dict[str, str]:
-        found = {
+        found: dict[str, Any] = {
             "topic_id": state.topic_id,
             "offsets": dict(state.offsets),
             "last_row": last_row,
@@ -474,6 +477,8 @@ class IcebergStore(LakeStore):
             "repaired_count": state.repaired_count,
             "rewrite_count": state.layout.rewrite_count,
         }
+        if state.last_records:
+            found["last_records"] = dict(state.last_records)
         if state.complete_ms:
             counts["complete_ms"] = state.complete_ms
         return {OFFSETS_PROPERTY: json.dumps(found | counts | {"epochs": dict(state.epochs)})}

@@ -73,6 +73,10 @@ class LakeUpsertSink(ChangeSink):
         else:
             self._store.commit(self._state(), table_of([], layout))
 
+    def _commit_empty(self) -> None:
+        self._use(self._layout._replace(rewrite_count=self._layout.rewrite_count + 1))
+        self._store.rewrite(self._state(), lambda rows: rows[:0])
+
     def _retyped(self, columns: Sequence[Column], rows: pa.Table) -> pa.Table:
         for column in columns:
             name = self._store.column_name(column.name)
@@ -82,7 +86,7 @@ class LakeUpsertSink(ChangeSink):
         return rows
 
     def _commit_changes(self, changes: list[Change]) -> None:
-        net = NetChanges(changes, horizon_us=self._changes_layout.horizon_us)
+        net = NetChanges(changes, horizon=self._changes_layout.horizon)
         schema = table_of([], self._changes_layout).schema
         self._store.replace_files(self._state(), schema, partial(self._replacement, net))
 
@@ -185,9 +189,10 @@ class _Changed:
 
     def truncated_among(self, ids: pa.Table) -> np.ndarray:
         is_truncated = np.isin(ids[PARTITION].to_numpy(), list(self.net.truncated))
-        if self.net.truncated_us:
-            is_older = pc.less(ids[EVENT_US], self.net.truncated_us).fill_null(False)
-            is_truncated |= np.asarray(is_older)
+        time_us, partition = self.net.truncated_before
+        if time_us:
+            is_older = pc.less(ids[EVENT_US], time_us).fill_null(False)
+            is_truncated |= np.asarray(is_older) & (ids[PARTITION].to_numpy() != partition)
         return is_truncated
 
     def gone_among(self, ids: pa.Table) -> np.ndarray:

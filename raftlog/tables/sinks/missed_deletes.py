@@ -10,12 +10,9 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import Final
 
-import pyarrow as pa
-
 from raftlog.client.errors import NotAuthorized
 
 from ..client import TableClient
-from ..scan import Offsets, count_of
 from .store import wall_ms
 
 # The table's copy of `complete_ms` may be older by this fraction of the time that a delete stays.
@@ -48,11 +45,9 @@ class MissedDeletes:
         names = ("min.compaction.lag.ms", "delete.retention.ms")
         return sum(int(configs.get(name, 0)) for name in names)
 
-    def problem(self, raw: pa.RecordBatch, covered: Offsets) -> str | None:
-        """Return why deletes may be missing between these records, or None."""
-        if len(raw) == count_of(covered) or self._kept_ms is None:
-            return None
-        if wall_ms() - self.complete_ms <= self._kept_ms:
+    def problem(self) -> str | None:
+        """Return why deletes may be among unread records that compaction has removed, or None."""
+        if self._kept_ms is None or wall_ms() - self.complete_ms <= self._kept_ms:
             return None
         return (
             f"{self._topic}: the table is further behind than the topic keeps deletes "

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
+from itertools import repeat
 from typing import Final
 
 import msgspec
@@ -105,6 +106,13 @@ class PostgresSink(ChangeSink):
                 )
         run(f"ALTER TABLE {table} ALTER {name} TYPE {wanted} USING {value}")
 
+    def _commit_empty(self) -> None:
+        # Unlike TRUNCATE, this follows foreign keys and fires the triggers of rows.
+        def delete() -> None:
+            self._store.database.run(f"DELETE FROM {self._store.sql_name}")
+
+        self._store.write(self._state(), delete)
+
     def _commit_changes(self, changes: list[Change]) -> None:
         self._store.write(self._state(), partial(self._write, changes))
 
@@ -181,7 +189,7 @@ class _Writer:
         try:
             with self._database.connection.transaction():
                 if self._layout.is_upsert:
-                    self._apply(NetChanges(changes, horizon_us=self._layout.horizon_us))
+                    self._apply(NetChanges(changes, horizon=self._layout.horizon))
                 else:
                     self._copy(self._table, [each for each in changes if each.error is None])
         except Unfit as problem:
@@ -198,9 +206,11 @@ class _Writer:
         table = self._table
         if net.truncated:
             self._run(
-                f"DELETE FROM {table} WHERE {PARTITION} = ANY($1::int[]) OR {EVENT_US} < $2",
+                f"DELETE FROM {table} WHERE {PARTITION} = ANY($1::int[]) "
+                f"OR ({EVENT_US} < $2 AND {PARTITION} <> $3)",
                 list(net.truncated),
-                net.truncated_us or None,
+                net.truncated_before.time_us or None,
+                net.truncated_before.partition,
             )
         if net.deleted:
             self._run(
@@ -257,7 +267,8 @@ class _Writer:
         columns = []
         for field, name, kind, _ in self._layout.columns:
             try:
-                columns.append(texts_of([row.get(field) for row in rows], kind, self._types[name]))
+                values = list(map(dict.get, rows, repeat(field)))
+                columns.append(texts_of(values, kind, self._types[name]))
             except Unfit as problem:
                 raise Unfit(f"the column {name} can't hold the value: {problem}") from None
         return columns

@@ -15,8 +15,9 @@ import uuid
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Annotated, Any, Final, TypeAlias
 
+import msgspec
 import psycopg
 import pyarrow as pa
 from psycopg.sql import Identifier
@@ -37,7 +38,7 @@ from ..columns import (
 )
 from .bad_records import ERRORS
 from .layout import Layout
-from .store import ERRORS_SUFFIX, TOPIC_ID, State, Store
+from .store import ERRORS_SUFFIX, TOPIC_ID, LastRecord, State, Store
 
 VERSION: Final = 1
 STATES: Final = "raftlog_sinks"
@@ -45,6 +46,12 @@ NAMING: Final = Naming(63, ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"))
 LOCK_CLASS: Final = 0x72616674  # It keeps the sinks' advisory locks apart from those of others.
 # The database ends the transaction of a frozen sink after this long, so that another can continue.
 FROZEN_TIMEOUT: Final = "120s"
+# No timeout ends a statement that waits for the sink, such as COPY. With these settings, the
+# database notices within a minute that the sink's host has vanished, and releases the lock.
+KEEPALIVES: Final = (
+    "SET tcp_keepalives_idle = 20; SET tcp_keepalives_interval = 5; "
+    "SET tcp_keepalives_count = 4; SET tcp_user_timeout = 60000"
+)
 PART_ROWS: Final = 2000
 ERROR_COLUMNS: Final = {
     PARTITION: "integer",
@@ -57,6 +64,24 @@ ERROR_COLUMNS: Final = {
     RAW_VALUE: "bytea",
     TOPIC_ID: "text",
 }
+
+
+Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+
+
+class _StoredState(msgspec.Struct):
+    """The JSON in STATES. Others can change it, so its types are checked."""
+
+    topic_id: str
+    offsets: dict[Count, Count]
+    layout: str
+    topic_name: str | None
+    bad_count: Count
+    repaired_count: Count
+    epochs: dict[Count, Count]
+    complete_ms: Count
+    other_topics: dict[str, dict[Count, Count]]
+    last_records: dict[Count, LastRecord] = {}
 
 
 def quote(*names: str) -> str:
@@ -77,6 +102,7 @@ class Database:
         if self._connection is None:
             self._connection = connect(self._url, application="raftlog sink")
             self._connection.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
+            self._connection.execute(KEEPALIVES)
         return self._connection
 
     def run(self, statement: str, *parameters: Any) -> list[tuple[Any, ...]]:
@@ -204,6 +230,7 @@ class PostgresStore(Store):
         return dict(found)
 
     def _load(self, topic_id: str) -> State | None:
+        self._refuse_unlogged()
         columns = self.column_types()
         stored = []
         # Without this column, the table was dropped, and perhaps created again by the user.
@@ -220,8 +247,21 @@ class PostgresStore(Store):
             return None
         try:
             return self._parse_state(json.loads(stored[0][0]), topic_id)
-        except (ValueError, LookupError, TypeError) as error:
+        except (ValueError, LookupError, TypeError, AttributeError) as error:
             raise ClientError(f"{self.place}: its row in {STATES} can't be read: {error}") from None
+
+    def _refuse_unlogged(self) -> None:
+        for (name,) in self.database.run(
+            "SELECT oid::regclass::text FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r' "
+            "AND oid = ANY(ARRAY(SELECT relid::oid FROM pg_partition_tree(to_regclass($1))) "
+            "|| to_regclass($1)::oid || to_regclass($2)::oid)",
+            self.sql_name,
+            self._states,
+        ):
+            raise ClientError(
+                f"{self.place}: a crash of the database empties the UNLOGGED table {name}, and "
+                f"rows and offsets then differ; change it with ALTER TABLE {name} SET LOGGED;"
+            )
 
     def _has_rows(self) -> bool:
         return bool(self.database.run(f"SELECT 1 FROM {self.sql_name} LIMIT 1"))
@@ -232,20 +272,24 @@ class PostgresStore(Store):
         is_same = self._main is not self or self.database.run(query, self.name, self.sql_name)
         return not is_same and not self._has_rows()
 
-    def _parse_state(self, found: Mapping[str, Any], topic_id: str) -> State:
-        if found["version"] != VERSION:
+    def _parse_state(self, stored: Mapping[str, Any], topic_id: str) -> State:
+        if stored["version"] != VERSION:
             raise ValueError("a newer version of raftlog has written it")
-        self._other_topics = found["other_topics"] | {found["topic_id"]: found["offsets"]}
-        is_last = found["topic_id"] == topic_id
+        found = msgspec.convert(stored, _StoredState, str_keys=True)
+        self._other_topics = found.other_topics | {found.topic_id: found.offsets}
+        is_last = found.topic_id == topic_id
+        if not found.offsets.keys() >= found.epochs.keys():
+            raise ValueError("it has an epoch of a partition without an offset")
         return State(
             topic_id if is_last else None,
-            _by_partition(self._other_topics.pop(topic_id, {})),
-            Layout.parse(found["layout"]),
-            found["topic_name"],
-            found["bad_count"],
-            found["repaired_count"],
-            _by_partition(found["epochs"] if is_last else {}),
-            found["complete_ms"],
+            self._other_topics.pop(topic_id, {}),
+            Layout.parse(found.layout),
+            found.topic_name,
+            found.bad_count,
+            found.repaired_count,
+            found.epochs if is_last else {},
+            found.complete_ms,
+            found.last_records if is_last else {},
         )
 
     def _store_state(self, state: State) -> None:
@@ -379,7 +423,3 @@ class PostgresStore(Store):
 
 def _states_definition(name: str) -> str:
     return f"CREATE TABLE {name} (table_name text PRIMARY KEY, state json NOT NULL, id oid)"
-
-
-def _by_partition(found: Mapping[str, int]) -> dict[int, int]:
-    return {int(partition): number for partition, number in found.items()}

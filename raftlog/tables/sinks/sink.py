@@ -45,7 +45,7 @@ from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
 from ..declared import Wanted
 from ..sampling import sample_of
-from ..scan import Offsets, Scanner
+from ..scan import Offsets, Scanner, count_of
 from . import INTERVAL_S_DEFAULT
 from .bad_records import ERRORS, REASONS_MAX, Reason, bad_rows, reasons_of
 from .column_choice import ColumnChoice
@@ -56,7 +56,14 @@ from .reading import LayoutReader
 from .repair import Repair
 from .retyping import changes_between, retyped_rows
 from .store import BUFFER_BYTES, Overtaken, RowsRefused, State, Store, wall_ms
-from .truncations import Position, Truncations, UnknownEpoch, positions_of, retire_bad_records
+from .truncations import (
+    Position,
+    Truncation,
+    Truncations,
+    UnknownEpoch,
+    positions_of,
+    retire_bad_records,
+)
 
 # The pause before the sink looks for new records, or retries after an error.
 PAUSE_S: Final = 1.0
@@ -293,6 +300,7 @@ class Sink:
                 raise
             except (Unreachable, Refused, Failing, _PossiblyStale, UnknownEpoch) as error:
                 self._error = str(error)
+                self._are_positions_checked = False  # The cluster may come back with other logs.
                 if failures.is_empty:
                     self._events.warn(f"{error}; trying again")
                 if not failures.may_retry(error):
@@ -370,7 +378,7 @@ class Sink:
             self._delivered_s = started_s
             return True
         self._declare()
-        self._check_positions()
+        self._check_positions(scanner)
 
         while not self._scan(scanner):
             pass
@@ -411,7 +419,8 @@ class Sink:
             for raw, covered in chunks:
                 if self._rewind_if_truncated(self._truncations.before_new_epochs(scanner, covered)):
                     return False
-                self._check_chunk(raw, covered)
+                if len(raw) < count_of(covered) and scanner.is_compacted(covered):
+                    self._check_compaction()
                 try:
                     if not self._add(raw):
                         return False
@@ -428,8 +437,8 @@ class Sink:
     def _chunk_limits(self) -> tuple[int, int | None]:
         return self._reader.table.rows_max, self._reader.table.part_bytes
 
-    def _check_chunk(self, raw: pa.RecordBatch, covered: Offsets) -> None:
-        """Raise PossibleLoss if the table needs records that these offsets no longer have."""
+    def _check_compaction(self) -> None:
+        """Raise PossibleLoss if the table may need unread records that compaction has removed."""
 
     @property
     def _layout(self) -> Layout:
@@ -438,11 +447,11 @@ class Sink:
     def _use(self, layout: Layout) -> None:
         self._reader.use(layout)
 
-    def _check_positions(self) -> None:
+    def _check_positions(self, scanner: Scanner) -> None:
         """Look for truncated logs.
 
-        After a load, this checks all partitions. Later it checks only those that end before the
-        sink's offset.
+        After a load or an outage, this checks all partitions. Later it checks only those that end
+        before the sink's offset.
         """
         if not self._are_positions_checked:
             self._rewind_if_truncated(self._truncations.positions(self._topic.offsets))
@@ -473,7 +482,16 @@ class Sink:
         self._commit()
         self._store.refresh(self._topic_id)  # Another sink may have rewound already.
         for truncation in found:
-            self._report_loss(truncation.problem)
+            self._report_replacement(truncation.problem)
+        self._rewind(found)
+        return True
+
+    def _report_replacement(self, problem: str) -> None:
+        """Report that the table has records which the topic has replaced with others."""
+        self._report_loss(problem)
+
+    def _rewind(self, found: Sequence[Truncation]) -> None:
+        """Continue where the logs were truncated. Raises Overtaken."""
         # The bad records go first. After a crash here, the main table still has its old position,
         # so the next start finds the truncation again.
         self._is_loaded = False
@@ -486,7 +504,6 @@ class Sink:
                 self._bad_ahead[partition] = ahead[ahead < end_offset]
         self._truncations.forget_moved(self._offsets)
         self._commit()
-        return True
 
     def _commit_if_full(self) -> None:
         if self._size_bytes >= BUFFER_BYTES or len(self._rows) >= BATCHES_MAX:
@@ -554,14 +571,13 @@ class Sink:
 
     def _check_for_loss(self, state: State) -> None:
         """Report a loss if the topic was replaced, or if only one table was rolled back."""
-        if not state.offsets:
+        if self._is_of_other_topic(state):
             problem = (
                 f"{self._topic.name} was deleted and created again, "
                 f"or this is not the cluster that {self._store.place} was filled from"
             )
-            self._report_loss(
-                f"{problem}, so all its records would be added to the rows that are there"
-            )
+            added = ", so all its records would be added to the rows that are there"
+            self._report_replacement(problem if self._options.upserts else problem + added)
         if state.bad_count > self._bad_count:
             problem = (
                 f"{self.errors.place} was set back or deleted, "
@@ -581,6 +597,10 @@ class Sink:
             self._report_loss(
                 f"{problem}; they are bad records again if {self.errors.place} is set back as far"
             )
+
+    def _is_of_other_topic(self, state: State) -> bool:
+        """Appended rows of several topics can share a table. Upserts follow only the last one."""
+        return not state.offsets or (self._options.upserts and state.topic_id is None)
 
     def _refuse_other_mode(self, layout: Layout) -> None:
         has_upserts = layout.changes is not None and layout.changes.is_upsert

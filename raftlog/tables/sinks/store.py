@@ -44,6 +44,13 @@ def wall_ms() -> int:
     return int(time.time() * 1000)
 
 
+class LastRecord(NamedTuple):
+    """The last record before a table's offset. See last_records.py."""
+
+    offset: int
+    checksum: int
+
+
 class State(NamedTuple):
     """What a commit stores in addition to its rows.
 
@@ -63,6 +70,7 @@ class State(NamedTuple):
     # The leader epoch of the record before each offset, if it is known. See truncations.py.
     epochs: Mapping[int, int] = {}
     complete_ms: int = 0  # Only a table with upserts has it. See missed_deletes.py.
+    last_records: Mapping[int, LastRecord] = {}  # Only a table of changes has them.
 
 
 class Overtaken(Exception):
