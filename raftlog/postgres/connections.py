@@ -38,8 +38,9 @@ SETTINGS: Final = {
 TRANSACTION_TIMEOUT_VERSION: Final = 170000
 ADDRESS_PARTS: Final = ("service", "host", "hostaddr", "port", "dbname", "user")
 # The classes of SQLSTATE for errors that go away by themselves: connections, conflicts between
-# transactions, exhausted resources, objects in use, timeouts of transactions, and shutdowns.
-TEMPORARY_STATES: Final = ("08", "25P03", "25P04", "40", "53", "55006", "55P03", "57")
+# transactions, exhausted resources, objects in use, timeouts of transactions, shutdowns, and a
+# server that is read-only, as during a failover.
+TEMPORARY_STATES: Final = ("08", "25006", "25P03", "25P04", "40", "53", "55006", "55P03", "57")
 # libpq gives a failed login no SQLSTATE, so only its text tells a refusal from an outage.
 REFUSALS: Final = (
     "authentication failed",

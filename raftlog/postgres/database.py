@@ -23,8 +23,11 @@ APPLICATION: Final = "raftlog capture"
 FAILOVER_VERSION: Final = 170000  # From this version on, a standby can keep a copy of a slot.
 CANCEL_S_MAX: Final = 5.0
 # Users' functions must not replace those of our queries. A wait for a lock must not hold up the
-# other tables, or the statements that queue behind it.
-SESSION_SQL: Final = "SET search_path = pg_catalog; SET lock_timeout = '5s'; SET jit = off"
+# other tables, or the statements that queue behind it. Only the publication is ever written.
+SESSION_SQL: Final = (
+    "SET search_path = pg_catalog; SET lock_timeout = '5s'; SET jit = off; "
+    "SET default_transaction_read_only = off"
+)
 SERVER_QUERY: Final = """
 SELECT current_database() AS database, quote_ident(current_database()) AS quoted_database,
     quote_ident(current_user) AS quoted_user, pg_is_in_recovery() AS is_standby,

@@ -19,7 +19,7 @@ from raftlog.tables.sinks.postgres_sink import PostgresSink
 from raftlog.tables.sinks.postgres_store import Database as Connection
 from raftlog.tables.sinks.postgres_store import PostgresStore
 from raftlog.tables.sinks.postgres_text import as_csv, sql_type
-from raftlog.tables.sinks.sink import Options
+from raftlog.tables.sinks.sink import Options, Sink
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.tables.envelopes import change, tombstone
@@ -266,3 +266,42 @@ def test_the_database_notices_a_vanished_sink(database: Database) -> None:
 def test_a_stored_kind_is_never_sql() -> None:
     assert sql_type("timestamp(9) DEFAULT now()") == "text"
     assert sql_type("timestamp(9) with time zone[]") == "timestamp with time zone[]"
+
+
+@long
+@pytest.mark.parametrize(
+    ("table", "problem"),
+    [
+        ("(id int, userId int)", 'RENAME "userid" TO "userId";'),
+        ('(id int, "userId" int GENERATED ALWAYS AS (id) STORED)', "DROP EXPRESSION;"),
+        ("(id int) PARTITION BY RANGE (id)", "is partitioned"),
+    ],
+)
+def test_an_unfit_table_is_refused(
+    target: Target, database: Database, table: str, problem: str
+) -> None:
+    database.run(f"CREATE TABLE orders {table}")
+    record = Record({"id": 1, "userId": 7}, key="1")
+    assert problem in target.sink(record, options="--upsert", status=1)
+
+
+@long
+def test_a_view_that_blocks_a_new_type_is_named(target: Target, database: Database) -> None:
+    target.sink('{"n": 1}')
+    database.run("CREATE VIEW report AS SELECT n FROM orders")
+    assert "view report" in target.sink('{"n": 1.5}', status=1)
+    database.run("DROP VIEW report")
+    target.sink()
+    assert database.value("SELECT sum(n) FROM orders") == Decimal("2.5")
+
+
+@long
+def test_it_waits_while_the_database_is_read_only(
+    target: Target, database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    setting = f"ALTER DATABASE {database.name} SET default_transaction_read_only"
+    admin = Database(database.server, "postgres")
+    admin.run(f"{setting} = on")
+    monkeypatch.setattr(Sink, "_pause", lambda _: admin.run(f"{setting} = off"))
+    assert "read-only transaction; trying again" in target.sink('{"n": 1}')
+    assert database.run("SELECT n FROM orders") == [(1,)]

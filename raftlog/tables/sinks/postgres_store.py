@@ -309,6 +309,13 @@ class PostgresStore(Store):
     def ensure_columns(self, wanted: Mapping[str, str]) -> bool:
         """Add the columns that are missing. Return True if the table had to be created."""
         found = self.column_types()
+        for name in wanted.keys() - found.keys():
+            # SQL folds a name without quotes, so the user has probably meant this field.
+            if name.lower() in found.keys() - wanted.keys():
+                raise ClientError(
+                    f"{self.place} has the column {name.lower()}, but the field is {name}; run "
+                    f"ALTER TABLE {self.sql_name} RENAME {quote(name.lower())} TO {quote(name)};"
+                )
         missing = [f"{quote(name)} {kind}" for name, kind in wanted.items() if name not in found]
         if not found:
             self.database.run(f"CREATE TABLE {self.sql_name} ({', '.join(missing)})")
