@@ -14,6 +14,8 @@ from replica_harness import T0, TOPIC_ID, Broker, Controller, batch, brokers, va
 
 from raftlog.broker.replication.partitions import purgatory
 from raftlog.broker.replication.partitions.reads import FetchLimits, FetchTarget
+from raftlog.core.metadata import records as r
+from raftlog.core.replication.fetch_sessions import PARTITIONS_PER_FETCH_MAX
 from raftlog.errors import ApiError
 from raftlog.ids import TopicPartition
 from raftlog.network.connection import ServerConnection
@@ -349,5 +351,31 @@ def test_each_waiting_write_has_its_own_timeout(tmp_path: Path) -> None:
         assert not patient.done()
         patient.cancel()
         await leader.close()
+
+    asyncio.run(main())
+
+
+def test_a_follower_learns_more_high_watermarks_than_one_response_has(tmp_path: Path) -> None:
+    async def main() -> None:
+        settings = {"replica.fetch.wait.max.ms": str(FOREVER_MS)}
+        async with brokers(tmp_path, 2, settings) as (controller, (one, two)):
+            controller.register(3, 1, epoch=3)
+            count = PARTITIONS_PER_FETCH_MAX + 10
+            controller.create_topic("t", *[(1, 2, 3)] * count)
+            for broker in (one, two):
+                await broker.manager.wait_until_created()
+            led = one.manager.partitions_of("t").values()
+            for each in led:
+                one.manager.append(each.name, batch("a"), acks=1, timeout_ms=FOREVER_MS)
+            await until(lambda: all(each.leading.followers[2].log_end_offset == 1 for each in led))
+            # All high watermarks move at once when the silent follower leaves the ISR.
+            controller.commit(
+                *(
+                    r.PartitionChangeRecord(partition_id=index, topic_id=TOPIC_ID, isr=(1, 2))
+                    for index in range(count)
+                )
+            )
+            followed = two.manager.partitions_of("t").values()
+            await until(lambda: all(each.high_watermark == 1 for each in followed))
 
     asyncio.run(main())

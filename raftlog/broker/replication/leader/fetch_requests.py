@@ -176,6 +176,8 @@ class SessionWatch(Waiter):
             return
         assert self.fetch is not None
         self.fetch.take(self.session.take_stale())
+        # The partitions for which this response has no room may have a new high watermark.
+        self.owes_high_watermark = self.is_follower and bool(self.session.stale)
         self.fetch.due()
 
 
@@ -379,7 +381,8 @@ class FetchRequests:
         watch.replica_epoch = limits.replica_epoch
         self.used(watch, self._clock.monotonic_ms())
         places = session.take_stale()
-        if session.stale:
+        has_more = bool(session.stale)
+        if has_more:
             # More partitions are stale than one fetch reads. Answer at once, for the next fetch.
             limits = replace(limits, wait_ms_max=0)
         watch.fetch = fetch = SessionFetch(watch, limits, places, self._fetch_service.resume)
@@ -388,7 +391,7 @@ class FetchRequests:
             fetch, waiter=watch
         )
         if fetch.future is None:
-            watch.owes_high_watermark = False
+            watch.owes_high_watermark = has_more and watch.is_follower
             fetch.ended()
         else:
             fetch.future.add_done_callback(lambda done: fetch.ended(is_abandoned=done.cancelled()))
