@@ -142,7 +142,7 @@ def checksums(build: Path) -> bytes:
 
 
 def is_whole(build: Path) -> bool:
-    """True if this process can read all binaries of a build, and none is damaged.
+    """True if this process can read and load the binaries of a build, and none is damaged.
 
     Loading a damaged one would crash the process.
     """
@@ -150,7 +150,7 @@ def is_whole(build: Path) -> bool:
         if (build / CHECKSUMS).read_bytes() != checksums(build):
             return False
         # A build has a binary for each module, and one more with the code of all modules.
-        return _Finder(build).paths.keys() > set(MODULES)
+        return _Finder(build).paths.keys() > set(MODULES) and _can_load(build)
     except OSError:
         return False
 
@@ -158,7 +158,7 @@ def is_whole(build: Path) -> bool:
 def _can_load(build: Path) -> bool:
     """True if the system can load the binary with the code of all modules.
 
-    A wheel may have been built for another processor, or for a newer C library.
+    It may have been built for a newer C library, or its file system may be mounted with `noexec`.
     """
     finder = _Finder(build)
     try:
@@ -209,7 +209,7 @@ def _find_build() -> Path | None:
     if os.environ.get(VARIABLE) or not builds(PACKAGE / SHIPPED):
         return None
     shipped = shipped_build(PACKAGE)
-    return shipped if is_whole(shipped) and _can_load(shipped) else None
+    return shipped if is_whole(shipped) else None
 
 
 def used_build() -> Path | None:

@@ -14,6 +14,7 @@ import subprocess
 import sys
 from functools import partial
 from importlib.machinery import EXTENSION_SUFFIXES
+from importlib.util import module_from_spec
 from typing import Any
 
 import pytest
@@ -29,6 +30,7 @@ def home(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> pathlib.Pat
     monkeypatch.setenv(compiled.VARIABLE, str(tmp_path / "home"))
     monkeypatch.setattr(compiled, "MODULES", ("raftlog.hot",))
     monkeypatch.setattr(compiling, "missing_tools", lambda: None)
+    monkeypatch.setattr(compiled, "module_from_spec", lambda spec: None)
     monkeypatch.setattr(
         sys,
         "meta_path",
@@ -147,14 +149,22 @@ def test_the_build_of_a_wheel_is_used_only_if_it_can_be_loaded(
     if case != "switched off":
         monkeypatch.delenv(compiled.VARIABLE)
     pretend_build(build := compiled.shipped_build(compiled.PACKAGE))
-    if case != "foreign":  # The system can't load the pretended binaries.
-        monkeypatch.setattr(compiled, "module_from_spec", lambda spec: None)
+    if case == "foreign":  # The system can't load the pretended binaries.
+        monkeypatch.setattr(compiled, "module_from_spec", module_from_spec)
     if case == "damaged":
         (build / f"shared{EXTENSION_SUFFIXES[0]}").write_text("sh")
     monkeypatch.setattr(sys, "version", "another patch release")
     assert compiled.is_expected()
     assert compiled.use() == (case == "fits")
     assert compiled.used_build() == (build if case == "fits" else None)
+
+
+def test_a_build_that_the_system_can_not_load_is_not_used(
+    home: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pretend_build(home / compiled.build_name())
+    monkeypatch.setattr(compiled, "module_from_spec", module_from_spec)
+    assert not compiled.use()
 
 
 def test_source_and_binaries_are_never_mixed(
