@@ -14,7 +14,7 @@ from raftlog.codes import ApiKey, Code
 from .status import TOPIC_CONFIGS, job_topic
 
 # The bits of the operations in a response's authorized operations.
-BITS: Final = {"READ": 1 << 3, "WRITE": 1 << 4}
+BITS: Final = {"READ": 1 << 3, "WRITE": 1 << 4, "DELETE": 1 << 6}
 GROUPS_VERSION_MAX: Final = 5  # Later versions give no operations for a group that does not exist.
 
 

@@ -6,8 +6,10 @@ from collections.abc import Iterator
 from contextlib import closing
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, Unreachable
+from raftlog.client.lookups import TRANSACTION
 from raftlog.client.session import Session
+from raftlog.extras import needed_for
 from raftlog.jobs.rights import may_use_topic
 
 from .connections import database_errors
@@ -24,7 +26,22 @@ def check_capture(session: Session, options: CaptureOptions) -> list[str]:
         state = read_state(brokers, options.name)
         check_options(options, state)
         server = primary_of(database)
-        return problems_of(options, state, brokers, database, server, is_strict=True)
+        problems = problems_of(options, state, brokers, database, server, is_strict=True)
+        return problems + _writer_problems(options, brokers)
+
+
+def _writer_problems(options: CaptureOptions, brokers: Brokers) -> list[str]:
+    """A start finds these by itself, when it opens its writer and its encodings."""
+    transactional_id = state_partition(options.name).topic
+    try:
+        brokers.retry(lambda: brokers.coordinator(transactional_id, TRANSACTION))
+    except NotAuthorized:
+        return [f"it needs WRITE on the transactional id {transactional_id}"]
+    if options.format == "avro":
+        with needed_for("--format avro", extra="registry"):
+            from .avro_encoding import AvroEncodings
+        AvroEncodings(brokers.session, options.registry, options.prefix).close()
+    return []
 
 
 def check_options(options: CaptureOptions, state: State) -> None:
@@ -40,7 +57,7 @@ def check_options(options: CaptureOptions, state: State) -> None:
     if identity.format != options.format:
         raise InvalidArgument(
             f"the topics of the capture {options.name} have {identity.format}; "
-            f"give --format {identity.format}, or another --prefix for new topics"
+            f"give --format {identity.format}, or another --name and --prefix for new topics"
         )
 
 

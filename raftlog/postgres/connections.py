@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeAlias
 
 import psycopg
@@ -36,6 +37,8 @@ SETTINGS: Final = {
     "idle_session_timeout": "0",
 }
 TRANSACTION_TIMEOUT_VERSION: Final = 170000
+# libpq ends a password at `@` or `/`. The rest would be shown, as the host or the database.
+STRAY_AT: Final = re.compile(r"postgres(ql)?://([^@/]*@|[^@/?]*/)[^?]*@")
 ADDRESS_PARTS: Final = ("service", "host", "hostaddr", "port", "dbname", "user")
 # The classes of SQLSTATE for errors that go away by themselves: connections, conflicts between
 # transactions, exhausted resources, objects in use, timeouts of transactions, shutdowns, and a
@@ -55,14 +58,14 @@ REFUSALS: Final = (
 
 def parse_url(url: str) -> dict[str, str]:
     """Return the parameters of a URL, or of libpq's `host=… dbname=…`. Raises InvalidArgument."""
-    try:
-        return {name: str(value) for name, value in conninfo_to_dict(url).items()}
-    except (psycopg.Error, UnicodeError):
+    if not STRAY_AT.match(url):
         # The reason that libpq gives can quote the password.
-        raise InvalidArgument(
-            "the database must be given as postgresql://USER@HOST:PORT/DATABASE, "
-            "with special characters percent-encoded"
-        ) from None
+        with suppress(psycopg.Error, UnicodeError):
+            return {name: str(value) for name, value in conninfo_to_dict(url).items()}
+    raise InvalidArgument(
+        "the database must be given as postgresql://USER@HOST:PORT/DATABASE, "
+        "with special characters percent-encoded"
+    )
 
 
 def address_of(url: str) -> str:

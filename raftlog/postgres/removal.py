@@ -9,6 +9,7 @@ from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.extras import needed_for
 from raftlog.jobs.job_file import NAME
 from raftlog.jobs.removal import delete_topic, has_job, refuse_if_running
+from raftlog.jobs.rights import may_use_topic
 from raftlog.jobs.status import job_topic, read_status
 
 from .options import slot_of
@@ -42,18 +43,25 @@ def remove_capture(
     if has_status:
         refuse_if_running(brokers, name)
 
-    notes = []
+    topics = [state_partition(name).topic, *([job_topic(name)] if has_status else [])]
+    for topic in topics:
+        if not may_use_topic(brokers, topic, "DELETE"):
+            raise ClientError(f"nothing was removed: that needs DELETE on the topic {topic}")
+
     if keeps_slot:
         confirm(f"Forget the position of the capture {name}, and keep its slot?")
-        notes.append(
-            f"if the slot is left, run SELECT pg_drop_replication_slot('{slot_of(name)}');"
-        )
-    elif (identity := read_state(brokers, name).identity) is not None:
-        notes += _drop_slot(name, identity, url, confirm)
+    # Without an identity, a slot of this name may belong to another cluster.
+    identity = None if keeps_slot else read_state(brokers, name).identity
+    if identity is None:
+        notes = [
+            "no slot was dropped; if one is left that no cluster needs, run "
+            f"SELECT pg_drop_replication_slot('{slot_of(name)}');"
+        ]
+    else:
+        notes = _drop_slot(name, identity, url, confirm)
     # The slot goes first, so that a command that is interrupted can be repeated.
-    delete_topic(brokers, state_partition(name).topic)
-    if has_status:
-        delete_topic(brokers, job_topic(name))
+    for topic in topics:
+        delete_topic(brokers, topic)
     return notes
 
 

@@ -106,6 +106,8 @@ def test_wrong_commands_show_no_password(pipeline: Pipeline) -> None:
         (server.url("nowhere", "postgres:hunter2"), 1),
         (server.url("shop", "postgres:hunter2%zz"), 2),
         (server.url("", "postgres:hunter2"), 2),
+        (server.url("shop", "postgres:a@hunter2") + "?hostaddr=127.0.0.1", 2),
+        (server.url("shop", "postgres:a/hunter2") + "?hostaddr=127.0.0.1", 2),
     ):
         assert "hunter2" not in pipeline.command("capture", url, "orders", status=status)
     assert pipeline.database.name not in pipeline.command("jobs").split()
@@ -134,6 +136,7 @@ def test_the_retained_wal_is_shown_until_the_job_is_removed(pipeline: Pipeline) 
     texts = [each["finding"] for each in findings if f"job {name}" in each["subjects"]]
     assert "does not read its replication slot" in texts[0]
     assert "nothing limits the WAL" in texts[1]
+    assert f"--name={name}" in json.dumps(findings)
     assert f"{name}: its slot retains" in pipeline.command("jobs")
     registry = CollectorRegistry()
     with Admin(pipeline.servers) as admin:
@@ -172,6 +175,26 @@ def test_a_wrong_state_topic_leaves_no_slot(pipeline: Pipeline) -> None:
     pipeline.command("topics", "create", f"_capture.{database.name}", "--partitions", "1")
     assert "needs 2 partitions" in pipeline.capture("orders", status=1)
     assert database.value(SLOTS) == 0
+
+
+def test_a_removal_that_is_refused_keeps_the_slot(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pipeline.database.run(ORDERS)
+    pipeline.capture("orders")
+    monkeypatch.setattr("raftlog.postgres.removal.may_use_topic", lambda *_: False)
+    output = pipeline.command("jobs", "remove", pipeline.database.name, "--yes", status=1)
+    assert "needs DELETE" in output
+    assert pipeline.database.value(SLOTS) == 1
+
+
+def test_a_removal_names_the_slot_that_the_cluster_has_forgotten(pipeline: Pipeline) -> None:
+    name = pipeline.database.name
+    pipeline.database.run(ORDERS)
+    pipeline.capture("orders")
+    pipeline.command("topics", "delete", f"_capture.{name}", "--yes")
+    pipeline.capture("orders", status=1)
+    assert "pg_drop_replication_slot" in pipeline.command("jobs", "remove", name, "--yes")
 
 
 def test_a_capture_is_not_removed_through_another_database(pipeline: Pipeline) -> None:

@@ -79,13 +79,14 @@ def _capture_findings(job: JobStatus, subject: str) -> Iterator[Finding]:
     size = "an unknown amount" if size_bytes is None else size_text(size_bytes)
     retained = f"Its slot retained {size} of WAL at {iso_time(job.reported_ms)}."
     if job.state in ("ended", "dead", "stopped"):
+        start = shell_command("raftlog", "capture", "URL", "TABLE...", f"--name={job.name}")
         remove = shell_command("raftlog", "jobs", "remove", names=[job.name])
         yield Finding(
             Level.WARNING,
             f"{subject} does not read its replication slot",
             f"{retained} PostgreSQL keeps all later WAL for it, which can fill its disk.",
             (
-                Fix("raftlog capture URL TABLE...", "or its job: it continues where it was"),
+                Fix(start, "with all its options, or its job: it continues where it was"),
                 Fix(remove, "only if it will never run again: drops the slot"),
             ),
             (subject,),
