@@ -94,6 +94,8 @@ def capture(
         raise InvalidArgument(f"--format must be json or avro, not {format!r}")
     if registry is not None and format != "avro":
         raise InvalidArgument("--registry needs --format avro")
+    if any("://" in table for table in tables):
+        raise InvalidArgument("give one URL, and then the tables")
     prefix = _checked_prefix(prefix, url)
     if name is not None and not NAME.fullmatch(name):
         raise InvalidArgument(f"--name may have only letters, digits, `.`, `_` and `-`: {name!r}")

@@ -13,6 +13,7 @@ from raftlog.extras import needed_for
 from raftlog.jobs.rights import may_use_topic
 
 from .connections import database_errors
+from .continuity import check_slot, unknown_slot
 from .database import Database, Server, Survey
 from .options import CaptureOptions, is_pattern, matches
 from .requirements import VERSION_MIN, Requirements, server_problems
@@ -27,7 +28,14 @@ def check_capture(session: Session, options: CaptureOptions) -> list[str]:
         check_options(options, state)
         server = primary_of(database)
         problems = problems_of(options, state, brokers, database, server, is_strict=True)
-        return problems + _writer_problems(options, brokers)
+        problems += _writer_problems(options, brokers)
+        # The slot's LSN is not compared, because a running capture moves it.
+        slot = database.slot()
+        if slot is None or slot.is_lost:
+            check_slot(options.slot, slot, state.position)
+        elif state.identity is None:
+            raise unknown_slot(options.slot, options.name)
+        return problems
 
 
 def _writer_problems(options: CaptureOptions, brokers: Brokers) -> list[str]:

@@ -57,6 +57,13 @@ def check_slot(name: str, slot: Slot | None, position: Position) -> None:
         )
 
 
+def unknown_slot(name: str, capture: str) -> Loss:
+    return Loss(
+        f"the database has the slot {name}, but this cluster has no capture {capture}: it has "
+        "lost its data, or the slot belongs to another cluster. In that case, use another --name"
+    )
+
+
 def check_publication(
     name: str, publication: Publication | None, identity: Identity, position: Position
 ) -> None:

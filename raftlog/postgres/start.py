@@ -14,7 +14,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 
 from .checks import check_options, problems_of
 from .connections import address_of
-from .continuity import check_history, check_publication, check_slot
+from .continuity import check_history, check_publication, check_slot, unknown_slot
 from .database import Database, Server
 from .losses import Loss
 from .options import CaptureOptions
@@ -86,6 +86,8 @@ class Starter:
                 "tables, use another --name for a second capture, or give --accept-loss to stop "
                 "following the others"
             )
+        for name in omitted:
+            self._progress.say(f"{name} is not named, so its topic gets no more changes")
 
     def _check_owner(self, state: State) -> None:
         check_options(self._options, state)
@@ -111,11 +113,7 @@ class Starter:
                 "this cluster; use another --name"
             )
         if slot is not None and not any(loss.tables is None for loss in self.accepted):
-            raise Loss(
-                f"the database has the slot {name}, but this cluster has no capture "
-                f"{self._options.name}: it has lost its data, or the slot belongs to another "
-                "cluster. In that case, use another --name"
-            )
+            raise unknown_slot(name, self._options.name)
 
     def _check_topics(self, state: State, brokers: Brokers, database: Database) -> None:
         """Raise Loss unless each topic ends where the state says, and each new one is empty."""

@@ -81,7 +81,8 @@ class FollowedTables:
         table = survey.tables.get(name)
         if table is None or table.root.oid != known.oid:
             self._database.unpublish(known.oid)
-            self._give_up(name, "it was dropped or renamed")
+            is_wanted = self._options.wants(name)
+            self._give_up(name, "it was dropped or renamed" if is_wanted else "it is not named")
         elif table.membership_oid != known.membership_oid or table.is_filtered:
             self._give_up(name, "its entry in the publication was changed")
         elif table.root.key != known.key or _may_have_new_order(known, table):

@@ -178,7 +178,7 @@ def test_a_command_that_omits_a_table_is_refused(pipeline: Pipeline) -> None:
     pipeline.database.run(ORDERS, "CREATE TABLE other (id int PRIMARY KEY)")
     pipeline.capture("orders")
     assert "also follows public.orders" in pipeline.capture("other", status=2)
-    pipeline.capture("other", "--accept-loss")
+    assert "public.orders is not named" in pipeline.capture("other", "--accept-loss")
     assert pipeline.database.run("SELECT tablename FROM pg_publication_tables") == [("other",)]
 
     pipeline.database.run("DELETE FROM orders WHERE id = 1")

@@ -305,3 +305,13 @@ def test_it_waits_while_the_database_is_read_only(
     monkeypatch.setattr(Sink, "_pause", lambda _: admin.run(f"{setting} = off"))
     assert "read-only transaction; trying again" in target.sink('{"n": 1}')
     assert database.run("SELECT n FROM orders") == [(1,)]
+
+
+@long
+def test_a_plain_sink_gets_the_sql_for_its_rights(target: Target, database: Database) -> None:
+    user = f"{database.name}_app"
+    database.run(f"CREATE ROLE {user} LOGIN")
+    target.admin.produce(target.topic, ['{"n": 1}'])
+    where = ("--postgres", database.server.url(database.name, user), "--until-end")
+    _, error = run_here("sink", target.topic, *where, status=1)
+    assert f'GRANT USAGE, CREATE ON SCHEMA "public" TO "{user}";' in error

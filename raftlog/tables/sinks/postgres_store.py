@@ -170,6 +170,15 @@ class PostgresStore(Store):
             if not self.database.is_in_transaction:
                 self.database.close()
             raise
+        except ClientError as error:
+            if not isinstance(error.__context__, psycopg.errors.InsufficientPrivilege):
+                raise
+            # Within a transaction, no query works until the outer block has rolled it back.
+            if self.database.is_in_transaction:
+                raise
+            with database_errors():
+                problems = self._problems()
+            raise ClientError("; ".join([str(error), *problems])) from None
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -325,22 +334,23 @@ class PostgresStore(Store):
 
     def problems(self) -> list[str]:
         with self._errors():
-            schema = quote(self.schema_name)
-            ((user, has_schema, may_stage, database),) = self.database.run(
-                "SELECT current_user::text, to_regnamespace($1) IS NOT NULL, "
-                "has_database_privilege(current_database(), 'TEMP'), current_database()::text",
-                schema,
-            )
-            user = quote(user)
-            if not has_schema:
-                return [f"the schema is missing: CREATE SCHEMA {schema} AUTHORIZATION {user};"]
-            fixes = (
-                [] if may_stage else [f"GRANT TEMPORARY ON DATABASE {quote(database)} TO {user}"]
-            )
-            if self._lacks("has_schema_privilege", self.schema_name, ["USAGE", "CREATE"]):
-                fixes.append(f"GRANT USAGE, CREATE ON SCHEMA {schema} TO {user}")
-            if not self._lacks("has_schema_privilege", self.schema_name, ["USAGE"]):
-                fixes += self._table_fixes(user)
+            return self._problems()
+
+    def _problems(self) -> list[str]:
+        schema = quote(self.schema_name)
+        ((user, has_schema, may_stage, database),) = self.database.run(
+            "SELECT current_user::text, to_regnamespace($1) IS NOT NULL, "
+            "has_database_privilege(current_database(), 'TEMP'), current_database()::text",
+            schema,
+        )
+        user = quote(user)
+        if not has_schema:
+            return [f"the schema is missing: CREATE SCHEMA {schema} AUTHORIZATION {user};"]
+        fixes = [] if may_stage else [f"GRANT TEMPORARY ON DATABASE {quote(database)} TO {user}"]
+        if self._lacks("has_schema_privilege", self.schema_name, ["USAGE", "CREATE"]):
+            fixes.append(f"GRANT USAGE, CREATE ON SCHEMA {schema} TO {user}")
+        if not self._lacks("has_schema_privilege", self.schema_name, ["USAGE"]):
+            fixes += self._table_fixes(user)
         return [f"a right is missing: {fix};" for fix in fixes]
 
     def _table_fixes(self, user: str) -> Iterator[str]:
