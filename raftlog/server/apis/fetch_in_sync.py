@@ -7,6 +7,7 @@ that it names. So it needs no authorization of its own, and only the partitions 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from time import perf_counter
 from typing import Final, Protocol
@@ -30,6 +31,8 @@ from raftlog.server.authorization.access import Access
 
 # The connection keeps its last fetch in memory.
 BODY_BYTES_MAX: Final = 64 * 1024
+
+logger = logging.getLogger(__name__)
 
 
 class Handlers(Protocol):
@@ -129,6 +132,16 @@ class LastReplicaFetch:
             self._context.correlation_id = self._correlation_id
             encoded = self._handlers.encode(self._context, self._request, response)
         self._send(encoded)
+
+    def fail(self, error: Exception) -> None:
+        logger.error(
+            "Fetch from %s failed, and the client gets no response",
+            self._connection.peer,
+            exc_info=error,
+        )
+        self._connection.close(f"Fetch failed: {error}")
+        if self._slot is not None:
+            self._send(None)
 
     def _send(self, response: Response | bytes) -> None:
         slot = self._slot

@@ -379,3 +379,17 @@ def test_a_follower_learns_more_high_watermarks_than_one_response_has(tmp_path: 
             await until(lambda: all(each.high_watermark == 1 for each in followed))
 
     asyncio.run(main())
+
+
+@needs_source
+def test_an_unexpected_error_of_a_read_closes_the_connection(tmp_path: Path) -> None:
+    async def main() -> None:
+        leader = await leader_of_two(tmp_path)
+        follower = await in_step(leader)
+        with mock.patch.object(type(leader.log()), "read", side_effect=MemoryError):
+            leader.manager.append(T0, batch("a"), acks=1, timeout_ms=1000)
+            await settle()
+        follower.connection._transport.close.assert_called_once()
+        await leader.close()
+
+    asyncio.run(main())

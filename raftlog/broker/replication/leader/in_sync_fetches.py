@@ -46,6 +46,9 @@ class Follower(Protocol):
     def respond(self, response: SessionResponse | None) -> None:
         """Send any response. It is None if the connection has closed."""
 
+    def fail(self, error: Exception) -> None:
+        """Log an unexpected error and close the connection, so that the follower asks again."""
+
 
 class InSyncFetches:
     """The fetches of one follower's session that have the same limits and connection."""
@@ -113,6 +116,12 @@ class InSyncFetches:
 
     def due(self, watch: SessionWatch) -> None:
         """Respond with the partitions that have changed."""
+        try:
+            self._respond(watch)
+        except Exception as error:
+            self._follower.fail(error)
+
+    def _respond(self, watch: SessionWatch) -> None:
         stale = watch.session.stale
         limits = self._limits
         if len(stale) > PARTITIONS_PER_FETCH_MAX:
