@@ -286,3 +286,14 @@ def test_compiled_classes_allow_the_subclasses_that_they_have() -> None:
                     module = importlib.import_module(".".join(parts).removesuffix(".__init__"))
                     origin = getattr(module, name).__module__
                     assert origin not in compiled.MODULES, f"{path}: {line}"
+
+
+def test_a_binary_that_is_too_large_to_read_is_damaged(
+    home: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def checksums(build: pathlib.Path) -> bytes:
+        raise MemoryError
+
+    pretend_build(home / "build")
+    monkeypatch.setattr(compiled, "checksums", checksums)
+    assert not compiled.is_whole(home / "build")
