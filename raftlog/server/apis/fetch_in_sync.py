@@ -53,6 +53,7 @@ def may_follow(version: int, body: memoryview, request: FetchRequest) -> bool:
         and request.session_epoch > INITIAL_EPOCH
         and request.wait_ms_max > 0
         and request.size_bytes_min == 1
+        and request.size_bytes_max > 0
         and not request.isolation_level
         and version >= TEMPLATE_VERSION_MIN
         and len(body) <= BODY_BYTES_MAX
