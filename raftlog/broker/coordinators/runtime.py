@@ -227,13 +227,19 @@ class CoordinatorRuntime(Generic[AnyShard]):
     async def find(self, key: str, listener: str) -> CoordinatorNode:
         """Return the coordinator of a key.
 
-        Creates the topic if it does not exist, and waits briefly for its leaders.
+        If the key has none, creates the topic if necessary, and waits briefly for its leaders.
 
         Raises CoordinatorNotAvailable if there is no coordinator at this moment. Clients retry.
         """
-        await self._auto_topics.ensure(self.tenant.topic)
+        try:
+            return self._leader_of(self._partition_for(key), listener)
+        except CoordinatorNotAvailable:
+            await self._auto_topics.ensure(self.tenant.topic)
+        return self._leader_of(self._partition_for(key), listener)
+
+    def _leader_of(self, home: TopicPartition, listener: str) -> CoordinatorNode:
+        """Raises CoordinatorNotAvailable."""
         image = self._metadata.image
-        home = self._partition_for(key)
         partition = image.partition(home)
         broker = None if partition is None else image.brokers.get(partition.leader)
         endpoint = None if broker is None or broker.fenced else broker.endpoints.get(listener)

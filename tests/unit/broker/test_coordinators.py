@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import uuid
 
+import msgspec
 import pytest
 from coordinator_fakes import GROUP, HOME, Broker1, image, virtually
 
@@ -27,7 +28,7 @@ from raftlog.errors import (
     RebalanceInProgress,
     RequestTimedOut,
 )
-from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
+from raftlog.ids import GROUP_METADATA_TOPIC, NO_NODE, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID, parse_header
 
 
@@ -346,6 +347,21 @@ def test_the_offsets_topic_is_created_once_with_a_replica_per_broker():
         ]
         with pytest.raises(CoordinatorNotAvailable):
             await broker.groups.find(GROUP, "ELSEWHERE")
+        await broker.groups.close()
+
+    virtually(scenario)
+
+
+def test_a_partition_without_a_leader_does_not_delay_the_keys_of_others():
+    async def scenario() -> None:
+        start_image = image()
+        partitions = start_image.topics[GROUP_METADATA_TOPIC].partitions
+        other = (HOME + 1) % len(partitions)
+        partitions[other] = msgspec.structs.replace(partitions[other], leader=NO_NODE)
+        broker = Broker1(start_image=start_image)
+        started_s = asyncio.get_running_loop().time()
+        assert (await broker.groups.find(GROUP, "PLAINTEXT")).node_id == 1
+        assert asyncio.get_running_loop().time() == started_s
         await broker.groups.close()
 
     virtually(scenario)
