@@ -7,9 +7,11 @@ or when its group has no sessions here and nothing of it is left to store.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
+
+from msgspec import Struct
 
 from raftlog.background import BackgroundTasks
 from raftlog.broker.cluster.metadata import MetadataFollower
@@ -45,6 +47,21 @@ class Connection(Protocol):
 
     def on_close(self, callback: Callable[[], None]) -> None: ...
     def remove_on_close(self, callback: Callable[[], None]) -> None: ...
+
+
+class Acknowledging(Struct):
+    """Acknowledgements that are being stored. Await it for the error of each partition, or None.
+
+    It is not a coroutine, because a cancelled fetch never awaits it.
+    """
+
+    results: dict[Place, ApiError | None]
+    storing: Mapping[Place, asyncio.Future[ApiError | None]]
+
+    def __await__(self) -> Generator[Any, None, Mapping[Place, ApiError | None]]:
+        for place, future in self.storing.items():
+            self.results[place] = yield from future
+        return self.results
 
 
 class ShareGroups:
@@ -190,11 +207,10 @@ class ShareGroups:
         member: str,
         acknowledged: Mapping[Place, Sequence[Acknowledged]],
         refused: Mapping[Place, ApiError] = EMPTY,
-    ) -> asyncio.Future[Mapping[Place, ApiError | None]]:
-        """Apply a member's acknowledgements.
+    ) -> Acknowledging:
+        """Apply a member's acknowledgements, and begin to store them.
 
-        The future is done when they are stored. Its result has the error of each partition, or
-        None, and includes the errors in `refused`.
+        The result includes the errors in `refused`.
         """
         results: dict[Place, ApiError | None] = dict(refused)
         storing: dict[Place, asyncio.Future[ApiError | None]] = {}
@@ -209,13 +225,7 @@ class ShareGroups:
             else:
                 if future is not None:
                     storing[place] = future
-        if storing:
-            return asyncio.ensure_future(_settled(results, storing))
-        done: asyncio.Future[Mapping[Place, ApiError | None]] = (
-            asyncio.get_running_loop().create_future()
-        )
-        done.set_result(results)
-        return done
+        return Acknowledging(results, storing)
 
     def _open(self, key: SharePartition) -> SharePartitionLeader:
         """Return a share partition, which may have to load its state first.
@@ -301,11 +311,3 @@ class ShareGroups:
         if self.sessions.has_members(group):
             return []
         return [partition for key, partition in self._partitions.items() if key.group_id == group]
-
-
-async def _settled(
-    results: dict[Place, ApiError | None], storing: Mapping[Place, asyncio.Future[ApiError | None]]
-) -> Mapping[Place, ApiError | None]:
-    for place, future in storing.items():
-        results[place] = await future
-    return results
