@@ -270,8 +270,11 @@ class CoordinatorRuntime(Generic[AnyShard]):
         Raises CoordinatorNotAvailable, NotCoordinator, CoordinatorLoadInProgress, and any error of
         `decision`.
         """
-        await self.ready(key)
-        return await self._coordinator_of_key(key).decide(
+        partition = self._loaded_coordinator(key)
+        if partition is None:
+            await self.ready(key)
+            partition = self._coordinator_of_key(key)
+        return await partition.decide(
             key, decision, is_pipelined=is_pipelined, transaction=transaction
         )
 
@@ -281,7 +284,7 @@ class CoordinatorRuntime(Generic[AnyShard]):
         Many clients do not retry. The admin clients of librdkafka and kafka-python, for example,
         report NOT_COORDINATOR and COORDINATOR_LOAD_IN_PROGRESS to their callers.
         """
-        if all(self._is_loaded(key) for key in keys):
+        if all(self._loaded_coordinator(key) is not None for key in keys):
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(READY_WAIT_MS / 1000):
@@ -292,9 +295,9 @@ class CoordinatorRuntime(Generic[AnyShard]):
                     if number in self._partitions:
                         await self._partitions[number].wait_until_loaded()
 
-    def _is_loaded(self, key: str) -> bool:
+    def _loaded_coordinator(self, key: str) -> CoordinatorPartition[AnyShard] | None:
         partition = self._partitions.get(self._partition_for(key).partition)
-        return partition is not None and partition.is_loaded
+        return partition if partition is not None and partition.is_loaded else None
 
     async def end_transaction(
         self,
