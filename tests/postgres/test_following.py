@@ -427,10 +427,31 @@ def test_a_long_pause_stops_the_sink_only_if_compaction_has_removed_unread_recor
         return not {3, 4} & {record.offset for record in table.admin.consume(table.topic)}
 
     eventually(is_compacted)
+    # A lag does not protect records that had old timestamps when they came, as from a mirror.
+    run_here("topics", "alter", table.topic, "--config", f"min.compaction.lag.ms={7 * 86_400_000}")
     # The table's last record is gone too, which is no sign of a replaced log.
     assert "delete.retention.ms" in table.follow(status=1).notes
     assert table.follow(options="--accept-loss").values() == {1: 1, 2: 2, 3: 4}
     assert "replaced" not in table.notes
+
+
+@long
+@pytest.mark.parametrize("table", ["delta"], indirect=True)
+def test_a_large_value_that_compaction_has_removed_causes_a_warning(
+    table: Table, cluster: Cluster
+) -> None:
+    table.topic = f"compacted-{table.topic}"
+    config = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
+    cluster.create_topic(table.topic, config=config)
+    table.follow(change("c", 1, big="old"))
+    table.produce(change("u", 1, big="new"))
+
+    def is_compacted() -> bool:
+        table.produce(change("u", 1, big=UNCHANGED))
+        return 1 not in {record.offset for record in table.admin.consume(table.topic)}
+
+    eventually(is_compacted)
+    assert "may keep an outdated one" in table.follow().notes
 
 
 @pytest.mark.parametrize("table", ["latest"], indirect=True)

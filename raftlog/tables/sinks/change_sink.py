@@ -69,6 +69,7 @@ class ChangeSink(Sink, ABC):
         self._is_upsert = options.upserts
         self._is_repairing = False
         self._has_split_keys = False
+        self._has_met_compaction = False  # Since the sink last had all records.
         self._last_records: dict[int, LastRecord] = {}
         # The records that the table has refused, by partition and offset, and the ends of their
         # commit. That commit is repeated without newer records, which could be refused in turn.
@@ -254,9 +255,11 @@ class ChangeSink(Sink, ABC):
             return False
         if self._is_upsert:
             self._missed.complete_ms = self._found_ms
+            self._has_met_compaction = False
         return True
 
     def _check_compaction(self) -> None:
+        self._has_met_compaction = self._is_upsert
         if self._is_upsert and (problem := self._missed.problem()) is not None:
             self._report_loss(problem)
             self._missed.complete_ms = wall_ms()
@@ -283,6 +286,12 @@ class ChangeSink(Sink, ABC):
 
     def _add(self, raw: pa.RecordBatch) -> bool:
         changes = self._fitted(raw)
+        if self._has_met_compaction and any(change.unavailable for change in changes):
+            self._warn_once(
+                f"{self._store.place}: compaction may have removed unread records, and later "
+                "updates leave out large values, so some rows may keep an outdated one. A snapshot "
+                "corrects that, and REPLICA IDENTITY FULL in the source prevents it"
+            )
         ahead = {
             (partition, offset)
             for partition, offsets in self._bad_ahead.items()

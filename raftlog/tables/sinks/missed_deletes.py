@@ -1,7 +1,8 @@
 """Notices that compaction may have removed deletes before a sink with upserts has read them.
 
-An unread delete was written after the moment at which the sink last had all records. It stays in
-the topic for the compaction lag, and then for `delete.retention.ms`.
+An unread delete was in the topic when the sink began or last had all records, or it came later. It
+stays for `delete.retention.ms`. The compaction lag adds nothing certain, because it counts from a
+record's own time: a new sink and the reader of a late mirror get deletes of any age.
 """
 
 from __future__ import annotations
@@ -42,8 +43,7 @@ class MissedDeletes:
             return None
         if "compact" not in configs.get("cleanup.policy", ""):
             return None
-        names = ("min.compaction.lag.ms", "delete.retention.ms")
-        return sum(int(configs.get(name, 0)) for name in names)
+        return int(configs.get("delete.retention.ms", 0))
 
     def problem(self) -> str | None:
         """Return why deletes may be among unread records that compaction has removed, or None."""
