@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import AdminClient
 from deltalake import DeltaTable
 from psycopg.rows import dict_row
 
@@ -159,6 +161,16 @@ def test_a_placeholder_keeps_the_earlier_value_or_is_named(table: Table) -> None
     assert table.values("big") == {1: "a", 2: "B", 3: None, 4: None}
     assert table.values("_unavailable") == {1: None, 2: None, 3: ["big"], 4: ["big"]}
     assert table.follow(change("r", 3, big="c")).values("_unavailable")[3] is None
+
+
+@long
+def test_a_topic_without_its_first_records_causes_a_warning(table: Table, cluster: Cluster) -> None:
+    table.produce(change("c", 1, n=1), change("c", 2, n=2))
+    client = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
+    for deletion in client.delete_records([TopicPartition(table.topic, 0, 1)]).values():
+        deletion.result()
+    assert table.follow().values() == {2: 2}
+    assert "its oldest records were deleted" in table.notes
 
 
 @long

@@ -29,7 +29,7 @@ from .change import (
     unavailable_warning,
 )
 from .layout import ChangeLayout, Naming, declared_kinds
-from .parsing import ChangeParser, horizon_after, obstacle
+from .parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
 
 
 class LatestRows(TopicTable):
@@ -114,6 +114,7 @@ class LatestRows(TopicTable):
 
     def _warn(self, changes: list[Change], events: Events) -> None:
         name = self.topic.name
+        warn_of_deleted_start(self.topic, events.warn)
         if self._keyless_count:
             events.warn(f"{name}: {self._keyless_count:,} records without a key are left out")
         if any(change.unavailable for change in changes):

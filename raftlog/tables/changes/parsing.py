@@ -392,10 +392,22 @@ def obstacle(change: Change, *, partition_count: int) -> str | None:
     if change.key is not None or change.op in (None, TOMBSTONE) or change.error is not None:
         return None
     if change.op != TRUNCATE:
-        return "the change has no key; give the source table a primary key"
+        return (
+            "the change has no key; give the source table a primary key, delete the topic, "
+            "and start its capture with --accept-loss"
+        )
     if partition_count > 1 and change.event_us is None:
         return "the truncation has no ts_us, which tells the rows that it removes from the others"
     return None
+
+
+def warn_of_deleted_start(topic: Topic, warn: Callable[[str], None]) -> None:
+    """Warn if the rows that are built from the start of a topic may be incomplete."""
+    if any(kept.start for kept in topic.offsets.values()):
+        warn(
+            f"{topic.name}: its oldest records were deleted, so keys without a later record have "
+            "no row. cleanup.policy=compact prevents that, and a new snapshot brings them back"
+        )
 
 
 def horizon_after(

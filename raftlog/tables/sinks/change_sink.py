@@ -24,7 +24,7 @@ from raftlog.jobs.work import PossibleLoss
 
 from ..changes.change import PLAIN, TOMBSTONE, Change
 from ..changes.layout import ChangeLayout, Naming, declared_kinds
-from ..changes.parsing import ChangeParser, horizon_after, obstacle
+from ..changes.parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
 from ..client import TableClient
 from ..columns import ERROR, OFFSET, PARTITION
 from ..formats.types import VALUE
@@ -125,6 +125,8 @@ class ChangeSink(Sink, ABC):
         with_fields = [each for each in changes if each.form.kinds.keys() - {VALUE}]
         layout = ChangeLayout(self._is_upsert).grown(with_fields or changes, self.NAMING)
         self._warn_of_new_names(layout)
+        if self._is_upsert:
+            warn_of_deleted_start(self._topic, self._warn_once)
         self._offsets = self._starts()
         self._last_records = {}
         self._missed.complete_ms = wall_ms()
