@@ -393,3 +393,56 @@ def test_an_unexpected_error_of_a_read_closes_the_connection(tmp_path: Path) -> 
         await leader.close()
 
     asyncio.run(main())
+
+
+def resign_and_return(leader: Broker) -> None:
+    leader.controller.change(0, leader=3)
+    leader.controller.change(0, leader=1)
+
+
+EVENTS = {
+    "resign": lambda leader: leader.controller.change(0, leader=3),
+    "resign and return": resign_and_return,
+    "remove follower": lambda leader: leader.controller.change(0, replicas=(1, 3), isr=(1, 3)),
+    "move away": lambda leader: leader.controller.change(0, replicas=(2, 3), isr=(2, 3), leader=3),
+    "fence follower": lambda leader: leader.controller.fence(2),
+    "restart follower": lambda leader: leader.controller.register(2, 1, epoch=50),
+    "lose disk": lambda leader: leader.manager.partitions_of("t")[0].retire(offline=True),
+}
+
+
+@pytest.mark.parametrize("event", EVENTS)
+def test_a_waiting_write_ends_as_on_the_general_path(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, event: str
+) -> None:
+    async def outcome(*, is_fast: bool) -> tuple[str, list[Any]]:
+        leader = await leader_of_two(tmp_path / str(is_fast))
+        followers = [Follower(leader, node_id, is_fast=is_fast) for node_id in (2, 3)]
+        for _ in range(3):
+            for follower in followers:
+                follower.fetch()
+            for index in range(PARTITIONS):
+                leader.manager.append(TopicPartition("t", index), batch("a"), acks=1, timeout_ms=1)
+            await until(lambda: not any(follower.open_count for follower in followers))
+        for follower in followers:
+            follower.fetch()
+        write = leader.manager.append(T0, batch("w"), acks=-1, timeout_ms=FOREVER_MS)
+        followers[0].received = []
+        EVENTS[event](leader)
+        await settle()
+        leader.manager.purgatory.close()
+        await settle()
+
+        result = repr(write.exception()) if write.done() else "waits"
+        answers = [
+            (each.partition, each.error_code, each.high_watermark, len(each.records))
+            for _, _, partitions in followers[0].received
+            for each in partitions
+        ]
+        await leader.close()
+        await asyncio.gather(write, return_exceptions=True)
+        return result, answers
+
+    delay = "raftlog.broker.replication.partitions.purgatory.HIGH_WATERMARK_DELAY_MS"
+    monkeypatch.setattr(delay, FOREVER_MS)
+    assert asyncio.run(outcome(is_fast=True)) == asyncio.run(outcome(is_fast=False))
