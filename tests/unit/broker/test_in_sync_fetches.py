@@ -446,3 +446,28 @@ def test_a_waiting_write_ends_as_on_the_general_path(
     delay = "raftlog.broker.replication.partitions.purgatory.HIGH_WATERMARK_DELAY_MS"
     monkeypatch.setattr(delay, FOREVER_MS)
     assert asyncio.run(outcome(is_fast=True)) == asyncio.run(outcome(is_fast=False))
+
+
+@pytest.mark.parametrize("event", ["first write", "reconnection", "election"])
+def test_a_new_session_does_not_delay_the_high_watermark(tmp_path: Path, event: str) -> None:
+    async def main() -> None:
+        settings = {"replica.fetch.wait.max.ms": str(FOREVER_MS)}
+        async with brokers(tmp_path, 3, settings) as (controller, nodes):
+            controller.create_topic("t", (1, 2, 3))
+            for broker in nodes:
+                await broker.manager.wait_until_created()
+            count = 1 if event == "first write" else 3
+            for _ in range(count):
+                await nodes[0].manager.append(T0, batch("a"), acks=-1, timeout_ms=FOREVER_MS)
+            if event == "election":
+                controller.change(0, leader=2)
+            elif event == "reconnection":
+                for connection in tuple(nodes[0].listener._connections):
+                    connection.abort()
+            replicas = [broker.manager.partitions_of("t")[0] for broker in nodes]
+            # The follower itself gives up its fetch after 30 s.
+            await asyncio.wait_for(
+                until(lambda: all(each.high_watermark == count for each in replicas)), 25
+            )
+
+    asyncio.run(main())

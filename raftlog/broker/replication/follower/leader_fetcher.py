@@ -474,7 +474,9 @@ class LeaderFetcher:
             asked.setdefault(followed.partition.topic_id, []).append(encoded)
         if not asked:
             return None
-        return self._encode(session, asked, {}, is_complete=next(due, None) is None)
+        # Only within a session does the leader know which high watermarks this replica lacks.
+        opens = session.epoch == INITIAL_EPOCH and not self._is_session_refused
+        return self._encode(session, asked, {}, may_wait=not opens and next(due, None) is None)
 
     def _encode_changed(self, session: Session) -> bytes | None:
         """Encode the next fetch of a session. None if nothing is due."""
@@ -501,9 +503,7 @@ class LeaderFetcher:
         for topic_id, index in session.forgotten:
             forgotten.setdefault(topic_id, []).append(index)
         session.forgotten.clear()
-        return self._encode(
-            session, asked, forgotten, is_complete=count <= PARTITIONS_PER_FETCH_MAX
-        )
+        return self._encode(session, asked, forgotten, may_wait=count <= PARTITIONS_PER_FETCH_MAX)
 
     def _encode(
         self,
@@ -511,17 +511,17 @@ class LeaderFetcher:
         asked: Mapping[TopicId, list[bytes]],
         forgotten: Mapping[TopicId, list[int]],
         *,
-        is_complete: bool,
+        may_wait: bool,
     ) -> bytes:
         """Encode a fetch.
 
-        `is_complete` is False if more partitions remain for the next fetch. The leader must then
-        answer without waiting for data.
+        `may_wait` is False if the fetch opens a session, or more partitions remain for the next
+        one. The leader must then answer without waiting for data.
         """
         settings = self._settings
         return encode_replica_fetch(
             asked.items(),
-            wait_ms_max=settings.replica_fetch_wait_max_ms if is_complete else 0,
+            wait_ms_max=settings.replica_fetch_wait_max_ms if may_wait else 0,
             size_bytes_min=SIZE_BYTES_MIN,
             size_bytes_max=settings.replica_fetch_response_max_bytes,
             replica_id=self._hosted.node_id,

@@ -34,7 +34,6 @@ from raftlog.core.replication.fetch_sessions import (
     FINAL_EPOCH,
     INITIAL_EPOCH,
     NO_SESSION,
-    NOT_SENT,
     FetchSession,
     FetchSessions,
     SessionPartition,
@@ -205,7 +204,7 @@ class SessionFetch(Fetch):
             if (
                 self.is_follower
                 and place.watched is None
-                and place.high_watermark not in (result.high_watermark, NOT_SENT)
+                and place.high_watermark != result.high_watermark
             ):
                 self._watch.owes_high_watermark = True
             self._watch.watch(place, None if index in self.held_back else partition)
